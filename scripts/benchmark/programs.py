@@ -77,7 +77,7 @@ def current(given: Path | None, given_commit: str | None, plain: bool) -> Build:
     """Returns the program under test, which is a new build of the working tree unless one is given."""
     if given:
         return _given(given, resolve_commit(given_commit) if given_commit else current_commit())
-    guided, commit = not plain and (ROOT / RELEASE_BUILD).exists(), current_commit()
+    guided, commit = not plain, current_commit()
     print(f"building the working tree ({BUILD_NOTES[guided]})", file=sys.stderr)
     directory = cache() / "ozone-working-tree"
     if directory.exists():

@@ -110,6 +110,16 @@ class Results:
         values = self.values(workload, system, metric)
         return values if isinstance(values, Missing) else statistics.median(values)
 
+    def paired_ratio(self, workload: str, system: str, reference: str, metric: Metric) -> Figure:
+        """Returns the median of the rounds' ratios, for two systems that ran at the same time."""
+        own, other = self.values(workload, system, metric), self.values(workload, reference, metric)
+        if isinstance(own, Missing) or isinstance(other, Missing):
+            return ratio(self.median(workload, system, metric), self.median(workload, reference, metric))
+        # An interrupted run may lack the last record of one system.
+        ratios = [ratio(first, second) for first, second in zip(own, other, strict=False)]
+        measured = [value for value in ratios if not isinstance(value, Missing)]
+        return statistics.median(measured) if measured else Missing.NOT_MEASURED
+
     def failures(self) -> list[Record]:
         """Returns the records that have an error."""
         return [record for record in self.records if record.sample is None]

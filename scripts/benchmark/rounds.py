@@ -2,7 +2,6 @@
 
 import sys
 import time
-import urllib.request
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -21,9 +20,8 @@ IDLE_SECONDS = 2
 def _memory(testbed: Testbed, recorder: Recorder, system: str) -> None:
     with testbed.cluster(system, one_process=True) as cluster:
         S3Client(testbed.installation.programs["o3"], cluster).send(Load("put", "first", clients=1, count=1))
-        if console := cluster.variables.get("OZONE_CONSOLE_ENDPOINT"):
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(console, timeout=10) as page:
-                page.read()
+        if "OZONE_CONSOLE_ENDPOINT" in cluster.variables:
+            cluster.open_console()
         time.sleep(IDLE_SECONDS)
         recorder.add(system, [("idle", Sample(IDLE_SECONDS, server_memory_bytes=resident_bytes(cluster.pids)))])
 

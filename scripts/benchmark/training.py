@@ -2,7 +2,6 @@
 
 import contextlib
 import sys
-import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -58,12 +57,6 @@ def _hadoop(client: HadoopClient, cluster: Cluster) -> None:
     client.remove(cluster)
 
 
-def _console(cluster: Cluster) -> None:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(cluster.variables["OZONE_CONSOLE_ENDPOINT"], timeout=10) as page:
-        page.read()
-
-
 def train(program: Path, classpath: str, directory: Path) -> None:
     """Runs each protocol on an instrumented program: with shared memory, with TCP and TLS, and in one process."""
     with contextlib.closing(HadoopClient(classpath, directory)) as hadoop:
@@ -73,6 +66,6 @@ def train(program: Path, classpath: str, directory: Path) -> None:
         with _cluster(program, directory, ["--processes", "--set=datanode.local=false", "--secure"]) as cluster:
             _s3(program, cluster)
         with _cluster(program, directory, [f"--datanodes={o3.ERASURE_CODE_DATANODES}"]) as cluster:
-            _console(cluster)
+            cluster.open_console()
             for load in NATIVE_LOADS:
                 run([program, "freon", *load.split()], cluster.variables)

@@ -131,7 +131,7 @@ def _secure(results: Results) -> str:
     rows = []
     for workload in SECURE:
         cells = [number(*server_cpu(results, workload, system)) for system in ("o3-tcp", "o3-secure")]
-        overhead = ratio(results.median(workload, "o3-secure", cpu), results.median(workload, "o3-tcp", cpu))
+        overhead = results.paired_ratio(workload, "o3-secure", "o3-tcp", cpu)
         rows.append([WORKLOADS[workload].label, *cells, number(overhead)])
     return table(["Server CPU", "Insecure", "Secure", "Secure ÷ insecure"], rows)
 

@@ -25,6 +25,8 @@ class Target:
     references: tuple[str, ...]
     bound: float
     system: str = "o3"
+    is_paired: bool = False
+    """Whether `system` runs at the same time as its only reference."""
 
     @property
     def is_minimum(self) -> bool:
@@ -63,7 +65,7 @@ TARGETS = [
     *(Target(workload, "time", ("o3",), 1.1, "o3-remote") for workload in ("dfsio-write", "dfsio-read", "terasort")),
     Target("idle", "MiB", (), 64),
     *(
-        Target(workload, "CPU", ("o3-tcp",), bound, "o3-secure")
+        Target(workload, "CPU", ("o3-tcp",), bound, "o3-secure", is_paired=True)
         for workload, bound in zip(SECURE, (1.15, 1.15, 1.15, 1.3, 1.5), strict=True)
     ),
 ]
@@ -74,6 +76,9 @@ KEYS_TARGETS = [Target("om-stat", "rate", ("baseline",), 3)]
 def evaluate(target: Target, results: Results) -> Outcome:
     """Computes a target's value from the medians. A reference that failed is left out, and never counts as slow."""
     metric = METRICS[target.metric]
+    if target.is_paired:
+        (reference,) = target.references
+        return Outcome(target, results.paired_ratio(target.workload, target.system, reference, metric), reference)
     own = results.median(target.workload, target.system, metric)
     if not target.references:
         return Outcome(target, own, None)

@@ -1,6 +1,7 @@
 """The interface between a running store and the load generators."""
 
 import time
+import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +24,12 @@ class Cluster:
     def hdfs_uri(self) -> str:
         """The address for Hadoop's client."""
         return self.variables["OZONE_HDFS_URI"]
+
+    def open_console(self) -> None:
+        """Requests the first page of the console."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(self.variables["OZONE_CONSOLE_ENDPOINT"], timeout=10) as page:
+            page.read()
 
     def settle(self) -> None:
         """Waits for write-back and background work, so that they do not slow down the next workload."""

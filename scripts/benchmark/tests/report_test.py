@@ -39,6 +39,17 @@ class TargetsTest(unittest.TestCase):
         self.check("rate", 2, [failure("s3-put", "o3"), peer], (Missing.FAILED, "garage", "failed"))
         self.check("rate", 2, [own], (Missing.NOT_MEASURED, None, "not measured"))
 
+    def test_systems_that_run_together_are_compared_round_by_round(self) -> None:
+        target = Target("s3-get", "CPU", ("o3-tcp",), 1.15, "o3-secure", is_paired=True)
+        costs = {"o3-tcp": (100, 200, 400), "o3-secure": (150, 220, 500)}
+        records = [record("s3-get", s, 1, us, n) for s, rounds in costs.items() for n, us in enumerate(rounds, 1)]
+        outcome = evaluate(target, results_of(*records))
+        self.assertEqual((outcome.value, outcome.verdict), (1.25, "missed"))
+        self.assertEqual(evaluate(target, results_of(*records, failure("s3-get", "o3-tcp", 4))).verdict, "failed")
+        self.assertEqual(evaluate(target, results_of(*records[:3])).verdict, "not measured")
+        no_cpu_time = record("s3-get", "o3-tcp", 1, 0)
+        self.assertEqual(evaluate(target, results_of(no_cpu_time, records[3])).verdict, "not measured")
+
     def test_a_full_run_measures_every_target(self) -> None:
         results = complete_results()
         self.assertEqual({evaluate(target, results).verdict for target in TARGETS}, {"met", "missed"})
