@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(result.failed.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [0]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn slow_calls_time_out_only_after_enough_succeed() {
         let call = |ms: u64, succeeds: bool| {
             async move {
@@ -128,7 +128,7 @@ mod tests {
         let deadline = start + Duration::from_secs(60);
         let result =
             gather(vec![(0, call(50, true)), (1, call(60, true)), (2, call(9000, true))], 1, lag_max, deadline).await;
-        assert!((150..3000).contains(&start.elapsed().as_millis()));
+        assert_eq!(start.elapsed(), Duration::from_millis(50) + lag_max);
         assert_eq!(result.succeeded.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1]);
         assert_eq!(
             result.failed.iter().map(|(i, e)| (*i, e.code)).collect::<Vec<_>>(),

@@ -1,7 +1,7 @@
 //! A test cluster of fakes, and the invariants that every write to it must satisfy.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ozone_client::{CallContext, Client, Config, Identity, Tuning, Written};
@@ -16,8 +16,10 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{BucketAddress, BucketInfo};
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::{channel, listener};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::HANG_TIMEOUT;
 use crate::fake_datanode::FakeDatanode;
 use crate::fake_om::FakeOm;
 
@@ -30,15 +32,29 @@ pub struct Cluster {
     _shutdown: tokio_util::sync::DropGuard,
 }
 
+/// A timeout that no test reaches. An operation that waits for it fails the test after [`HANG_TIMEOUT`].
+pub const NEVER: TimeSpan = TimeSpan::hours(1);
+/// The lag after which a writer with [`lag_tuning`] drops a replica.
+pub const LAG_MAX: TimeSpan = TimeSpan::secs(2);
+
+/// Returns settings with small blocks, under which no datanode times out.
 pub fn tuning() -> Tuning {
     Tuning {
         block_size: ByteSize::kib(2048),
         chunk_size: ByteSize::kib(256),
         read_size: ByteSize::kib(512),
-        late_replica: TimeSpan::millis(300),
-        late_finish: TimeSpan::millis(300),
-        ..Tuning::default()
+        ..tuning_without_timeouts()
     }
+}
+
+/// Returns settings with the default sizes, under which no datanode times out.
+pub fn tuning_without_timeouts() -> Tuning {
+    Tuning { late_replica: NEVER, late_finish: NEVER, step_timeout: NEVER, connect_timeout: NEVER, ..Tuning::default() }
+}
+
+/// Returns settings for tests in which a writer must notice a slow or hung datanode.
+pub fn lag_tuning() -> Tuning {
+    Tuning { late_replica: LAG_MAX, late_finish: LAG_MAX, ..tuning() }
 }
 
 impl Cluster {
@@ -70,11 +86,14 @@ impl Cluster {
     /// Writes `data` in calls of `write_size` bytes, checks the result, and stores it as the fake OM's only key.
     pub async fn write(&self, data: &[u8], write_size: usize) -> Result<Written, ozone_common::Error> {
         let bucket = BucketInfo { replication: self.replication.to_owned(), ..bucket(0) };
-        let mut writer = self.client.writer(&ctx(20_000), &bucket, None)?;
-        for chunk in data.chunks(write_size.max(1)) {
-            writer.write(Bytes::copy_from_slice(chunk)).await?;
-        }
-        let written = writer.finish().await?;
+        let mut writer = self.client.writer(&ctx(NEVER.as_millis()), &bucket, None)?;
+        let writing = async move {
+            for chunk in data.chunks(write_size.max(1)) {
+                writer.write(Bytes::copy_from_slice(chunk)).await?;
+            }
+            writer.finish().await
+        };
+        let written = timeout(HANG_TIMEOUT, writing).await.expect("the write hung")?;
         self.check(data, &written);
         let mut state = self.om.state.lock();
         state.blocks = written.blocks.clone();
@@ -165,9 +184,9 @@ impl Cluster {
             0 => self.om.lookup(),
             _ => self.om.lookup_range(range.start, range.end - range.start),
         };
-        let mut reader = self.client.reader(&ctx(10_000), &BucketAddress::default(), &found, range)?;
+        let mut reader = self.client.reader(&ctx(NEVER.as_millis()), &BucketAddress::default(), &found, range)?;
         let mut bytes = Vec::new();
-        while let Some(chunk) = reader.next().await? {
+        while let Some(chunk) = timeout(HANG_TIMEOUT, reader.next()).await.expect("the read hung")? {
             assert!(!chunk.is_empty());
             bytes.extend_from_slice(&chunk);
         }
@@ -189,10 +208,11 @@ pub fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|i| (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()[6]).collect()
 }
 
+/// Polls `condition` in real time, so that the wait also works while the clock is frozen.
 pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + HANG_TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "{description}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(Instant::now() < deadline, "{description}");
+        tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(2))).await.unwrap();
     }
 }

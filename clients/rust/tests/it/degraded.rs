@@ -9,6 +9,7 @@ use ozone_client::{Tuning, Written};
 use ozone_common::ErrorCode;
 use ozone_common::config::TimeSpan;
 
+use crate::clock::with_frozen_clock;
 use crate::cluster::{Cluster, bucket, ctx, pattern, tuning};
 use crate::fake_datanode::{FakeDatanode, Fault, On};
 
@@ -17,8 +18,7 @@ const ERASURE_CODED: &str = "EC/rs-3-2-512k";
 
 /// Starts a cluster in which exclusions never expire and no datanode counts as slow on a busy machine.
 async fn start(nodes: u8, replication: &'static str) -> Cluster {
-    let (lag_max, exclude_for) = (TimeSpan::secs(5), TimeSpan::secs(600));
-    let tuning = Tuning { late_replica: lag_max, late_finish: lag_max, exclude_for, ..tuning() };
+    let tuning = Tuning { exclude_for: TimeSpan::secs(600), ..tuning() };
     let mut cluster = Cluster::start(nodes, tuning).await;
     cluster.replication = replication;
     cluster
@@ -88,17 +88,23 @@ async fn blocks_get_all_replicas_again_after_a_restart() {
     eventually("the restarted datanode is used", async || replicas().await == [3]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn outage_reports_datanode_counts_and_ends_after_restart() {
     let cluster = start(3, "RATIS/THREE").await;
     cluster.nodes[..2].iter().for_each(|node| kill(node));
-    let started = Instant::now();
-    for _ in 0..10 {
+    let assert_write_fails = async || {
         let error = cluster.write(&pattern(5000), 5000).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::InsufficientDatanodes);
         assert!(error.message.contains("needs 2 datanodes; 1 are usable"), "{error}");
-    }
-    assert!(started.elapsed() < Duration::from_secs(15), "only the first write waits, and not until its deadline");
+    };
+    // Only the first write waits, and not until its deadline.
+    assert_write_fails().await;
+    with_frozen_clock(async {
+        for _ in 0..9 {
+            assert_write_fails().await;
+        }
+    })
+    .await;
     let (ctx, bucket) = (ctx(60_000), bucket(100));
     let admit = |length| cluster.client.await_placement(&ctx, &bucket, Some(length));
     assert_eq!(admit(5000).await.unwrap_err().code, ErrorCode::InsufficientDatanodes);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -286,14 +286,16 @@ pub struct FakeDatanode {
 impl FakeDatanode {
     pub fn start(number: u8, cluster: ClusterId) -> Arc<Self> {
         // Give each datanode its own loopback address, so that no other test takes its port while it is down.
-        static STARTED: AtomicU16 = AtomicU16::new(0);
-        let [high, low] = STARTED.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        // The process ID separates tests that run in different processes.
+        static STARTED: AtomicU32 = AtomicU32::new(0);
+        let index = (std::process::id() << 6) + STARTED.fetch_add(1, Ordering::Relaxed);
+        let [_, high, middle, low] = index.to_be_bytes();
         let id = DatanodeId::from_bytes([number; 16]);
         let node = Arc::new(Self {
             id,
             address: NodeAddress {
                 datanode: Bytes::copy_from_slice(id.as_bytes()),
-                host: format!("127.7.{high}.{low}"),
+                host: format!("127.{}.{middle}.{low}", 1 + high % 254),
                 data_port: 0,
             },
             state: Arc::default(),

@@ -13,7 +13,7 @@ async fn deleting_link_does_not_empty_its_target() {
     let cluster = Cluster::start(3, tuning()).await;
     let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
     let link = BucketAddress { volume: "vol".into(), bucket: "link".into() };
-    assert!(fs.delete(&ctx(5_000), &ResolvedPath::In(link, Bytes::new()), true).await.unwrap());
+    assert!(fs.delete(&ctx(60_000), &ResolvedPath::In(link, Bytes::new()), true).await.unwrap());
 }
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn undeletable_bucket_is_not_emptied() {
     let location = ResolvedPath::In(BucketAddress { volume: "vol".into(), bucket: "kept".into() }, Bytes::new());
     for code in [ErrorCode::PermissionDenied, ErrorCode::ContainsSnapshot, ErrorCode::BucketNotEmpty] {
         cluster.om.state.lock().scripted_errors.push(code);
-        assert_eq!(fs.delete(&ctx(5_000), &location, true).await.unwrap_err().code, code);
+        assert_eq!(fs.delete(&ctx(60_000), &location, true).await.unwrap_err().code, code);
     }
 }
 
@@ -31,8 +31,8 @@ async fn undeletable_bucket_is_not_emptied() {
 #[tokio::test]
 async fn writers_do_not_share_a_lease_holder() {
     let cluster = Cluster::start(3, tuning()).await;
-    let _first = cluster.client.file_writer(&ctx(5_000), bucket(0), OpenFile::default()).await.unwrap();
-    let _second = cluster.client.file_writer(&ctx(5_000), bucket(0), OpenFile::default()).await.unwrap();
+    let _first = cluster.client.file_writer(&ctx(60_000), bucket(0), OpenFile::default()).await.unwrap();
+    let _second = cluster.client.file_writer(&ctx(60_000), bucket(0), OpenFile::default()).await.unwrap();
     let state = cluster.om.state.lock();
     assert_ne!(state.holders[0], state.holders[1]);
 }
@@ -41,6 +41,6 @@ async fn writers_do_not_share_a_lease_holder() {
 async fn rejected_truncate_closes_file_before_returning() {
     let cluster = Cluster::start(3, tuning()).await;
     let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
-    let error = fs.truncate(&ctx(5_000), &fs.find("/vol/bucket/empty").unwrap(), 1).await.unwrap_err();
+    let error = fs.truncate(&ctx(60_000), &fs.find("/vol/bucket/empty").unwrap(), 1).await.unwrap_err();
     assert_eq!((error.code, cluster.om.state.lock().closed), (ErrorCode::InvalidArgument, 1));
 }

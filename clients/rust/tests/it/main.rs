@@ -1,5 +1,6 @@
 //! Tests the client against fake datanodes and a fake OM that can inject faults.
 
+mod clock;
 mod cluster;
 mod compatibility;
 mod degraded;

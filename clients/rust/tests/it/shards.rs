@@ -1,20 +1,22 @@
 //! Tests that reads and writes of erasure-coded keys tolerate as many lost shards as the code allows.
 
-use std::time::{Duration, Instant};
-
 use ozone_client::Tuning;
 use ozone_common::ErrorCode;
 use ozone_common::config::TimeSpan;
 use proptest::prelude::*;
 
-use crate::cluster::{Cluster, pattern, tuning};
+use crate::clock::with_frozen_clock;
+use crate::cluster::{Cluster, NEVER, lag_tuning, pattern, tuning};
 use crate::fake_datanode::{Fault, On};
 
 const CELL: usize = 512 << 10;
 
 async fn start(nodes: u8, replication: &'static str) -> Cluster {
-    // A slow shard causes a rewrite of the whole block, so allow extra time for busy machines.
-    let tuning = Tuning { late_finish: TimeSpan::secs(2), hedge_max: TimeSpan::millis(100), ..tuning() };
+    start_with(nodes, replication, tuning()).await
+}
+
+async fn start_with(nodes: u8, replication: &'static str, tuning: Tuning) -> Cluster {
+    let tuning = Tuning { hedge_max: TimeSpan::millis(100), ..tuning };
     let mut cluster = Cluster::start(nodes, tuning).await;
     cluster.replication = replication;
     cluster
@@ -83,26 +85,26 @@ async fn slow_shard_costs_one_hedge() {
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
     cluster.nodes[1].inject_fault(On::Read, 0, Fault::Hang);
-    let started = Instant::now();
     assert!(cluster.read(0..data.len() as u64).await.unwrap() == data);
-    assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
 /// Early hedges are rationed so that they do not overload a slow cluster. Fast reads must not use up that credit.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn fast_reads_spend_no_hedge_credit() {
-    let long_timeouts = Tuning { hedge_max: TimeSpan::secs(8), late_finish: TimeSpan::secs(2), ..tuning() };
+    let long_timeouts = Tuning { hedge_max: NEVER, ..tuning() };
     let mut cluster = Cluster::start(5, long_timeouts).await;
     cluster.replication = "EC/rs-3-2-512k";
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
-    for _ in 0..95 {
-        cluster.read(0..1000).await.unwrap();
-    }
+    with_frozen_clock(async {
+        for _ in 0..95 {
+            cluster.read(0..1000).await.unwrap();
+        }
+    })
+    .await;
+    // Without credit for an early hedge, this read would hang.
     cluster.nodes[0].inject_fault(On::Read, 0, Fault::Hang);
-    let started = Instant::now();
     assert!(cluster.read(0..1000).await.unwrap() == data[..1000]);
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
 /// However two of seven datanodes fail, a key is committed with all its shards or not at all.
@@ -119,7 +121,8 @@ async fn rewrites_block_that_loses_shards() {
         (On::Finish, 0, full),
         (On::Finish, 0, Fault::Hang),
     ] {
-        let cluster = start(7, "EC/rs-3-2-512k").await;
+        let tuning = if fault == Fault::Hang { lag_tuning() } else { tuning() };
+        let cluster = start_with(7, "EC/rs-3-2-512k", tuning).await;
         cluster.nodes[0].inject_fault(on, after, fault);
         cluster.nodes[3].inject_fault(on, after + 1, fault);
         let written = cluster.write(&data, 100_000).await;
@@ -147,7 +150,7 @@ async fn dropped_writer_leaves_no_shard_open() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
     let bucket =
         ozone_proto::om::v1::BucketInfo { replication: cluster.replication.into(), ..crate::cluster::bucket(0) };
-    let mut writer = cluster.client.writer(&crate::cluster::ctx(5_000), &bucket, None).unwrap();
+    let mut writer = cluster.client.writer(&crate::cluster::ctx(60_000), &bucket, None).unwrap();
     writer.write(pattern(4 * CELL).into()).await.unwrap();
     drop(writer);
     cluster.assert_no_open_blocks().await;

@@ -5,17 +5,17 @@ use ozone_client::flow::NARROW;
 use ozone_client::{KeyReader, Tuning};
 use ozone_common::ErrorCode;
 use ozone_common::checksum::windows;
-use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_common::config::ByteSize;
 use ozone_proto::om::v1::{BucketAddress, BucketInfo};
 
-use crate::cluster::{Cluster, bucket, ctx, pattern, wait_until};
+use crate::cluster::{Cluster, LAG_MAX, bucket, ctx, pattern, tuning_without_timeouts, wait_until};
 use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
 const ERASURE_CODED: &str = "EC/rs-3-2-1024k";
 
 async fn start(replication: &'static str) -> Cluster {
-    let mut cluster = Cluster::start(5, Tuning { block_size: ByteSize::mib(9), ..Tuning::default() }).await;
+    let mut cluster = Cluster::start(5, Tuning { block_size: ByteSize::mib(9), ..tuning_without_timeouts() }).await;
     cluster.replication = replication;
     cluster
 }
@@ -113,9 +113,9 @@ async fn paused_reader_of_short_file_with_many_blocks_outlives_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn narrow_writer_waits_for_slow_replica() {
-    let tuning = Tuning { late_finish: TimeSpan::secs(20), ..Tuning::default() };
+    let tuning = Tuning { late_replica: LAG_MAX, ..tuning_without_timeouts() };
     let (cluster, data) = (Cluster::start(3, tuning).await, pattern(300_000));
-    cluster.nodes[0].inject_fault(On::Chunk, 0, Fault::Slow(1_500));
+    cluster.nodes[0].inject_fault(On::Chunk, 0, Fault::Slow(LAG_MAX.as_millis() + 500));
     let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     writer.set_narrow(true).await.unwrap();
     writer.write(Bytes::copy_from_slice(&data)).await.unwrap();

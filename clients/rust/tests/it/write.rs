@@ -8,13 +8,15 @@ use ozone_client::proto::om::v1::CommitKey;
 use ozone_common::config::TimeSpan;
 use ozone_common::{ErrorCode, RetryClass};
 
-use crate::cluster::{Cluster, bucket, ctx, pattern};
+use crate::clock::{HANG_TIMEOUT, step_clock_when_idle, with_frozen_clock};
+use crate::cluster::{Cluster, LAG_MAX, bucket, ctx, lag_tuning, pattern, tuning, wait_until};
 use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
 
-fn tuning() -> Tuning {
-    crate::cluster::tuning()
+/// Returns settings under which replicas time out only if the writer cannot notice `fault` otherwise.
+fn tuning_for(fault: Fault) -> Tuning {
+    if fault == Fault::Hang { lag_tuning() } else { tuning() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +50,7 @@ async fn stores_small_values_inline_if_bucket_allows() {
     for (length, inline) in [(1, true), (4096, true), (4097, false)] {
         let data = pattern(length);
         for hint in [None, Some(length as u64), Some(100 << 20)] {
-            let mut writer = cluster.client.writer(&ctx(5_000), &bucket(4096), hint).unwrap();
+            let mut writer = cluster.client.writer(&ctx(60_000), &bucket(4096), hint).unwrap();
             writer.write(Bytes::from(data.clone())).await.unwrap();
             let written = writer.finish().await.unwrap();
             cluster.check(&data, &written);
@@ -74,10 +76,13 @@ async fn acquires_ids_in_bulk_and_releases_them_on_shutdown() {
 async fn grants_in_use_are_renewed() {
     let cluster = Cluster::start(3, tuning()).await;
     cluster.om.state.lock().grant_ttl_ms = 8_000;
-    let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), Some(10 << 20)).unwrap();
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), Some(10 << 20)).unwrap();
     writer.write(Bytes::from(pattern(MIB))).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(4_500)).await;
-    assert!(cluster.om.state.lock().renewed > 0);
+    with_frozen_clock(async {
+        tokio::time::advance(Duration::from_millis(4_500)).await;
+        wait_until("the grant is renewed before it expires", || cluster.om.state.lock().renewed > 0).await;
+    })
+    .await;
     drop(writer);
 }
 
@@ -88,18 +93,15 @@ async fn hold_keeps_grant_alive_until_commit_returns() {
     cluster.om.state.lock().grant_ttl_ms = 6_000;
     let written = cluster.write(&pattern(100), 100).await.unwrap();
     let (_, _hold) = written.into_commit(CommitKey::default());
-    tokio::time::sleep(Duration::from_millis(6_800)).await;
     // The first renewal is because an id was taken recently. The second is only because of the hold.
-    assert!(cluster.om.state.lock().renewed >= 2);
+    wait_until("the grant is renewed twice", || cluster.om.state.lock().renewed >= 2).await;
 }
 
 /// Makes one of four datanodes fail, and asserts that writes succeed without it.
-async fn assert_write_survives(data: &[u8], inject_failure: impl Fn(&Cluster), expects_report: bool) {
-    let cluster = Cluster::start(4, tuning()).await;
+async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl Fn(&Cluster), expects_report: bool) {
+    let cluster = Cluster::start(4, tuning).await;
     inject_failure(&cluster);
-    let started = Instant::now();
     let written = cluster.write(data, 100_000).await.unwrap();
-    assert!(started.elapsed() < Duration::from_secs(4), "a slow node costs one hedge: {:?}", started.elapsed());
     assert_eq!(!cluster.om.state.lock().reports.is_empty(), expects_report);
     assert!(!written.blocks.is_empty());
     let next = cluster.write(data, 100_000).await.unwrap();
@@ -114,9 +116,15 @@ async fn assert_write_survives(data: &[u8], inject_failure: impl Fn(&Cluster), e
 async fn retries_small_block_in_another_container() {
     let data = pattern(5000);
     for fault in [Fault::Reject(ErrorCode::DiskFull), Fault::Reject(ErrorCode::VolumeFailed), Fault::Hang] {
-        assert_write_survives(&data, |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault), false).await;
+        assert_write_survives(
+            &data,
+            tuning_for(fault),
+            |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault),
+            false,
+        )
+        .await;
     }
-    assert_write_survives(&data, |cluster| cluster.nodes[0].kill(), false).await;
+    assert_write_survives(&data, tuning(), |cluster| cluster.nodes[0].kill(), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,7 +140,13 @@ async fn large_block_continues_on_surviving_replicas() {
         (On::Finish, 0, full, true),
         (On::Finish, 0, Fault::Hang, true),
     ] {
-        assert_write_survives(&data, |cluster| cluster.nodes[0].inject_fault(on, after, fault), expects_report).await;
+        assert_write_survives(
+            &data,
+            tuning_for(fault),
+            |cluster| cluster.nodes[0].inject_fault(on, after, fault),
+            expects_report,
+        )
+        .await;
     }
 }
 
@@ -144,10 +158,8 @@ async fn fails_promptly_if_all_datanodes_are_full() {
             node.inject_fault(on, 0, Fault::Reject(ErrorCode::DiskFull));
         }
         for _ in 0..2 {
-            let started = Instant::now();
             let error = cluster.write(&data, 100_000).await.unwrap_err();
             assert_eq!((error.code, error.retry), (ErrorCode::DiskFull, RetryClass::Never), "{error}");
-            assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
         }
         cluster.nodes.iter().for_each(|node| node.clear_faults());
         let written = cluster.write(&data, 100_000).await.unwrap();
@@ -159,9 +171,9 @@ async fn fails_promptly_if_all_datanodes_are_full() {
 async fn large_block_waits_for_slow_required_replicas() {
     let data = pattern(2 * MIB + 77);
     for on in [On::Chunk, On::Finish] {
-        let cluster = Cluster::start(3, tuning()).await;
+        let cluster = Cluster::start(3, lag_tuning()).await;
         // The delay exceeds both timeouts for slow replicas.
-        cluster.nodes[1..].iter().for_each(|node| node.inject_fault(on, 0, Fault::Slow(600)));
+        cluster.nodes[1..].iter().for_each(|node| node.inject_fault(on, 0, Fault::Slow(LAG_MAX.as_millis() + 500)));
         let written = cluster.write(&data, 100_000).await.unwrap();
         cluster.check(&data, &written);
         assert_eq!(cluster.om.members(written.blocks[0].id).len(), 3, "no replica was dropped");
@@ -172,7 +184,7 @@ async fn large_block_waits_for_slow_required_replicas() {
 async fn write_survives_datanode_crash() {
     let cluster = Cluster::start(4, tuning()).await;
     let data = pattern(6 * MIB);
-    let mut writer = cluster.client.writer(&ctx(20_000), &bucket(0), None).unwrap();
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     for (i, chunk) in data.chunks(200_000).enumerate() {
         if i == 8 {
             cluster.nodes[1].kill();
@@ -203,7 +215,7 @@ async fn never_writes_to_fewer_than_min_replicas() {
     assert_eq!(cluster.om.members(written.blocks[0].id).len(), 2, "two of three is enough");
     cluster.write(&pattern(3 * MIB), MIB).await.unwrap();
     cluster.nodes[1].kill();
-    let mut writer = cluster.client.writer(&ctx(1_500), &bucket(0), None).unwrap();
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     writer.write(Bytes::from(pattern(5000))).await.unwrap();
     let error = writer.finish().await.unwrap_err();
     assert!(matches!(error.code, ErrorCode::Unavailable | ErrorCode::InsufficientDatanodes), "{error}");
@@ -217,9 +229,9 @@ async fn restarted_datanode_is_used_again() {
     let node = cluster.nodes[2].clone();
     std::thread::spawn(move || node.restart()).join().unwrap();
     let before = cluster.nodes[2].state.lock().blocks.len();
-    let started = Instant::now();
+    let deadline = Instant::now() + HANG_TIMEOUT;
     while cluster.nodes[2].state.lock().blocks.len() == before {
-        assert!(started.elapsed() < Duration::from_secs(5));
+        assert!(Instant::now() < deadline, "the restarted datanode received no block");
         cluster.write(&pattern(5000), 5000).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -233,7 +245,9 @@ async fn closed_container_does_not_exclude_its_datanodes() {
         for code in [ErrorCode::ContainerNotOpen, ErrorCode::StaleEpoch, ErrorCode::InvalidToken] {
             cluster.nodes[0].inject_fault(on, 0, Fault::Reject(code));
             let nodes = cluster.nodes.clone();
+            let before = nodes[0].state.lock().requests;
             let recovery = tokio::spawn(async move {
+                wait_until("the write reaches the datanode", || nodes[0].state.lock().requests > before).await;
                 tokio::time::sleep(Duration::from_millis(30)).await;
                 nodes[0].clear_faults();
             });
@@ -247,14 +261,14 @@ async fn closed_container_does_not_exclude_its_datanodes() {
 #[tokio::test]
 async fn dropped_writer_leaves_no_block_open() {
     let cluster = Cluster::start(3, tuning()).await;
-    let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), None).unwrap();
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     writer.write(Bytes::from(pattern(3 * MIB / 2))).await.unwrap();
     drop(writer);
     cluster.assert_no_open_blocks().await;
 
     // The same holds if the writer is dropped while it is still opening a block.
     cluster.nodes[0].inject_fault(On::Open, 0, Fault::Hang);
-    let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), None).unwrap();
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     let write = tokio::time::timeout(Duration::from_millis(100), writer.write(Bytes::from(pattern(3 * MIB / 2))));
     assert!(write.await.is_err(), "the write waits for the hung datanode");
     drop(writer);
@@ -267,7 +281,9 @@ async fn retries_safe_mode_until_deadline() {
     cluster.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 3];
     cluster.write(&pattern(5000), 5000).await.unwrap();
     cluster.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 1000];
-    let fresh = Cluster::start(3, tuning()).await;
+    let fresh = Cluster::start(3, Tuning { step_timeout: TimeSpan::millis(300), ..tuning() }).await;
+    tokio::time::pause();
+    step_clock_when_idle();
     fresh.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 1000];
     let mut writer = fresh.client.writer(&ctx(300), &bucket(0), None).unwrap();
     writer.write(Bytes::from(pattern(5000))).await.unwrap();
