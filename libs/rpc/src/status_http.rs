@@ -141,8 +141,11 @@ mod tests {
         text
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn serves_only_metrics_and_health() {
+        // A blocking task keeps the paused clock from advancing, so no timeout fires unless the test hangs for 60 s.
+        let (_running, finished) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(60)));
         let reasons = Arc::new(Mutex::new(vec!["safe mode: 1 of 3 datanodes".to_owned(), "no leader".to_owned()]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -186,6 +189,6 @@ mod tests {
         idle.write_all(b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
         idle.read_u8().await.unwrap();
         shutdown.cancel();
-        tokio::time::timeout(Duration::from_secs(5), server).await.expect("the server stops").unwrap();
+        tokio::time::timeout(HEADER_TIMEOUT / 2, server).await.expect("the server stops").unwrap();
     }
 }

@@ -30,8 +30,12 @@ fn target(port: u16) -> Target {
 }
 
 fn client() -> DataClient {
+    client_with_timeout(Duration::from_secs(240))
+}
+
+fn client_with_timeout(connect_timeout: Duration) -> DataClient {
     // The attempt to use the local transport gets a quarter of this timeout.
-    let options = DataOptions { connect_timeout: Duration::from_secs(2), ..DataOptions::default() };
+    let options = DataOptions { connect_timeout, ..DataOptions::default() };
     DataClient::new(Some(ClusterId::from_bytes(CLUSTER)), ClientId::from_bytes([5; 16]), options)
 }
 
@@ -44,8 +48,22 @@ fn data() -> Response {
     Response { error: None, op: Some(response::Op::ReadData(ReadData::default())) }
 }
 
+/// Makes Tokio's paused clock advance by 1 ms each time the runtime is idle, and no faster than real time.
+///
+/// Time spent computing or waiting for a CPU does not count, so timeouts do not depend on the machine's speed. Small
+/// steps keep the clock from jumping to a deadline while bytes are in a socket. Both peers must run on this runtime.
+fn step_clock_when_idle() {
+    const STEP: Duration = Duration::from_millis(1);
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(STEP).await;
+            std::thread::sleep(STEP);
+        }
+    });
+}
+
 fn deadline() -> Instant {
-    Instant::now() + Duration::from_secs(10)
+    Instant::now() + Duration::from_secs(60)
 }
 
 fn hello(datanode: [u8; 16], local: Option<LocalSocket>) -> Hello {
@@ -106,8 +124,9 @@ fn serve_local_socket<F: Future<Output = ()> + Send + 'static>(
     local
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn falls_back_to_tcp_if_local_transport_fails() {
+    step_clock_when_idle();
     let valid = serve_local_socket(|socket| async move {
         let _memory = local::accept(&socket).await.unwrap();
         run_fake_datanode(socket, hello(DATANODE, None), |_| panic!("unexpected request")).await;
@@ -135,8 +154,9 @@ async fn falls_back_to_tcp_if_local_transport_fails() {
     ];
     for (case, local) in cases {
         let target = datanode_advertising(local).await;
+        let client = client_with_timeout(Duration::from_secs(2));
         let (_, payload) =
-            client().call(&target, ConnectionClass::Bulk, &read(0, 1), Bytes::new(), deadline()).await.unwrap();
+            client.call(&target, ConnectionClass::Bulk, &read(0, 1), Bytes::new(), deadline()).await.unwrap();
         assert_eq!(payload[..], *b"tcp", "{case}");
     }
 }

@@ -21,6 +21,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::step_clock_when_idle;
+
 const CHUNK_BYTES: usize = 100_000;
 
 /// A fake datanode that echoes a put's payload, and serves a read with chunks filled with the low byte of its offset.
@@ -130,7 +132,11 @@ enum Transport {
 
 impl Transport {
     fn options(self) -> DataOptions {
-        DataOptions { local: self == Self::SameHost, ..DataOptions::default() }
+        DataOptions {
+            local: self == Self::SameHost,
+            connect_timeout: Duration::from_secs(240),
+            ..DataOptions::default()
+        }
     }
 }
 
@@ -140,11 +146,16 @@ fn client(transport: Transport) -> DataClient {
 
 /// Runs each test over both transports, which must give the same guarantees.
 macro_rules! test_both_transports {
-    ($($name:ident)*) => {
+    (real_clock: [$($name:ident)*] paused_clock: [$($paused:ident)*]) => {
         mod over_tcp {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() {
                 super::$name(super::Transport::Tcp).await;
+            })*
+            $(#[tokio::test(start_paused = true)]
+            async fn $paused() {
+                super::step_clock_when_idle();
+                super::$paused(super::Transport::Tcp).await;
             })*
         }
         mod same_host {
@@ -152,22 +163,31 @@ macro_rules! test_both_transports {
             async fn $name() {
                 super::$name(super::Transport::SameHost).await;
             })*
+            $(#[tokio::test(start_paused = true)]
+            async fn $paused() {
+                super::step_clock_when_idle();
+                super::$paused(super::Transport::SameHost).await;
+            })*
         }
     };
 }
 
 test_both_transports! {
-    many_calls_of_all_sizes_share_a_connection
-    streams_arrive_in_order_under_back_pressure
-    errors_affect_only_their_own_call
-    closes_unresponsive_connection_at_deadline
-    server_stops_reading_at_its_limit
-    credit_limits_bytes_in_flight
-    rejects_wrong_cluster_or_datanode
-    closes_connection_on_invalid_input
-    shutdown_finishes_requests_in_progress
-    dropping_the_pool_closes_its_connections
-    reconnects_after_datanode_restart
+    real_clock: [
+        many_calls_of_all_sizes_share_a_connection
+        streams_arrive_in_order_under_back_pressure
+        errors_affect_only_their_own_call
+        server_stops_reading_at_its_limit
+        credit_limits_bytes_in_flight
+        rejects_wrong_cluster_or_datanode
+        dropping_the_pool_closes_its_connections
+        reconnects_after_datanode_restart
+    ]
+    paused_clock: [
+        closes_unresponsive_connection_at_deadline
+        closes_connection_on_invalid_input
+        shutdown_finishes_requests_in_progress
+    ]
 }
 
 fn put(block: u64) -> Request {
@@ -185,7 +205,7 @@ fn deadline_in(ms: u64) -> Instant {
 }
 
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let deadline = deadline_in(5_000);
+    let deadline = deadline_in(60_000);
     while !condition() {
         assert!(Instant::now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -201,7 +221,7 @@ async fn many_calls_of_all_sizes_share_a_connection(transport: Transport) {
             let payload = Bytes::from(vec![i as u8; size]);
             let block = if i % 5 == 0 { FROM_THREAD } else { 100 };
             let (response, echoed) = client
-                .call(&target, ConnectionClass::Small, &put(block), payload.clone(), deadline_in(20_000))
+                .call(&target, ConnectionClass::Small, &put(block), payload.clone(), deadline_in(60_000))
                 .await
                 .unwrap();
             assert_eq!(response, done());
@@ -214,13 +234,13 @@ async fn many_calls_of_all_sizes_share_a_connection(transport: Transport) {
 
 async fn streams_arrive_in_order_under_back_pressure(transport: Transport) {
     let (node, client) = (node(|config| config.queued_bytes_max = 300_000).await, client(transport));
-    let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(5_000)).await.unwrap();
+    let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(60_000)).await.unwrap();
     let streams = (0..8_u64).map(|i| {
         let connection = connection.clone();
         async move {
             let length = 3_000_000 + i as usize;
             let mut stream =
-                connection.stream(&read(7, i, length as u64), Bytes::new(), length, deadline_in(20_000)).await.unwrap();
+                connection.stream(&read(7, i, length as u64), Bytes::new(), length, deadline_in(60_000)).await.unwrap();
             let (mut offset, mut total) = (i, 0);
             while let Some((response, payload)) = stream.next().await.unwrap() {
                 let Some(response::Op::ReadData(data)) = response.op else { panic!("{response:?}") };
@@ -236,25 +256,25 @@ async fn streams_arrive_in_order_under_back_pressure(transport: Transport) {
     futures::future::join_all(streams).await;
     // Dropping a stream midway must not affect other calls.
     let mut stream =
-        connection.stream(&read(7, 0, 3_000_000), Bytes::new(), 3_000_000, deadline_in(5_000)).await.unwrap();
+        connection.stream(&read(7, 0, 3_000_000), Bytes::new(), 3_000_000, deadline_in(60_000)).await.unwrap();
     stream.next().await.unwrap();
     drop(stream);
-    connection.call(&put(100), Bytes::new(), deadline_in(5_000)).await.unwrap();
+    connection.call(&put(100), Bytes::new(), deadline_in(60_000)).await.unwrap();
 }
 
 async fn errors_affect_only_their_own_call(transport: Transport) {
     let (node, client) = (node(|_| {}).await, client(transport));
     let call = async |block| {
         let outcome =
-            client.call(&node.target, ConnectionClass::Small, &put(block), Bytes::new(), deadline_in(2_000)).await;
+            client.call(&node.target, ConnectionClass::Small, &put(block), Bytes::new(), deadline_in(60_000)).await;
         outcome.map(|_| ()).map_err(|error| error.code)
     };
     assert_eq!(call(REJECT).await, Err(ErrorCode::DiskFull));
     assert_eq!(call(DROP).await, Err(ErrorCode::Internal));
     assert_eq!(call(100).await, Ok(()));
-    let connection = client.connection(&node.target, ConnectionClass::Small, deadline_in(1_000)).await.unwrap();
+    let connection = client.connection(&node.target, ConnectionClass::Small, deadline_in(60_000)).await.unwrap();
     let mut stream =
-        connection.stream(&read(OVERLONG_READ, 0, 10), Bytes::new(), 10, deadline_in(2_000)).await.unwrap();
+        connection.stream(&read(OVERLONG_READ, 0, 10), Bytes::new(), 10, deadline_in(60_000)).await.unwrap();
     assert_eq!(stream.next().await.unwrap_err().code, ErrorCode::Unavailable, "more bytes than were requested");
     assert!(connection.is_closed());
     assert_eq!(call(100).await, Ok(()), "on a new connection");
@@ -290,7 +310,7 @@ async fn server_stops_reading_at_its_limit(transport: Transport) {
         .map(|_| {
             let (client, target, payload) = (client.clone(), node.target.clone(), payload.clone());
             tokio::spawn(async move {
-                client.call(&target, ConnectionClass::Bulk, &put(HOLD), payload, deadline_in(10_000)).await
+                client.call(&target, ConnectionClass::Bulk, &put(HOLD), payload, deadline_in(60_000)).await
             })
         })
         .collect();
@@ -313,10 +333,10 @@ async fn credit_limits_bytes_in_flight(transport: Transport) {
     let node = node(|_| {}).await;
     let options = DataOptions { credit_bytes: 1_000_000, ..transport.options() };
     let client = DataClient::new(None, ClientId::from_bytes([5; 16]), options);
-    let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(1_000)).await.unwrap();
+    let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(60_000)).await.unwrap();
     let held = tokio::spawn({
         let connection = connection.clone();
-        async move { connection.call(&put(HOLD), Bytes::from(vec![0; 900_000]), deadline_in(5_000)).await }
+        async move { connection.call(&put(HOLD), Bytes::from(vec![0; 900_000]), deadline_in(60_000)).await }
     });
     wait_until("the call arrives", || node.fake.held.lock().len() == 1).await;
     let error = connection.call(&put(100), Bytes::from(vec![0; 200_000]), deadline_in(50)).await.unwrap_err();
@@ -324,7 +344,7 @@ async fn credit_limits_bytes_in_flight(transport: Transport) {
     let reply = node.fake.held.lock().pop().unwrap();
     reply.finish(&done(), Bytes::new());
     held.await.unwrap().unwrap();
-    connection.call(&put(100), Bytes::from(vec![0; 900_000]), deadline_in(5_000)).await.unwrap();
+    connection.call(&put(100), Bytes::from(vec![0; 900_000]), deadline_in(60_000)).await.unwrap();
 }
 
 async fn rejects_wrong_cluster_or_datanode(transport: Transport) {
@@ -332,18 +352,21 @@ async fn rejects_wrong_cluster_or_datanode(transport: Transport) {
     let foreign_client =
         DataClient::new(Some(ClusterId::from_bytes([2; 16])), ClientId::from_bytes([5; 16]), transport.options());
     let error = foreign_client
-        .connection(&node.target, ConnectionClass::Small, deadline_in(5_000))
+        .connection(&node.target, ConnectionClass::Small, deadline_in(60_000))
         .await
         .map(|_| ())
         .unwrap_err();
     assert!(error.message.contains("belongs to cluster"), "{error}");
     let other = Target { datanode: DatanodeId::from_bytes([8; 16]), ..node.target.clone() };
-    let error =
-        client(transport).connection(&other, ConnectionClass::Small, deadline_in(5_000)).await.map(|_| ()).unwrap_err();
+    let error = client(transport)
+        .connection(&other, ConnectionClass::Small, deadline_in(60_000))
+        .await
+        .map(|_| ())
+        .unwrap_err();
     assert!(error.message.contains("this is datanode 09090909"), "{error}");
     let closed_port = Target { port: 1, ..node.target.clone() };
     let error = client(transport)
-        .connection(&closed_port, ConnectionClass::Small, deadline_in(5_000))
+        .connection(&closed_port, ConnectionClass::Small, deadline_in(60_000))
         .await
         .map(|_| ())
         .unwrap_err();
@@ -387,7 +410,7 @@ async fn shutdown_finishes_requests_in_progress(transport: Transport) {
 
 async fn dropping_the_pool_closes_its_connections(transport: Transport) {
     let (node, client) = (node(|_| {}).await, client(transport));
-    client.call(&node.target, ConnectionClass::Small, &put(100), Bytes::new(), deadline_in(5_000)).await.unwrap();
+    client.call(&node.target, ConnectionClass::Small, &put(100), Bytes::new(), deadline_in(60_000)).await.unwrap();
     drop(client);
     wait_until("the server sees the disconnect", || node.fake.closed.load(Ordering::SeqCst) == 1).await;
 }
@@ -400,9 +423,9 @@ async fn reconnects_after_datanode_restart(transport: Transport) {
     let (mut retained, mut failed) = (Vec::new(), 0);
     for round in 0..6_u64 {
         // In every other round, the datanode is killed in the middle of the read and restarted before the next one.
-        let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(5_000)).await.unwrap();
+        let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(60_000)).await.unwrap();
         let request = read(if round % 2 == 0 { STALLED_READ } else { 7 }, round, length as u64);
-        let mut stream = connection.stream(&request, Bytes::new(), length, deadline_in(5_000)).await.unwrap();
+        let mut stream = connection.stream(&request, Bytes::new(), length, deadline_in(60_000)).await.unwrap();
         retained.push((round, stream.next().await.unwrap().unwrap().1));
         if round % 2 == 0 {
             node.task.abort();

@@ -24,6 +24,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::step_clock_when_idle;
+
 const SERVICE: &str = "om.Sessions";
 
 fn secret() -> Credentials {
@@ -130,20 +132,20 @@ async fn concurrent_calls_get_their_own_replies() {
     let calls = (0..2000).map(|i| {
         let session = session.clone();
         async move {
-            let mut options = options(10_000);
+            let mut options = options(60_000);
             options.user = Some("ann".into());
             let reply = session.call(format!("n{i}").into(), &options).await.unwrap();
             assert_eq!(reply, format!("ann|req|n{i}"));
         }
     });
     futures::future::join_all(calls).await;
-    session.call("last".into(), &options(10_000)).await.unwrap();
+    session.call("last".into(), &options(60_000)).await.unwrap();
     assert_eq!(server.fake.executed.load(Ordering::SeqCst), 2001);
     assert_eq!(*server.fake.lowest.lock(), 2001, "all earlier calls have completed");
     let big = Bytes::from(vec![b'x'; 3 << 20]);
-    let reply = session.call(big.clone(), &options(10_000)).await.unwrap();
+    let reply = session.call(big.clone(), &options(60_000)).await.unwrap();
     assert_eq!(reply.len(), big.len() + "|req|".len());
-    assert_eq!(session.call(vec![0; 16 << 20].into(), &options(10_000)).await.unwrap_err().code, ErrorCode::TooLarge);
+    assert_eq!(session.call(vec![0; 16 << 20].into(), &options(60_000)).await.unwrap_err().code, ErrorCode::TooLarge);
 }
 
 /// Starts a proxy to `target`. Notifying the returned handle breaks all its current connections.
@@ -168,8 +170,9 @@ async fn proxy(target: String) -> (String, Arc<tokio::sync::Notify>) {
     (address, cut)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn resends_calls_with_same_sequence_after_disconnect() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     server.fake.delay_ms.store(30, Ordering::SeqCst);
     let (address, cut) = proxy(server.address.clone()).await;
@@ -181,7 +184,9 @@ async fn resends_calls_with_same_sequence_after_disconnect() {
             async move { session.call(format!("{round}.{i}").into(), &options(10_000)).await.unwrap() }
         }));
         let (replies, ()) = tokio::join!(calls, async {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            while server.fake.executed.load(Ordering::SeqCst) <= 1 + 20 * round {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             cut.notify_waiters();
         });
         assert_eq!(replies.len(), 20);
@@ -190,8 +195,9 @@ async fn resends_calls_with_same_sequence_after_disconnect() {
     assert!(server.fake.repeated.load(Ordering::SeqCst) > 0, "connections were cut while calls were in flight");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn resent_call_keeps_its_sequence_when_server_is_overloaded() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     let (address, cut) = proxy(server.address.clone()).await;
     let session = client(&[&address], gateway());
@@ -213,8 +219,9 @@ async fn resent_call_keeps_its_sequence_when_server_is_overloaded() {
     assert_eq!(session.call("y".into(), &options(10_000)).await.unwrap_err().code, ErrorCode::Overloaded);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follows_leader_hints_and_skips_dead_addresses() {
+    step_clock_when_idle();
     let (follower, leader) = (serve(|_| {}).await, serve(|_| {}).await);
     *follower.fake.leader.lock() = Some(leader.address.clone());
     let session = client(&["127.0.0.1:1", &follower.address], gateway());
@@ -227,8 +234,9 @@ async fn follows_leader_hints_and_skips_dead_addresses() {
     assert_eq!(follower.fake.executed.load(Ordering::SeqCst), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn finds_leader_despite_hints_to_dead_leader() {
+    step_clock_when_idle();
     let (dead, lagging, leader) = (serve(|_| {}).await, serve(|_| {}).await, serve(|_| {}).await);
     let session = client(&[&dead.address, &lagging.address, &leader.address], gateway());
     session.call("x".into(), &options(10_000)).await.unwrap();
@@ -242,8 +250,9 @@ async fn finds_leader_despite_hints_to_dead_leader() {
     assert_eq!(leader.fake.executed.load(Ordering::SeqCst), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fails_over_from_unresponsive_member() {
+    step_clock_when_idle();
     let (frozen, leader) = (serve(|_| {}).await, serve(|_| {}).await);
     let (address, stop) = freezable_proxy(frozen.address.clone()).await;
     let session = client(&[&address, &leader.address], gateway());
@@ -288,8 +297,9 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, stopped: Arc<A
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timeout_error_names_the_addresses() {
+    step_clock_when_idle();
     let session = client(&["127.0.0.1:1", "127.0.0.1:2"], gateway());
     let started = Instant::now();
     let error = session.call("x".into(), &options(200)).await.unwrap_err();
@@ -307,8 +317,9 @@ async fn timeout_error_names_the_addresses() {
     assert_eq!(session.call("x".into(), &options(5_000)).await.unwrap(), "|req|x", "other calls still succeed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_calls_beyond_the_server_limit() {
+    step_clock_when_idle();
     let server = serve(|config| config.calls_max = 4).await;
     server.fake.hang.store(true, Ordering::SeqCst);
     let session = client(&[&server.address], gateway());
@@ -330,8 +341,9 @@ async fn rejects_calls_beyond_the_server_limit() {
     assert_eq!(reply.await.expect("capacity becomes available"), "|req|x");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn outstanding_call_limits_the_sequence_span() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     server.fake.hang.store(true, Ordering::SeqCst);
     let low_limit = SessionOptions { calls_max: 2, ..SessionOptions::default() };
@@ -352,8 +364,9 @@ async fn outstanding_call_limits_the_sequence_span() {
     assert!(hung.await.unwrap().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_invalid_credentials_immediately() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     let wrong = Credentials::from(ClusterSecret::new(secret().cluster, [8; 32]));
     let other = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([2; 16]), [7; 32]));
@@ -376,8 +389,9 @@ async fn rejects_invalid_credentials_immediately() {
     assert_eq!(user.call("x".into(), &options(30_000)).await.unwrap_err().code, ErrorCode::Unauthenticated);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renews_expired_session() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     let session = client(&[&server.address], gateway());
     session.call("x".into(), &options(5_000)).await.unwrap();
@@ -393,8 +407,9 @@ async fn renews_expired_session() {
     assert_eq!(server.fake.executed.load(Ordering::SeqCst), 11);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_lets_calls_in_progress_finish() {
+    step_clock_when_idle();
     let server = serve(|_| {}).await;
     server.fake.delay_ms.store(200, Ordering::SeqCst);
     let session = client(&[&server.address], gateway());
@@ -412,8 +427,9 @@ async fn shutdown_lets_calls_in_progress_finish() {
     assert_eq!(session.call("y".into(), &options(200)).await.unwrap_err().code, ErrorCode::Unavailable);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_follows_the_published_members_unless_it_is_for_one_member() {
+    step_clock_when_idle();
     let credentials = secret();
     let (seed, successor) = (serve(|config| config.credentials = credentials.clone()).await, serve(|_| {}).await);
     let own = secret();
