@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::config::TimeSpan;
-use ozone_common::env::{Env, RealDisk};
+use ozone_common::env::{Env, ManualClock, RealDisk};
 use ozone_common::id::{ClusterId, ContainerId, DatanodeId};
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode};
@@ -27,7 +27,12 @@ use crate::log_test::LocalLog;
 use crate::scm::Scm;
 use crate::server::{self, Handle};
 use crate::tables::deleted_block;
-use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, wait_until};
+use crate::test_support::{Caller, DEADLINE, empty_report, open, registration, secret, wait_until};
+
+/// Returns settings under which a datanode stays healthy without heartbeats, however long the test takes.
+fn config() -> Config {
+    Config { stale_after: TimeSpan::mins(10), dead_after: TimeSpan::mins(20), ..crate::test_support::config() }
+}
 
 struct RunningScm {
     handle: Handle,
@@ -37,6 +42,10 @@ struct RunningScm {
 }
 
 async fn start(config: Config, store: Option<MemStore>) -> RunningScm {
+    start_with_env(config, store, Env::system()).await
+}
+
+async fn start_with_env(config: Config, store: Option<MemStore>, env: Env) -> RunningScm {
     let wakeups = Arc::new(Wakeups::default());
     let log = match store {
         Some(store) => LocalLog::with_store(store, wakeups.clone()),
@@ -46,7 +55,7 @@ async fn start(config: Config, store: Option<MemStore>) -> RunningScm {
     let shutdown = CancellationToken::new();
     let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
     let (log, stop) = (Arc::new(log), shutdown.clone());
-    let served = server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, stop);
+    let served = server::serve(config, secret(), env, listeners, None, log, wakeups, None, stop);
     let (handle, scm) = served.await.unwrap();
     RunningScm { handle, scm, shutdown, store }
 }
@@ -237,7 +246,7 @@ async fn allocation_error_has_datanode_counts_and_retry_class() {
 
 #[tokio::test]
 async fn stripes_allocation_over_all_disks() {
-    let scm = start(Config { stale_after: TimeSpan::secs(50), ..config() }, None).await;
+    let scm = start(config(), None).await;
     let nodes = three_nodes(&scm).await;
     for node in &nodes {
         node.send(NodeReport { volumes: vec![empty_report().volumes.remove(0); 8], ..empty_report() }).await;
@@ -563,15 +572,31 @@ async fn sends_unacknowledged_deletes_to_new_members() {
 #[tokio::test]
 async fn drops_datanode_from_containers_after_missed_heartbeats() {
     let short_timeouts = Config { stale_after: TimeSpan::millis(500), dead_after: TimeSpan::millis(1000), ..config() };
-    let scm = start(short_timeouts, None).await;
+    let clock = Arc::new(ManualClock::at(Env::system().clock.now_ms()));
+    let scm = start_with_env(short_timeouts, None, Env { clock: clock.clone(), ..Env::system() }).await;
+    // Advances the clock in steps, so that the first two datanodes never miss their heartbeats.
+    let advance = async |ms: u64| {
+        for _ in 0..ms / 100 {
+            clock.advance(100);
+            let now = scm.scm.env.clock.boot();
+            let has_reported = |n: u8| {
+                let observed = scm.scm.observed.lock();
+                observed.nodes.get(DatanodeId::from_bytes([n; 16])).is_some_and(|node| node.last_heartbeat >= now)
+            };
+            wait_until("two datanodes send heartbeats", || std::future::ready(has_reported(1) && has_reported(2)))
+                .await;
+        }
+    };
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
     let heartbeats = spawn_heartbeats(&nodes[..2]);
     let health = || async { om.nodes().await.into_iter().map(|node| node.health).collect::<Vec<_>>() };
+    advance(500).await;
     wait_until("the third datanode is STALE", || async { health().await == ["HEALTHY", "HEALTHY", "STALE"] }).await;
     let degraded = om.allocate(1).await.unwrap();
     assert!(degraded.iter().all(|range| range.replicas.len() == 2 && range.container != container));
+    advance(500).await;
     wait_until("the third datanode is DEAD", || async { health().await == ["HEALTHY", "HEALTHY", "DEAD"] }).await;
     wait_until("the DEAD datanode is dropped from the container", || async {
         om.container(container).await.epoch == 2
@@ -585,6 +610,7 @@ async fn drops_datanode_from_containers_after_missed_heartbeats() {
     let _all = self::spawn_heartbeats(&nodes);
     wait_until("all datanodes are HEALTHY again", || async { health().await == ["HEALTHY", "HEALTHY", "HEALTHY"] })
         .await;
+    advance(100).await;
     let id = degraded[0].container;
     wait_until("the degraded container closes", || async { om.container(id).await.state != "OPEN" }).await;
     drop(heartbeats);

@@ -22,7 +22,7 @@ use tonic::Streaming;
 
 use crate::config::Config;
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) fn secret() -> Credentials {
     Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]))

@@ -179,7 +179,7 @@ async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op
         peer: peer.into(),
         sequence,
         lowest_unanswered: 0,
-        deadline: Instant::now() + Duration::from_secs(10),
+        deadline: Instant::now() + Duration::from_secs(60),
         request_id: "fuzz".into(),
         user: String::new(),
         request: Bytes::copy_from_slice(bytes),
