@@ -1,7 +1,5 @@
 //! Tests of the reports that the datanode sends to the SCM, and of the commands that it executes.
 
-use std::time::Duration;
-
 use ozone_common::ErrorCode;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
@@ -10,7 +8,7 @@ use ozone_proto::scm::v1::{
 };
 
 use crate::fake_scm::FakeScm;
-use crate::node::{Node, WINDOW, assert_error, block, bytes, corrupt_on_disk, member, secret};
+use crate::node::{DEADLINE, Node, WINDOW, assert_error, block, bytes, corrupt_on_disk, member, secret};
 
 async fn node(scm: &FakeScm) -> Node {
     Node::start_with_scm(&scm.address.to_string()).await
@@ -171,20 +169,19 @@ async fn commands_of_a_deposed_scm_are_refused_also_after_a_restart() {
 #[tokio::test]
 async fn reconnects_to_an_scm_that_starts_late_restarts_or_refuses() {
     // Use a separate loopback address, so that no other test takes the port while no SCM listens on it.
-    let scm = FakeScm::start_at("127.0.0.2:0", secret()).await;
+    let scm = FakeScm::start_at("127.0.0.3:0", secret()).await;
     let address = scm.address.to_string();
     scm.stop().await;
     let node = Node::start_with_scm(&address).await;
     node.client.put(block(1, 1), &bytes(100, 1)).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    // Let several attempts fail. The test in `heartbeat/backoff.rs` checks that the pauses between them are short.
+    let unready = tokio::net::TcpListener::bind(&address).await.unwrap();
+    for _ in 0..3 {
+        drop(tokio::time::timeout(DEADLINE, unready.accept()).await.expect("the datanode retries").unwrap());
+    }
+    drop(unready);
     let scm = FakeScm::start_at(&address, secret()).await;
-    let started = tokio::time::Instant::now();
     let first = scm.registration(1).await;
-    assert!(
-        started.elapsed() < Duration::from_millis(500),
-        "the datanode must register soon after the SCM starts: {:?}",
-        started.elapsed()
-    );
     let (_, report) = scm.wait_for_report("a full report", |report| report.full).await;
     assert_eq!(report.containers.len(), 1);
     scm.stop().await;
