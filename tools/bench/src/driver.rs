@@ -323,8 +323,11 @@ mod tests {
     #[tokio::test]
     async fn stops_on_deadline_error_limit_or_end_of_work() {
         let timed = LoadOptions { duration: Some(TimeSpan::millis(50)), ..load(3, 1) };
-        let (measured, seen) = run(&timed, u64::MAX, u64::MAX).await;
-        assert!(seen.len() > 3 && measured.elapsed >= Duration::from_millis(50), "{}", seen.len());
+        let (measured, _) = run(&timed, u64::MAX, u64::MAX).await;
+        assert!(measured.elapsed >= Duration::from_millis(50), "{:?}", measured.elapsed);
+        let long = LoadOptions { duration: Some(TimeSpan::hours(1)), ..load(3, 1) };
+        let (_, seen) = run(&long, u64::MAX, 20).await;
+        assert_eq!(seen.len(), 20, "a duration overrides the number of operations");
         let (measured, _) = run(&load(2, 100_000), 1, u64::MAX).await;
         assert!((100..=101).contains(&measured.errors()), "{}", measured.errors());
         let (_, seen) = run(&load(4, 100_000), u64::MAX, 20).await;
