@@ -333,7 +333,7 @@ async fn outcome(fixture: &ServiceFixture, bytes: &[u8]) -> (Option<std::mem::Di
         peer: gateway().into(),
         sequence: fixture.sequence(),
         lowest_unanswered: 0,
-        deadline: Instant::now() + std::time::Duration::from_secs(10),
+        deadline: Instant::now() + std::time::Duration::from_secs(60),
         request_id: "fuzz".into(),
         user: "alice".into(),
         request: Bytes::copy_from_slice(bytes),

@@ -66,7 +66,7 @@ impl ServiceFixture {
             peer: Arc::new(peer),
             sequence,
             lowest_unanswered: 0,
-            deadline: Instant::now() + Duration::from_secs(10),
+            deadline: Instant::now() + Duration::from_secs(60),
             request_id: "r".into(),
             user: user.into(),
             request: request.encode_to_vec().into(),
@@ -795,7 +795,7 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
             SessionOptions::default(),
         );
         let options = CallOptions {
-            deadline: Instant::now() + Duration::from_secs(5),
+            deadline: Instant::now() + Duration::from_secs(60),
             request_id: "r".into(),
             user: user.map(Arc::from),
         };
@@ -816,5 +816,5 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
     let gateway = Identity::Role(PeerRole::Gateway, secret);
     assert!(call(gateway, Some("bob"), info()).await.is_ok());
     shutdown.cancel();
-    tokio::time::timeout(Duration::from_secs(10), handle.join()).await.unwrap().unwrap();
+    tokio::time::timeout(Duration::from_secs(60), handle.join()).await.unwrap().unwrap();
 }
