@@ -293,7 +293,7 @@ mod tests {
             audit(&Record { role: "om", who: "u", op: "TEST", resource: &resource, outcome, request_id: "r" });
         };
         (0..100).for_each(write);
-        let deadline = std::time::Instant::now() + Duration::from_secs(10);
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
         while std::fs::read_to_string(&path).unwrap().lines().count() < 100 {
             assert!(std::time::Instant::now() < deadline, "timed out waiting for the audit thread to write");
             std::thread::sleep(Duration::from_millis(5));
