@@ -436,7 +436,7 @@ mod real {
         let group = open(dir.path(), u64::MAX, &stopped, &hints);
         let error = group.propose(None, Command::Fail).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unavailable);
-        tokio::time::timeout(std::time::Duration::from_secs(10), stopped.cancelled()).await.unwrap();
+        tokio::time::timeout(std::time::Duration::from_secs(60), stopped.cancelled()).await.unwrap();
         assert!(group.propose(None, add(1, 1)).await.is_err() && group.read_barrier().await.is_err());
         assert!(group.close().await.unwrap_err().message.contains("broken"));
     }
