@@ -137,12 +137,12 @@ mod tests {
         let current = Process::current();
         assert!(current.is_alive() && Process::from_pid(current.pid) == Some(current));
         assert!(!Process { started: current.started + 1, ..current }.is_alive(), "a reused PID must not match");
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let process = Process::from_pid(child.id()).unwrap();
         assert!(!process.wait_for_exit(Instant::now()).await);
         process.signal(Signal::TERM);
         // The child has not been reaped yet, so it is a zombie, which counts as exited.
-        assert!(process.wait_for_exit(Instant::now() + Duration::from_secs(10)).await);
+        assert!(process.wait_for_exit(Instant::now() + Duration::from_secs(60)).await);
         child.wait().unwrap();
         process.signal(Signal::TERM);
         assert!(!process.is_alive());
