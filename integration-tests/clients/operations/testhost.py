@@ -12,6 +12,9 @@ from pathlib import Path
 
 # An address range that is reserved for documentation.
 NETWORK = "192.0.2"
+# By default a bridge takes the lowest MAC address of its ports, which may change when a host boots or powers off. The
+# other hosts would then send their responses to the old address for up to two minutes.
+BRIDGE_MAC = "02:00:00:00:00:fe"
 ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME": "/root",
@@ -92,8 +95,9 @@ class Network:
         assert os.geteuid() == 0 and not ip("route"), "run this as root in a new network namespace"
         self.hosts: dict[str, Host] = {}
         self._directory, self._booted = directory, 0
-        for line in ("link add hosts type bridge", f"address add {NETWORK}.254/24 dev hosts", "link set hosts up"):
-            ip(line)
+        ip(f"link add hosts address {BRIDGE_MAC} type bridge")
+        ip(f"address add {NETWORK}.254/24 dev hosts")
+        ip("link set hosts up")
         ip("link set lo up")
 
     def boot(self, name: str, shared: Mapping[str, Path] | None = None) -> Host:
@@ -102,6 +106,7 @@ class Network:
             self.hosts.pop(name).power_off()
         self._booted += 1
         self.hosts[name] = Host(self._directory / f"host{self._booted}", name, self._booted, shared or {})
+        assert BRIDGE_MAC in ip("link show hosts"), "the bridge changed its MAC address"
         for host in self.hosts.values():
             # As on Debian, a host's own name resolves to a loopback address.
             lines = [f"{'127.0.1.1' if peer is host else peer.address} {peer.name}\n" for peer in self.hosts.values()]
