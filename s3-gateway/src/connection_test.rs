@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::mem_disk::MemDisk;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::env::{Env, ManualClock, SeededRng};
 use ozone_md5::md5;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -535,8 +536,9 @@ async fn supports_chunked_transfer_encoding() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn times_out_stalled_clients() {
+    step_clock_when_idle();
     let server = Server::start(|config| {
         config.head_timeout = TimeSpan::millis(300);
         config.body_timeout = TimeSpan::millis(300);
@@ -579,8 +581,9 @@ async fn times_out_stalled_clients() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn accepts_slow_object_upload() {
+    step_clock_when_idle();
     let server = Server::start(|config| config.body_timeout = TimeSpan::secs(2)).await;
     let mut client = server.connect().await;
     client.send(&call("PUT", "/bucket/k").body("x".repeat(10)).head()).await;
@@ -592,8 +595,9 @@ async fn accepts_slow_object_upload() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_timeout_excludes_body_transfer() {
+    step_clock_when_idle();
     let server = Server::start(|config| config.request_timeout = TimeSpan::millis(200)).await;
     let mut client = server.connect().await;
     let initiated = client.round_trip(&call("POST", "/bucket/parts?uploads").body("").bytes()).await;

@@ -12,6 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::env::Disk;
 use ozone_common::env::mem_disk::MemDisk;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::https::crypto_provider;
 use tokio::net::{TcpListener, TcpStream};
@@ -79,8 +80,9 @@ async fn serves_requests_over_http2() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn times_out_idle_and_stalled_http2_clients() {
+    step_clock_when_idle();
     let server = Server::start(|config| {
         config.head_timeout = TimeSpan::secs(1);
         config.body_timeout = TimeSpan::millis(600);
@@ -172,8 +174,9 @@ pub(crate) async fn start_tls(
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tls_supports_both_http_versions_and_certificate_reload() {
+    step_clock_when_idle();
     let server = Server::start(|config| config.head_timeout = TimeSpan::secs(2)).await;
     let disk = Arc::new(MemDisk::default());
     disk.create_dir_all(Path::new("/tls")).unwrap();
@@ -224,8 +227,9 @@ async fn tls_supports_both_http_versions_and_certificate_reload() {
     timeout(TEST_TIMEOUT, accept_task).await.expect("the TLS listener should stop too").unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn returns_slow_down_with_retry_after_when_overloaded() {
+    step_clock_when_idle();
     let server = Server::start(|config| {
         config.requests_max = 2;
         config.memory_max = ByteSize::mib(16);
@@ -277,11 +281,8 @@ async fn returns_slow_down_with_retry_after_when_overloaded() {
     assert_eq!(server.connect().await.round_trip(&call("GET", "/bucket").bytes()).await.status, 200);
     assert_eq!(second.round_trip(b"llo").await.status, 200);
     // Calls to the OM carry the request's deadline.
-    assert_eq!(
-        server.backend.state.lock().longest_timeout.as_secs(),
-        6,
-        "the remaining time should be just under 7 seconds"
-    );
+    let remaining = server.backend.state.lock().longest_timeout;
+    assert!((6_900..=7_000).contains(&remaining.as_millis()), "{remaining:?}");
     server.stop().await;
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Disk;
 use ozone_common::env::mem_disk::MemDisk;
+use ozone_common::env::step_clock_when_idle;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -224,8 +225,9 @@ async fn the_proxy_header_precedes_tls_and_http2() {
     accept_task.await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_without_a_valid_proxy_header_are_closed() {
+    step_clock_when_idle();
     let server = start(|config| {
         config.proxy_protocol = true;
         config.head_timeout = TimeSpan::secs(1);

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use ozone_client::Tuning;
 use ozone_client::proto::om::v1::CommitKey;
 use ozone_common::config::TimeSpan;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::{ErrorCode, RetryClass};
 
-use crate::clock::{HANG_TIMEOUT, step_clock_when_idle, with_frozen_clock};
+use crate::clock::{HANG_TIMEOUT, with_frozen_clock};
 use crate::cluster::{Cluster, LAG_MAX, bucket, ctx, lag_tuning, pattern, tuning, wait_until};
 use crate::fake_datanode::{Fault, On};
 

@@ -7,6 +7,8 @@ mod clock;
 mod direct;
 mod disk;
 #[cfg(feature = "test-util")]
+mod idle_clock;
+#[cfg(feature = "test-util")]
 mod manual_clock;
 #[cfg(feature = "test-util")]
 pub mod mem_disk;
@@ -17,6 +19,8 @@ mod seeded_rng;
 pub use clock::{Clock, SystemClock};
 pub use direct::DIRECT_ALIGN;
 pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space, is_unreadable};
+#[cfg(feature = "test-util")]
+pub use idle_clock::step_clock_when_idle;
 #[cfg(feature = "test-util")]
 pub use manual_clock::ManualClock;
 pub use rng::{Rng, SystemRng};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_proto::datanode::v1::{Hello, LocalSocket, ReadBlock, ReadData, Request, Response, request, response};
 use prost::Message;
@@ -46,20 +47,6 @@ fn read(offset: u64, length: usize) -> Request {
 
 fn data() -> Response {
     Response { error: None, op: Some(response::Op::ReadData(ReadData::default())) }
-}
-
-/// Makes Tokio's paused clock advance by 1 ms each time the runtime is idle, and no faster than real time.
-///
-/// Time spent computing or waiting for a CPU does not count, so timeouts do not depend on the machine's speed. Small
-/// steps keep the clock from jumping to a deadline while bytes are in a socket. Both peers must run on this runtime.
-fn step_clock_when_idle() {
-    const STEP: Duration = Duration::from_millis(1);
-    tokio::spawn(async {
-        loop {
-            tokio::time::sleep(STEP).await;
-            std::thread::sleep(STEP);
-        }
-    });
 }
 
 fn deadline() -> Instant {

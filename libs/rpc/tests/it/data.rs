@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::datanode::v1::{
@@ -20,8 +21,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::clock::step_clock_when_idle;
 
 const CHUNK_BYTES: usize = 100_000;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
+use ozone_common::env::step_clock_when_idle;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode, RetryClass};
@@ -23,8 +24,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::clock::step_clock_when_idle;
 
 const SERVICE: &str = "om.Sessions";
 
