@@ -272,13 +272,15 @@ async fn allocation_survives_failover_without_duplicate_block_ids() {
         .map(|_| {
             let (om, stop) = (om.clone(), stop.clone());
             tokio::spawn(async move {
-                let mut blocks = Vec::new();
+                let (mut blocks, mut longest) = (Vec::new(), Duration::ZERO);
                 while !stop.load(Ordering::SeqCst) {
+                    let started = Instant::now();
                     for range in om.allocate(3).await.expect("a failover only delays the OM's call") {
                         blocks.extend((0..range.count).map(|n| (range.container, range.first_local + n)));
                     }
+                    longest = longest.max(started.elapsed());
                 }
-                blocks
+                (blocks, longest)
             })
         })
         .collect();
@@ -304,7 +306,12 @@ async fn allocation_survives_failover_without_duplicate_block_ids() {
     stop.store(true, Ordering::SeqCst);
     let mut seen = BTreeSet::new();
     for writer in writers {
-        for block in writer.await.unwrap() {
+        let (blocks, longest) = writer.await.unwrap();
+        // An election takes one to two seconds. Only a soak run checks latency, because it needs an idle machine.
+        if std::env::var_os("OZONE_TEST_LONG").is_some() {
+            assert!(longest < Duration::from_secs(4), "{longest:?}");
+        }
+        for block in blocks {
             assert!(seen.insert(block), "{block:?} was allocated twice");
         }
     }

@@ -181,7 +181,12 @@ async fn reconnects_to_an_scm_that_starts_late_restarts_or_refuses() {
     }
     drop(unready);
     let scm = FakeScm::start_at(&address, secret()).await;
+    let started = std::time::Instant::now();
     let first = scm.registration(1).await;
+    // Only a soak run checks latency, because it needs an idle machine.
+    if std::env::var_os("OZONE_TEST_LONG").is_some() {
+        assert!(started.elapsed().as_millis() < 500, "the datanode registered after {:?}", started.elapsed());
+    }
     let (_, report) = scm.wait_for_report("a full report", |report| report.full).await;
     assert_eq!(report.containers.len(), 1);
     scm.stop().await;
