@@ -1,12 +1,12 @@
 //! A small mutation fuzzer for parsers, which runs in unit tests on stable Rust.
 //!
 //! Every parser of untrusted input has a test that calls [`fuzz`]. That function parses each file of a checked-in
-//! corpus, and then parses mutations of those files for a few seconds. If an input has a new outcome, such as a
+//! corpus, and then parses a fixed number of mutations of those files. If an input has a new outcome, such as a
 //! different error or shape of result, it joins the pool of inputs to mutate. This guides the search without coverage
 //! instrumentation. A parser fails the test by panicking, so assertions on its result belong in the closure.
 //!
-//! `OZONE_FUZZ_SECONDS` sets the duration (default 5), and `OZONE_FUZZ_SEED` reproduces a run. On failure, the fuzzer
-//! prints a shell command that adds the input to the corpus.
+//! `OZONE_FUZZ_INPUTS` sets that number (default 20,000), and `OZONE_FUZZ_SEED` reproduces a run on any machine. On
+//! failure, the fuzzer prints a shell command that adds the input to the corpus.
 
 mod mutate;
 
@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -33,7 +32,7 @@ const POOL_MAX: usize = 4096;
 /// Panics and prints the input if `parse` panics. Also panics if the corpus is empty or cannot be read.
 pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl Fn(&[u8]) -> T) {
     let corpus = corpus.as_ref();
-    let seconds = env_number("OZONE_FUZZ_SECONDS").unwrap_or(5);
+    let inputs = env_number("OZONE_FUZZ_INPUTS").unwrap_or(20_000);
     let seed = env_number("OZONE_FUZZ_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
     let mut run = Run { corpus, seed, parse, outcomes: HashSet::new() };
 
@@ -42,22 +41,19 @@ pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl
         run.check(input);
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    let deadline = Instant::now() + Duration::from_secs(seconds);
-    while Instant::now() < deadline {
-        for _ in 0..64 {
-            let mut input = pool[rng.random_range(0..pool.len())].clone();
-            for _ in 0..rng.random_range(1..=4) {
-                let other = rng.random_range(0..pool.len());
-                mutate::mutate(&mut input, &pool[other], dictionary, &mut rng);
-            }
-            input.truncate(INPUT_MAX);
-            if run.check(&input) {
-                match pool.len() < POOL_MAX {
-                    true => pool.push(input),
-                    false => {
-                        let index = rng.random_range(0..POOL_MAX);
-                        pool[index] = input;
-                    }
+    for _ in 0..inputs {
+        let mut input = pool[rng.random_range(0..pool.len())].clone();
+        for _ in 0..rng.random_range(1..=4) {
+            let other = rng.random_range(0..pool.len());
+            mutate::mutate(&mut input, &pool[other], dictionary, &mut rng);
+        }
+        input.truncate(INPUT_MAX);
+        if run.check(&input) {
+            match pool.len() < POOL_MAX {
+                true => pool.push(input),
+                false => {
+                    let index = rng.random_range(0..POOL_MAX);
+                    pool[index] = input;
                 }
             }
         }
