@@ -33,9 +33,9 @@ def value_bytes(value):
     return random.Random(seed).randbytes(length)
 
 
-def client(strict, threads=1):
+def client(threads=1):
     # Where the cluster is to be killed, a request without an answer is an outcome of its own, not something to repeat.
-    retries = {"mode": "standard", "max_attempts": 5} if strict else {"mode": "standard", "max_attempts": 1}
+    retries = {"mode": "standard", "total_max_attempts": 1}
     return boto3.client(
         "s3",
         endpoint_url=os.environ["OZONE_S3_ENDPOINT"],
@@ -57,7 +57,7 @@ class Lane:
         self.keys = {}
         self.uploads = 0
         self.acks = self.unanswered = 0
-        self.s3 = client(strict)
+        self.s3 = client()
 
     # ---- what may be
 

@@ -44,7 +44,7 @@ def main():
     parser.add_argument("--bucket", required=True)
     parser.add_argument("--length", type=int, required=True)
     args = parser.parse_args()
-    config = Config(retries={"mode": "standard", "max_attempts": 1}, read_timeout=300, s3={"addressing_style": "path"})
+    config = Config(retries={"mode": "standard", "total_max_attempts": 1}, read_timeout=300, s3={"addressing_style": "path"})
     s3 = boto3.client("s3", endpoint_url=os.environ["OZONE_S3_ENDPOINT"], config=config)
     where = {"Bucket": args.bucket, "Key": "object"}
     s3.put_object(**where, Body=Stream(args.length), ContentLength=args.length)

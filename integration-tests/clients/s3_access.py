@@ -40,7 +40,7 @@ def client(service, secret, token=None, **settings):
         aws_access_key_id=secret["accessKey"],
         aws_secret_access_key=secret["secretKey"],
         aws_session_token=token,
-        config=Config(retries={"mode": "standard", "max_attempts": 1}, s3={"addressing_style": "path"}, **settings),
+        config=Config(retries={"mode": "standard", "total_max_attempts": 1}, s3={"addressing_style": "path"}, **settings),
     )
 
 
@@ -58,10 +58,11 @@ def code_of(call):
 
 
 def within_a_second(code, call):
-    begun = time.monotonic()
+    begun = sent = time.monotonic()
     while (found := code_of(call)) != code:
-        assert time.monotonic() - begun < 1.5, f"still {found!r}, expected {code!r}"
+        assert sent - begun < 1.5, f"still {found!r}, expected {code!r}"
         time.sleep(0.05)
+        sent = time.monotonic()
 
 
 def policy(*actions, effect="Allow", resource="*"):

@@ -20,7 +20,7 @@ BUCKET = sys.argv[1] if IS_TREE else "basics"
 s3 = boto3.client(
     "s3",
     endpoint_url=os.environ["OZONE_S3_ENDPOINT"],
-    config=Config(retries={"mode": "standard", "max_attempts": 1}, s3={"addressing_style": "path"}),
+    config=Config(retries={"mode": "standard", "total_max_attempts": 1}, s3={"addressing_style": "path"}),
 )
 
 

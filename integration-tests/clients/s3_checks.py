@@ -36,7 +36,7 @@ def client(**settings):
         "s3",
         endpoint_url=os.environ["OZONE_S3_ENDPOINT"],
         region_name=REGION,
-        config=Config(retries={"mode": "standard", "max_attempts": 1}, s3={"addressing_style": "path"}, **settings),
+        config=Config(retries={"mode": "standard", "total_max_attempts": 1}, s3={"addressing_style": "path"}, **settings),
     )
 
 

@@ -101,7 +101,7 @@ impl DatanodeFaults {
     /// Runs the test.
     ///
     /// # Panics
-    /// If a request fails despite the client's retries, an acknowledged change is lost, or a container is not repaired.
+    /// If a request fails, an acknowledged change is lost, or a container is not repaired.
     pub fn run(&self) {
         let set = SETTINGS.map(str::to_owned).to_vec();
         let volumes = format!("dev.volumes={}", if self.disks { 2 } else { 1 });

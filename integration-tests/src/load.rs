@@ -32,7 +32,7 @@ impl Load {
         command
     }
 
-    /// Starts the load. If `strict` is set, a request that fails despite boto3's retries fails the test.
+    /// Starts the load. If `strict` is set, a failed request fails the test. No request is retried.
     ///
     /// # Panics
     /// If the checker fails to start.

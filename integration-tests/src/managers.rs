@@ -127,7 +127,7 @@ impl LeaderKills {
     /// Verifies all data at the end.
     ///
     /// # Panics
-    /// If a request fails despite the client's retries, an acknowledged change is lost, or the members diverge.
+    /// If a request fails, an acknowledged change is lost, or the members diverge.
     pub fn run(&self) {
         let mut cluster = Cluster::start(Options { oms: 3, scms: 3, ..Options::processes() });
         run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/load"]));

@@ -174,7 +174,6 @@ impl RollbackFixture {
     /// Retries an `ozone` command with `--json` until its output satisfies `predicate`, and returns that output.
     pub fn wait_for(&self, line: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         wait_until_ok(TIMEOUT, line, || {
-            std::thread::sleep(Duration::from_millis(200));
             let text = self.ozone(&format!("{line} --json"))?;
             serde_json::from_str(&text).ok().filter(&predicate).ok_or(text)
         })
@@ -187,10 +186,17 @@ impl RollbackFixture {
         }
     }
 
-    /// Reads the key sets and verifies every byte.
+    /// Reads the key sets and verifies every byte. Waits while the cluster is unavailable.
+    ///
+    /// # Panics
+    /// If a read fails for any other reason, such as a missing key or wrong content.
     pub fn verify(&self, sets: &[&str]) {
         for (set, (kind, flags)) in sets.iter().flat_map(|set| KINDS.map(|kind| (set, kind))) {
-            self.retry(&format!("freon ockv -b {set}-{kind} {flags}"));
+            // The report shows only five errors, so these limits keep it from hiding one.
+            let line = format!("freon ockv -b {set}-{kind} {flags} --threads 4 --errors-max 1");
+            wait_until_ok(TIMEOUT, &line, || {
+                self.ozone(&line).inspect_err(|report| assert!(reports_only_unavailability(report), "{report}"))
+            });
         }
     }
 
@@ -275,4 +281,12 @@ fn truncate(file: &Path) {
     let bytes = std::fs::read(file).expect("failed to read the file");
     let contents = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     run(Command::new("truncate").arg(format!("--size={}", contents / 2)).arg(file));
+}
+
+/// Returns whether all errors in a report of `freon ockv` mean that a role is not ready yet.
+fn reports_only_unavailability(report: &str) -> bool {
+    const CODES: [&str; 5] =
+        ["UNAVAILABLE", "DEADLINE_EXCEEDED", "NOT_LEADER", "SAFE_MODE_EXCEPTION", "REPLICAS_UNKNOWN"];
+    let mut errors = report.lines().filter_map(|line| line.strip_prefix("error: GET: ")).peekable();
+    errors.peek().is_some() && errors.all(|error| CODES.iter().any(|code| error.starts_with(code)))
 }
