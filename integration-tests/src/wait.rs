@@ -3,7 +3,10 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between attempts doubles up to the maximum. Many attempts start a process, so frequent ones would take the
+/// CPU from the cluster that they wait for.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Calls `attempt` until it returns `Some`, and returns the value.
 ///
@@ -23,6 +26,7 @@ pub fn wait_until_ok<T, E: Display>(
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> T {
     let deadline = Instant::now() + timeout;
+    let mut pause = PAUSE_MIN;
     loop {
         match attempt() {
             Ok(value) => return value,
@@ -33,7 +37,8 @@ pub fn wait_until_ok<T, E: Display>(
                 )
             }
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(pause);
+        pause = (2 * pause).min(PAUSE_MAX);
     }
 }
 

@@ -21,7 +21,7 @@ fn racks(nodes: &Value, container: &Value) -> BTreeSet<String> {
 fn replicas_spread_across_racks_after_topology_change() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let table = tempfile::NamedTempFile::new_in(&directory).expect("failed to create a temporary file");
-    let mut set = ["heartbeat=200ms", "stale_after=1s", "dead_after=60s", "replication_interval=300ms"]
+    let mut set = ["heartbeat=200ms", "stale_after=3s", "dead_after=60s", "replication_interval=300ms"]
         .map(|s| format!("scm.{s}"))
         .to_vec();
     set.push(format!("scm.topology_table={}", table.path().display()));

@@ -15,7 +15,7 @@ pub fn start(datanodes: u32) -> Cluster {
 
 /// Starts a cluster with short failure detection and repair intervals, plus the given settings.
 pub fn start_with(datanodes: u32, settings: &[&str]) -> Cluster {
-    let scm = ["heartbeat=200ms", "stale_after=1s", "dead_after=3s", "replication_interval=300ms"];
+    let scm = ["heartbeat=200ms", "stale_after=3s", "dead_after=5s", "replication_interval=300ms"];
     let mut set = scm.map(|setting| format!("scm.{setting}")).to_vec();
     set.extend(["datanode.scan_bandwidth=1GiB", "datanode.scan_interval=1s"].map(str::to_owned));
     set.extend(settings.iter().map(|setting| (*setting).to_owned()));
