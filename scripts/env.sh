@@ -8,6 +8,10 @@ export OZONE_CACHE
 export CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-$(nproc)}
 
 _ozone_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+# The wrapper's path is part of the names of Cargo's output files, so all clones use one copy.
+cmp -s "$_ozone_root/scripts/rustc-wrapper.sh" "$OZONE_CACHE/rustc-wrapper.sh" ||
+    install -D "$_ozone_root/scripts/rustc-wrapper.sh" "$OZONE_CACHE/rustc-wrapper.sh"
+export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$OZONE_CACHE/rustc-wrapper.sh}
 if [ "${OZONE_ROCKSDB:-prebuilt}" = source ]; then
     export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$OZONE_CACHE/target-rocksdb-source}
     export CC=${CC:-clang} CXX=${CXX:-clang++}

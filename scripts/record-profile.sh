@@ -13,6 +13,8 @@ export CARGO_TARGET_DIR=$OZONE_CACHE/target-instrumented
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 # shellcheck source=/dev/null
 . scripts/env.sh
+# A wrapper changes the names of functions, which must match between the profile and the optimized build.
+unset RUSTC_WORKSPACE_WRAPPER
 work=$(mktemp -d)
 # Build scripts and macros are instrumented too, and write their counters to the default directory.
 unused=$CARGO_TARGET_DIR/build-profiles

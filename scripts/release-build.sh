@@ -17,6 +17,8 @@ mkdir "$CARGO_TARGET_DIR" && pwd >"$CARGO_TARGET_DIR/clone"
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 # shellcheck source=/dev/null
 . scripts/env.sh
+# A wrapper changes the names of functions, which must match between the profile and the optimized build.
+unset RUSTC_WORKSPACE_WRAPPER
 # The linker keeps the code that ran apart from the rest, so that fewer pages of the program become resident.
 flags="'-Cprofile-use=$work/ozone.profdata', '-Clink-arg=-Wl,-z,keep-text-section-prefix'"
 cargo build --release --locked -p ozone-cli --config "build.rustflags=[$flags, '-Clink-arg=-Wl,-rpath,\$ORIGIN']"

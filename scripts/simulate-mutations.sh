@@ -29,10 +29,12 @@ git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-fa
 cd "$copy"
 # With a build directory of its own, a mutated program is never taken for the real one.
 export CARGO_TARGET_DIR=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/target-mutations
-readonly mutated=$CARGO_TARGET_DIR/simulation/ozone-cluster-sim original=$CARGO_TARGET_DIR/simulation/original
+# shellcheck source=/dev/null
+. scripts/env.sh
+readonly mutated=$CARGO_TARGET_DIR/debug/ozone-cluster-sim original=$CARGO_TARGET_DIR/debug/original
 
 build() {
-    scripts/simulate.sh list >/dev/null
+    cargo build -p ozone-cluster-sim --locked --quiet
 }
 
 # find_seed NAME: prints the first seed that fails with the mutation and passes without it, and its violation.

@@ -4,5 +4,6 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/env.sh
-cargo build --profile simulation -p ozone-cluster-sim --locked --quiet
-exec "$CARGO_TARGET_DIR/simulation/ozone-cluster-sim" "$@"
+# --workspace and --examples select the same features as ./test, whose libraries are thus reused.
+cargo build --workspace --examples --bin ozone-cluster-sim --locked --quiet
+exec "$CARGO_TARGET_DIR/debug/ozone-cluster-sim" "$@"

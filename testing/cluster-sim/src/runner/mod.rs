@@ -91,7 +91,7 @@ pub fn run_all(cases: impl Iterator<Item = Case> + Send, options: &Options) -> R
     let jobs = options.jobs.map_or_else(std::thread::available_parallelism, Ok)?.get();
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("a panic aborts the process"))
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker panicked"))
     })?;
     Ok(finish(&summary.lock(), options.coverage))
 }

@@ -39,6 +39,8 @@ pub(super) fn build(root: &Path, pgo_profile: Option<&Path>) -> Result<Program> 
     }
     // The variable replaces the library search path of .cargo/config.toml, even if it is empty.
     command.env("CARGO_ENCODED_RUSTFLAGS", flags);
+    // A wrapper changes the names of functions, which must match those in a recorded profile.
+    command.env_remove("RUSTC_WORKSPACE_WRAPPER");
     command.env("CC", "clang").env("CXX", "clang++").env("CARGO_TARGET_DIR", &target);
     claim(&target, root)?;
     output(command.args(["build", "--release", "--locked", "-p", "ozone-cli"]).current_dir(root))?;
