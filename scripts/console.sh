@@ -46,8 +46,7 @@ tool() {
 }
 
 browser_tests() {
-    command -v "${OZONE_CHROMIUM:-chromium}" >/dev/null || _ozone_packages chromium
-    _ozone_have_inter || _ozone_packages fonts-inter
+    install_browser
     (cd "$specs" && playwright test "$@")
 }
 

@@ -15,4 +15,4 @@ mkdir -p "$out"
     javac -proc:none -cp "$out/contract/dependency/*" -d "$out/programs" "$programs"/*.java
     touch "$out/complete"
 ) 9>"$out/lock" >&2
-exec java -Xmx1g -XX:+UseSerialGC -cp "$out/programs:$out/ozonefs/classes:$out/contract/dependency/*" "$@"
+exec java -Xmx1g ${OZONE_JAVA_OPTIONS:-} -XX:+UseSerialGC -cp "$out/programs:$out/ozonefs/classes:$out/contract/dependency/*" "$@"

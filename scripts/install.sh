@@ -27,8 +27,15 @@ _ozone_have_libclang() {
     return 1
 }
 
-_ozone_have_inter() {
-    command -v fc-list >/dev/null && [ -n "$(fc-list Inter)" ]
+# require COMMAND PACKAGE: installs the Debian package if the command is missing.
+require() {
+    command -v "$1" >/dev/null || _ozone_packages "$2"
+}
+
+# Installs the browser of the console's tests. Whether a page fits a phone depends on the font.
+install_browser() {
+    require "${OZONE_CHROMIUM:-chromium}" chromium || return 1
+    { command -v fc-list >/dev/null && [ -n "$(fc-list Inter)" ]; } || _ozone_packages fonts-inter
 }
 
 # What a build needs.
@@ -70,12 +77,6 @@ install_for_clients() {
     command -v mkfs.ext4 >/dev/null || [ -x /usr/sbin/mkfs.ext4 ] || missing+=(e2fsprogs) # power cuts
     command -v openssl >/dev/null || missing+=(openssl) # a certificate for nginx
     command -v xz >/dev/null || missing+=(xz-utils) # the clusters of earlier releases
-    command -v go >/dev/null || missing+=(golang-go) # any version from 1.19 on, which Debian 12 has
-    command -v javac >/dev/null || missing+=(default-jdk-headless) # Hadoop's clients
-    command -v npm >/dev/null || missing+=(npm) # the console's browser tests
-    command -v "${OZONE_CHROMIUM:-chromium}" >/dev/null || missing+=(chromium)
-    _ozone_have_inter || missing+=(fonts-inter) # whether a page fits a phone depends on the font
-    command -v mvn >/dev/null || missing+=(maven)
     if [ ${#missing[@]} -gt 0 ]; then
         _ozone_packages "${missing[@]}" || return 1
     fi

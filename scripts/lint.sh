@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Lints the Python, shell, Go, Java, JavaScript and TypeScript files, and type-checks those that are not tests.
+# Arguments select the languages.
 # Files in scripts/lint/exempt.txt are skipped. A language's tools are installed only if it has a file to check.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -24,11 +25,6 @@ select_files() {
         esac
     done < <(git ls-files -z --cached --others --exclude-standard -- "$@")
     [ ${#files[@]} -gt 0 ]
-}
-
-# require COMMAND PACKAGE: installs the Debian package if the command is missing.
-require() {
-    command -v "$1" >/dev/null || _ozone_packages "$2"
 }
 
 # Prints the cache directory for the tools that a file of scripts/lint pins.
@@ -112,9 +108,15 @@ lint_typescript() {
     scripts/console.sh check-dist
 }
 
-if select_files '*.py'; then lint_python; fi
-if select_files '*.sh'; then lint_shell; fi
-if select_files '*.go'; then lint_go; fi
-if select_files '*.java'; then lint_java; fi
-if select_files '*.js' '*.mjs' '*.cjs' ':!console/web'; then lint_javascript; fi
-if select_files '*.ts' '*.tsx'; then lint_typescript; fi
+[ $# -gt 0 ] || set -- python shell go java javascript typescript
+for language; do
+    case $language in
+        python) if select_files '*.py'; then lint_python; fi ;;
+        shell) if select_files '*.sh' test; then lint_shell; fi ;;
+        go) if select_files '*.go'; then lint_go; fi ;;
+        java) if select_files '*.java'; then lint_java; fi ;;
+        javascript) if select_files '*.js' '*.mjs' '*.cjs' ':!console/web'; then lint_javascript; fi ;;
+        typescript) if select_files '*.ts' '*.tsx'; then lint_typescript; fi ;;
+        *) echo "usage: scripts/lint.sh [python|shell|go|java|javascript|typescript]..." >&2 && exit 2 ;;
+    esac
+done

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
 # Usage: scripts/program.sh NAME
-# Names: registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
+# Names: cargo-nextest registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
 # Names for the benchmark: minio garage weed
 # Names for release builds: llvm-profdata
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
-# Programs that Debian lacks come from conda-forge, and need micromamba.
+# Programs that Debian lacks come from conda-forge, and need micromamba. Without it, cargo-nextest is compiled.
 set -euo pipefail
 cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
 apt=(apt-get)
@@ -49,8 +49,19 @@ install_conda() {
     micromamba create -q -y -p "$directory" -c conda-forge "$@"
 }
 
+install_nextest() {
+    local version=0.9.132
+    if command -v micromamba >/dev/null; then
+        install_conda "cargo-nextest=$version"
+    else
+        env -u CARGO_TARGET_DIR cargo install --locked --debug --config profile.dev.debug=false --root "$directory" \
+            "cargo-nextest@$version"
+    fi
+}
+
 name=${1:-}
 case $name in
+    cargo-nextest) path=bin/cargo-nextest install=(install_nextest) ;;
     registry) path=usr/bin/docker-registry install=(unpack_debian docker-registry) ;;
     restic) path=usr/bin/restic install=(unpack_debian restic) ;;
     nginx) path=usr/sbin/nginx install=(unpack_debian nginx) ;;

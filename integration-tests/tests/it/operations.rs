@@ -1,4 +1,4 @@
-//! Follows the operations manual on test hosts that run the Debian package. `./test soak` runs the long form.
+//! Follows the operations manual on test hosts that run the Debian package, with shortened timers.
 
 use std::process::Command;
 

@@ -111,7 +111,15 @@ async fn generate_load(fixture: Arc<Fixture>, om: Caller) {
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let is_measured = arguments.iter().any(|argument| argument == "--bench");
+    let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    // cargo-nextest requests the names of an executable's tests before it runs them.
+    if has_flag("--list") {
+        if !has_flag("--ignored") {
+            println!("small_cluster_recovers_from_a_lost_rack: test");
+        }
+        return;
+    }
+    let is_measured = has_flag("--bench");
     if let [first, directory, ..] = &arguments[..]
         && first == AS_SCM
     {

@@ -1,0 +1,1 @@
+"""The implementation of `./test`. See docs/development/testing.md."""

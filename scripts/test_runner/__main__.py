@@ -1,0 +1,59 @@
+"""Runs the repository's checks and tests. Without a mode, runs those that every change must pass."""
+
+import argparse
+import os
+import signal
+import sys
+import time
+
+from .modes import BUILD, FULL, QUICK, SOAK
+from .results import Results
+from .steps import Step
+
+SOAK_VARIABLES = {"OZONE_TEST_LONG": "1", "OZONE_SEEDS": "10", "OZONE_FUZZ_INPUTS": "1000000"}
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="./test", description=__doc__)
+    modes = parser.add_subparsers(dest="mode")
+    modes.add_parser("quick", help="check the format and the lints, and run the unit tests")
+    soak = modes.add_parser("soak", help="run the long tests, with fresh seeds")
+    soak.add_argument("part", nargs="?", choices=SOAK, metavar="PART", help=f"run only one of: {', '.join(SOAK)}")
+    return parser.parse_args()
+
+
+def _run(steps: list[Step]) -> Results:
+    total = Results()
+    for step in steps:
+        print(f"== {step.name}", flush=True)
+        started = time.monotonic()
+        results = step.run()
+        print(f"== {step.name}: {results.counts()}, {time.monotonic() - started:.0f} s", flush=True)
+        total.add(results)
+        if step is BUILD and results.failed:
+            break
+    return total
+
+
+def main() -> int:
+    arguments, started = _parse_arguments(), time.monotonic()
+    is_soak = arguments.mode == "soak"
+    seed = os.environ.setdefault("OZONE_TEST_SEED", str(int(time.time())) if is_soak else "1")
+    defaults = {"PROPTEST_RNG_SEED": seed, "OZONE_FUZZ_SEED": seed} | (SOAK_VARIABLES if is_soak else {})
+    for name, value in defaults.items():
+        os.environ.setdefault(name, value)
+    if is_soak:
+        steps = [BUILD, *(step for part in SOAK if arguments.part in (None, part) for step in SOAK[part])]
+    else:
+        steps = QUICK if arguments.mode == "quick" else FULL
+    results = _run(steps)
+    total = f"== total: {time.monotonic() - started:.0f} s (OZONE_TEST_SEED={seed})"
+    print(*results.summary(), total, results.counts(), sep="\n")
+    return 1 if results.failed else 0
+
+
+if __name__ == "__main__":
+    # An exit by exception ends the processes of the current step.
+    for stop in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(stop, lambda number, _: sys.exit(128 + number))
+    sys.exit(main())

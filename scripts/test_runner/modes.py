@@ -1,0 +1,96 @@
+"""The steps of each mode. `.config/nextest.toml` selects the Rust tests of each step."""
+
+from pathlib import Path
+
+from .results import from_cargo_test, from_simulator
+from .steps import Step
+from .tools import BROWSER, CLIENTS, END_TO_END, GO, JDK, NPM, SHELLCHECK, VENV
+
+PROGRAMS = '"$CARGO_TARGET_DIR"/debug'
+SEED = "--seed $OZONE_TEST_SEED"
+
+
+def _nextest(profile: str, is_end_to_end: bool = True) -> Step:
+    return Step(
+        f"{profile} tests",
+        f"scripts/nextest.sh --profile {profile}",
+        needs=[CLIENTS] if is_end_to_end else [],
+        optional=END_TO_END if is_end_to_end else [],
+        report=Path(f"target/nextest/{profile}/junit.xml"),
+    )
+
+
+def _simulate(name: str, arguments: str) -> Step:
+    return Step(name, f"{PROGRAMS}/ozone-cluster-sim {arguments} --verbose", parse=from_simulator)
+
+
+def _browser(name: str, specs: str = "") -> Step:
+    report = Path("target/playwright/junit.xml")
+    command = f'PLAYWRIGHT_JUNIT_OUTPUT_FILE="$PWD/{report}" scripts/console.sh test --reporter=list,junit {specs}'
+    return Step(name, command, [NPM, BROWSER], report=report)
+
+
+def _datanode_faults(name: str, arguments: str = "") -> Step:
+    return Step(f"datanode faults, {name}", f"{PROGRAMS}/datanode-faults --time 900 {SEED} {arguments}", [CLIENTS])
+
+
+# One build serves all tests. Building packages separately would enable different features and compile them again.
+BUILD = Step("build", "cargo build --workspace --bins --tests --locked")
+
+QUICK = [
+    Step("format", "cargo fmt --all --check"),
+    Step("lint of Python", "scripts/lint.sh python", [VENV]),
+    Step("lint of shell scripts", "scripts/lint.sh shell", [SHELLCHECK]),
+    Step("lint of Go", "scripts/lint.sh go", [GO]),
+    Step("lint of Java", "scripts/lint.sh java", [JDK]),
+    Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM]),
+    Step("tests of the benchmark", "scripts/benchmark.sh test", [VENV]),
+    Step("tests of this runner", "python3 -m unittest discover -q -t scripts -s scripts/test_runner -p '*_test.py'"),
+    Step("mutations of the simulator apply", "scripts/simulate-mutations.sh --check"),
+    Step("clippy", "cargo clippy --workspace --all-targets --locked --quiet -- -D warnings"),
+    BUILD,
+    Step("tidy", f"{PROGRAMS}/xtask tidy"),
+    _nextest("unit", is_end_to_end=False),
+]
+
+FULL = [
+    *QUICK,
+    Step("doc examples", "cargo test --workspace --doc --locked --quiet --no-fail-fast", parse=from_cargo_test),
+    # The build includes the test support, which a release must compile without.
+    Step("production features", "cargo clippy --locked --quiet -p ozone-cli -- -D warnings"),
+    _simulate("simulated scenarios", f"scenario {SEED}"),
+    _simulate("simulated seeds, each twice", f"run {SEED} --count 2 --check-determinism"),
+    _nextest("end-to-end"),
+    _browser("browser journey", "journey"),
+]
+
+END_TO_END_PARTS = ("clients", "hadoop", "deployment", "repair", "rollback", "limits")
+SOAK = {
+    "unit": [_nextest("soak-unit", is_end_to_end=False)],
+    "raft": [
+        Step(f"{kind} simulation", f"{PROGRAMS}/ozone-sim {kind} {SEED} --count 5000 --threads $(nproc)")
+        for kind in ("raft", "group")
+    ],
+    "scenarios": [
+        _simulate("simulated scenarios", f"scenario {SEED}"),
+        _simulate("simulated seeds, each twice", f"run {SEED} --count 5 --check-determinism"),
+        _simulate("fixed seeds", "run --seed 1 --count 100"),
+    ],
+    "seeds": [
+        _simulate("fresh seeds", f"run {SEED} --count 1000000 --time 900"),
+        _simulate("fresh seeds, default timers", f"run {SEED} --count 1000000 --time 900 --default-timers"),
+    ],
+    **{part: [_nextest(f"soak-{part}")] for part in END_TO_END_PARTS},
+    "browser": [_browser("browser tests")],
+    "crashes": [
+        Step("kill -9 of all processes", f"{PROGRAMS}/load-checker --rounds 20 {SEED}", [CLIENTS]),
+        Step("linearizability under faults", f"{PROGRAMS}/judged-faults --time 600 {SEED}", [CLIENTS, GO]),
+    ],
+    "datanode-faults": [
+        _datanode_faults("replicated"),
+        _datanode_faults("erasure-coded", "--replication rs-3-2-1024k --datanodes 7"),
+    ],
+    "artifacts": [Step("artifacts", "scripts/packaging-tests.sh", [CLIENTS], needs_root=True)],
+    "operations": [Step("operations manual", "scripts/operations-tests.sh long", [CLIENTS], needs_root=True)],
+    "upgrade": [Step("upgrade from 0.1.0", "scripts/operations-tests.sh from-0.1.0", [CLIENTS], needs_root=True)],
+}

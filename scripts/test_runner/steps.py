@@ -1,0 +1,59 @@
+"""One step of a run: its tools, its command and its results."""
+
+import os
+import shlex
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import process, tools
+from .results import Results, from_junit
+
+OUTPUT_LINES_MAX = 35
+
+
+@dataclass(frozen=True)
+class Step:
+    """A shell command. It counts as one test, unless it writes a JUnit `report` or `parse` reads its output."""
+
+    name: str
+    command: str
+    needs: Sequence[tools.Tool] = ()
+    optional: Sequence[tools.Tool] = ()
+    """Tools that only some of the tests need. The command must be one of cargo-nextest."""
+    report: Path | None = None
+    parse: Callable[[str], Results] | None = None
+    needs_root: bool = False
+
+    def run(self) -> Results:
+        if self.needs_root and process.run(["unshare", "--net", "--mount", "true"])[0] != 0:
+            return Results(skipped=[(self.name, "test hosts need root and network namespaces")])
+        for tool in self.needs:
+            if reason := tools.install(tool):
+                return _not_run(self.name, reason)
+        results, excluded = Results(), []
+        for tool in self.optional:
+            if reason := tools.install(tool):
+                results.add(_not_run(f"the tests {tool.tests}", reason))
+                excluded.append(tool.tests)
+        arguments = ["-E", f"not test(/^({'|'.join(excluded)})/)"] if excluded else []
+        results.add(self._execute(f"{self.command} {shlex.join(arguments)}"))
+        return results
+
+    def _execute(self, command: str) -> Results:
+        if self.report:
+            self.report.unlink(missing_ok=True)
+        code, output = process.run(["bash", "-c", command])
+        if self.report:
+            results = from_junit(self.report.read_text("utf-8")) if self.report.exists() else Results()
+        else:
+            results = self.parse(output) if self.parse else Results(passed=int(code == 0))
+        if not results.failed and (code != 0 or results == Results()):
+            cause = f"exit code {code}" if code != 0 else "no test ran"
+            results.failed.append((f"{self.name} ({cause})", "\n".join(output.splitlines()[-OUTPUT_LINES_MAX:])))
+        return results
+
+
+def _not_run(name: str, reason: str) -> Results:
+    """In CI, a missing tool is a failure, because a change must not land untested."""
+    return Results(failed=[(name, reason)]) if os.environ.get("CI") == "true" else Results(skipped=[(name, reason)])

@@ -1,0 +1,46 @@
+"""The programs that some tests need, and their installation."""
+
+import functools
+from dataclasses import dataclass
+
+from . import process
+
+
+@dataclass(frozen=True)
+class Tool:
+    """`install` is a shell command. `tests` matches the start of the names of the end-to-end tests that need it."""
+
+    name: str
+    install: str
+    tests: str = ""
+
+
+VENV = Tool("python3-venv", "python3 -c 'import ensurepip' 2>/dev/null || _ozone_packages python3-venv")
+SHELLCHECK = Tool("ShellCheck", "require shellcheck shellcheck")
+GO = Tool("Go", "require go golang-go", "hdfs_clients::|linearizability::")
+NPM = Tool("npm", "require npm npm", "console_pages::")
+BROWSER = Tool("Chromium", "install_browser")
+JDK = Tool(
+    "a JDK and Maven",
+    "require javac default-jdk-headless && require mvn maven",
+    "docs::|encryption::|hadoop::|hadoop_metadata::|hadoop_writers::|tokens::|(kerberos|webhdfs_security)::hadoop",
+)
+CLIENTS = Tool("boto3 and the AWS CLI", "install_for_clients && scripts/clients.sh")
+
+END_TO_END = (
+    GO,
+    NPM,
+    JDK,
+    Tool("s3fs, PyArrow and DuckDB", "scripts/clients.sh daily/quick.txt", "client_workloads::typical|filesystem::"),
+    Tool("Schemathesis", "scripts/clients.sh console/requirements.txt", "console_api::schemathesis"),
+    Tool("grpcurl", "scripts/program.sh grpcurl", "typed_grpc::"),
+    Tool("MIT Kerberos", "scripts/program.sh krb5kdc", "kerberos::|webhdfs_security::|users::login"),
+    Tool("Prometheus", "scripts/program.sh prometheus", "monitoring::"),
+)
+
+
+@functools.cache
+def install(tool: Tool) -> str | None:
+    """Installs a tool unless it is present. If that fails, returns the reason."""
+    code, output = process.run(["bash", "-c", f". scripts/install.sh && {{ {tool.install}; }} >/dev/null"])
+    return None if code == 0 else f"failed to install {tool.name}: {''.join(output.strip().splitlines()[-1:])}"
