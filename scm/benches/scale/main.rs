@@ -36,6 +36,8 @@ use test_support::{Caller, secret};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The name under which test runners list and select the small version.
+const TEST_NAME: &str = "small_cluster_recovers_from_a_lost_rack";
 /// Number of allocation requests that the simulated OM sends per second.
 const ALLOCATIONS_PER_SECOND: u32 = 10;
 /// Number of containers in which the simulated OM deletes blocks per second.
@@ -115,7 +117,7 @@ fn main() {
     // cargo-nextest requests the names of an executable's tests before it runs them.
     if has_flag("--list") {
         if !has_flag("--ignored") {
-            println!("small_cluster_recovers_from_a_lost_rack: test");
+            println!("{TEST_NAME}: test");
         }
         return;
     }
@@ -124,6 +126,10 @@ fn main() {
         && first == AS_SCM
     {
         return process::serve(Path::new(directory), is_measured);
+    }
+    let filter = arguments.iter().find(|argument| !argument.starts_with('-') && argument.parse::<u64>().is_err());
+    if !is_measured && filter.is_some_and(|filter| !TEST_NAME.contains(filter.as_str())) {
+        return;
     }
     let sizes: Vec<u64> = arguments.iter().filter_map(|argument| argument.parse().ok()).collect();
     let (datanodes, replicas) = match sizes[..] {
