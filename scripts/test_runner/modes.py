@@ -56,7 +56,7 @@ QUICK = [
 FULL = [
     *QUICK,
     # Only the names of doc examples contain this text. With --doc, Cargo would compile most libraries again.
-    Step("doc examples", "cargo test --workspace --locked --quiet --no-fail-fast '(line'", parse=from_cargo_test),
+    Step("doc examples", "cargo test --workspace --locked --quiet --no-fail-fast -- '(line'", parse=from_cargo_test),
     # The build includes the test support, which a release must compile without.
     Step("production features", "cargo clippy --locked --quiet -p ozone-cli -- -D warnings"),
     _simulate("simulated scenarios", f"scenario {SEED}"),
