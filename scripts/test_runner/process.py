@@ -17,6 +17,8 @@ def run(command: Sequence[str]) -> tuple[int, str]:
     # Test clusters detach from their tests, and outlive a test that times out. As orphans they become our children.
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "failed to become a subreaper")
+    # The shell may have given this process a child, as in `./test > >(tee log)`.
+    inherited = _children()
     lines: list[bytes] = []
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as child:
         reader = threading.Thread(target=_copy, args=(child.stdout, lines))
@@ -27,7 +29,7 @@ def run(command: Sequence[str]) -> tuple[int, str]:
                 if pid == child.pid:
                     child.returncode = os.waitstatus_to_exitcode(status)
         finally:
-            _kill_descendants()
+            _kill_descendants(inherited)
             reader.join()
     return child.returncode, b"".join(lines).decode(errors="replace")
 
@@ -39,9 +41,14 @@ def _copy(output: Iterable[bytes], lines: list[bytes]) -> None:
         sys.stdout.buffer.flush()
 
 
-def _kill_descendants() -> None:
-    # Each round turns the next generation into children. The kernel gives orphans to the main thread.
-    while children := [int(pid) for pid in Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()]:
+def _children() -> set[int]:
+    # The kernel gives orphans to the main thread.
+    return {int(pid) for pid in Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()}
+
+
+def _kill_descendants(inherited: set[int]) -> None:
+    # Each round turns the next generation into children.
+    while children := _children() - inherited:
         for pid in children:
             os.kill(pid, signal.SIGKILL)
         os.wait()

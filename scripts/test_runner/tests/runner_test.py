@@ -2,6 +2,7 @@
 
 import io
 import os
+import subprocess
 import tempfile
 import unittest
 from pathlib import Path
@@ -67,3 +68,8 @@ class StepTest(unittest.TestCase):
     def test_detached_processes_end_with_their_step(self):
         ((_, pid),) = Step("a", "setsid -f sh -c 'sleep 600 & echo $!; wait' | head -n 1; false").run().failed
         self.assertTrue(pid.isdigit() and not Path("/proc", pid).exists(), pid)
+
+    def test_processes_from_before_a_step_keep_running(self):
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as earlier:
+            Step("a", "true").run()
+            self.assertIsNone(earlier.poll())
