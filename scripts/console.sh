@@ -25,7 +25,7 @@ install_packages() {
     mkdir -p "$packages"
     (
         flock 9
-        command -v npm >/dev/null || _ozone_packages npm
+        require npm npm
         if [ ! -e "$packages/complete" ]; then
             cp "$web"/{package.json,package-lock.json,.npmrc} "$packages"
             npm ci --prefix "$packages" --loglevel error --no-audit --no-fund >&2
@@ -89,7 +89,7 @@ case $command in
         OZONE_CONSOLE_ASSETS=$scratch browser_tests "$@"
         ;;
     screenshot)
-        command -v pngquant >/dev/null || _ozone_packages pngquant
+        require pngquant pngquant
         tool build "$scratch"
         OZONE_CONSOLE_ASSETS=$scratch OZONE_SCREENSHOTS=$scratch OZONE_CONSOLE_SPECS=screenshot.ts browser_tests
         pngquant --force --strip --nofs --speed 1 --output "$root/docs/images/console.png" "$scratch/console.png"

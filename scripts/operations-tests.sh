@@ -25,7 +25,7 @@ fi
 # shellcheck source=/dev/null
 . "$root/scripts/install.sh"
 for need in ip:iproute2 dpkg-shlibdeps:dpkg-dev adduser:adduser ps:procps /usr/bin/python3:python3; do
-    command -v "${need%:*}" >/dev/null || _ozone_packages "${need#*:}"
+    require "${need%:*}" "${need#*:}"
 done
 
 if [ -z "${OZONE_DIST:-}" ]; then

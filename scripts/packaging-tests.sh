@@ -22,7 +22,7 @@ fi
 # shellcheck source=/dev/null
 . "$root/scripts/install.sh"
 for need in ip:iproute2 openssl:openssl systemd-analyze:systemd dpkg-shlibdeps:dpkg-dev adduser:adduser ps:procps; do
-    command -v "${need%:*}" >/dev/null || _ozone_packages "${need#*:}"
+    require "${need%:*}" "${need#*:}"
 done
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -4,6 +4,6 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/env.sh
-# --workspace and --examples select the same features as ./test, whose libraries are thus reused.
-cargo build --workspace --examples --bin ozone-cluster-sim --locked --quiet
+# These are the flags of ./test, whose build is thus reused.
+cargo build --workspace --bins --tests --locked --quiet
 exec "$CARGO_TARGET_DIR/debug/ozone-cluster-sim" "$@"

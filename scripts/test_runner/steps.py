@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import process, tools
-from .results import Results, from_junit
+from .results import SUMMARY_LINES_MAX, Results, from_junit
 
-OUTPUT_LINES_MAX = 35
+# One line of the summary names the step.
+OUTPUT_LINES_MAX = SUMMARY_LINES_MAX - 1
 
 
 @dataclass(frozen=True)
