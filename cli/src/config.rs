@@ -74,7 +74,7 @@ fn parse_role(text: &str) -> Result<HostRole, String> {
     HostRole::try_from(text.to_owned())
 }
 
-const SERVER_SOURCE: &str = include_str!("../../libs/server/src/settings.rs");
+const SERVER_SOURCE: &str = include_str!("../../server/src/settings.rs");
 const CONSOLE_SOURCE: &str = include_str!("../../console/src/config.rs");
 const CLIENT_SOURCE: &str = include_str!("../../clients/rust/src/config.rs");
 
@@ -88,7 +88,7 @@ const DEFINITIONS: &[Definition<'static>] = &[
         source: include_str!("../../libs/common/src/config/mod.rs"),
     },
     Definition { section: "telemetry", name: "LogSettings", source: include_str!("../../libs/telemetry/src/log.rs") },
-    Definition { section: "tracing", name: "TracingConfig", source: include_str!("../../libs/server/src/traces.rs") },
+    Definition { section: "tracing", name: "TracingConfig", source: include_str!("../../server/src/traces.rs") },
     Definition { section: "limits", name: "Limits", source: include_str!("../../libs/rpc/src/rate_limit/config.rs") },
     Definition { section: "om", name: "Config", source: include_str!("../../om/src/config.rs") },
     Definition { section: "scm", name: "Config", source: include_str!("../../scm/src/config.rs") },
@@ -101,7 +101,7 @@ const DEFINITIONS: &[Definition<'static>] = &[
     Definition { section: "fs.client", name: "Tuning", source: CLIENT_SOURCE },
     Definition { section: "console", name: "Config", source: CONSOLE_SOURCE },
     Definition { section: "console.oidc", name: "Oidc", source: CONSOLE_SOURCE },
-    Definition { section: "backup", name: "Config", source: include_str!("../../libs/backup/src/config.rs") },
+    Definition { section: "backup", name: "Config", source: include_str!("../../backup/src/config.rs") },
     Definition { section: "client", name: "ClientConfig", source: SERVER_SOURCE },
     Definition { section: "client.tuning", name: "Tuning", source: CLIENT_SOURCE },
 ];

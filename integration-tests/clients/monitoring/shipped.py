@@ -42,5 +42,5 @@ def metrics_in(expression: str) -> set[str]:
 
 
 def catalog() -> set[str]:
-    text = "".join(path.read_text() for path in ROOT.glob("libs/server/src/metric_catalog/*.rs"))
+    text = "".join(path.read_text() for path in ROOT.glob("server/src/metric_catalog/*.rs"))
     return set(re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(\w+)"', text))

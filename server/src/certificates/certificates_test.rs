@@ -172,7 +172,7 @@ fn key(purpose: Purpose, id: u8, current: bool) -> KeyVersion {
 fn trust_file_matches_its_description_and_detects_every_changed_byte() {
     let stored = (secret().cluster, Trust { version: 5, revoked: vec!["dn1".into()], ..Trust::default() });
     let text = trust::encode(stored.0, &stored.1);
-    let page = include_str!("../../../../docs/internals/formats/certificate-directory.md");
+    let page = include_str!("../../../docs/internals/formats/certificate-directory.md");
     assert!(page.contains(&text), "{text}");
     assert_eq!(trust::decode(&text).unwrap(), stored);
     for position in 0..text.len() - 1 {

@@ -12,7 +12,7 @@ use crate::parts::Writer;
 use crate::{Backup, BackupId, Config, Key, Manifest, Section, State, Target};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
-const FORMAT_PAGE: &str = include_str!("../../../docs/internals/formats/backup.md");
+const FORMAT_PAGE: &str = include_str!("../../docs/internals/formats/backup.md");
 
 /// Returns the text after `prefix` in the line of the format page that starts with it.
 fn documented(prefix: &str) -> &'static str {
