@@ -239,7 +239,7 @@ fn a_second_fault_never_improves_the_verdict() {
 
 #[test]
 fn every_code_is_tested_and_documented() {
-    let manual = include_str!("../../../docs/operations/status.md");
+    let manual = include_str!("../../../docs/operations/monitoring.md");
     for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
         let code = problem.code;
         assert!(CASES.iter().any(|(_, _, codes)| codes.split(' ').any(|tested| tested == code)), "{code}");

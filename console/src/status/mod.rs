@@ -1,4 +1,4 @@
-//! The assessment of a cluster's health, which `ozone admin status` and the API share (docs/operations/status.md).
+//! The assessment of a cluster's health, which `ozone admin status` and the API share (docs/operations/monitoring.md).
 //!
 //! ```text
 //!  OMs, SCMs ──▶ gather.rs ──Evidence──▶ assess.rs (pure; managers.rs, storage.rs) ──▶ Status (model.rs)

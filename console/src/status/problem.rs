@@ -1,4 +1,4 @@
-//! The problems that a status can have. docs/operations/status.md describes each code.
+//! The problems that a status can have. docs/operations/monitoring.md describes each code.
 
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,5 +1,5 @@
 //! The latest state of the managers that this datanode has seen, stored in the file `MARKS`
-//! (docs/operations/rollback.md).
+//! (docs/operations/recovery.md).
 //!
 //! ```text
 //! ozone-marks 1

@@ -1,4 +1,4 @@
-"""Deploys a cluster on several hosts by following docs/operations/separate-roles.md.
+"""Deploys a cluster on several hosts by following docs/operations/deploy.md.
 
 A host is a directory and an IP address: a loopback address, or the address of a network namespace.
 """

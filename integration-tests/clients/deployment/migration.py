@@ -1,4 +1,4 @@
-"""A cluster with a shared secret moves to certificates as docs/operations/joining.md describes."""
+"""A cluster with a shared secret moves to certificates as docs/operations/certificates.md describes."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-//! Detects that a whole group was started on older or empty state. See docs/operations/rollback.md.
+//! Detects that a whole group was started on older or empty state. See docs/operations/recovery.md.
 //!
 //! Raft cannot detect this: if every member is restored from a backup, the members agree with each other. So other
 //! roles keep a [`Mark`], the position of a command that they saw this group execute, and present it later. The group

@@ -1,4 +1,4 @@
-//! Detects that the OM started on older state, and fences it if it did (docs/operations/rollback.md).
+//! Detects that the OM started on older state, and fences it if it did (docs/operations/recovery.md).
 //!
 //! After changes, the leader logs a checkpoint and has the SCM store its mark. The OM is *behind* if its timeline does
 //! not contain the mark that the SCM holds. It then rejects all changes and frees no blocks, but still serves reads.

@@ -1,4 +1,4 @@
-//! The OM's timeline and its high-water mark of the SCM (docs/operations/rollback.md).
+//! The OM's timeline and its high-water mark of the SCM (docs/operations/recovery.md).
 //!
 //! These rows share the `meta` table, so that a member that runs an older build can still apply them.
 

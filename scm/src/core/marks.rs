@@ -1,4 +1,4 @@
-//! Commands that store high-water marks and accept a rollback (docs/operations/rollback.md).
+//! Commands that store high-water marks and accept a rollback (docs/operations/recovery.md).
 
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;

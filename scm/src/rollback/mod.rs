@@ -1,5 +1,5 @@
 //! Detects that the SCM or a datanode started on older state, and fences the SCM if it did
-//! (docs/operations/rollback.md).
+//! (docs/operations/recovery.md).
 //!
 //! The OM and the datanodes are *witnesses*: they present the latest state of the SCM that they have seen. While the
 //! SCM's tables lack something that a witness has seen, the SCM is *behind*. It then issues no ids, accepts no deletes

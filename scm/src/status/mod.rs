@@ -1,4 +1,4 @@
-//! What the SCM collects for `ozone admin status` and the console (docs/operations/status.md).
+//! What the SCM collects for `ozone admin status` and the console (docs/operations/monitoring.md).
 //!
 //! `overview` answers from the last health check and the datanodes' reports. `activity` keeps the roles' request rates
 //! in memory. `recorder` stores events, which `events` derives, and capacity samples in the replicated tables.

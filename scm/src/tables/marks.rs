@@ -1,4 +1,4 @@
-//! The SCM's timeline, and its high-water marks of the OM and of each datanode (docs/operations/rollback.md).
+//! The SCM's timeline, and its high-water marks of the OM and of each datanode (docs/operations/recovery.md).
 //!
 //! These rows share the `sequence` table, so that a member that runs an older build can still apply them.
 

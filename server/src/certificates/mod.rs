@@ -1,4 +1,4 @@
-//! A role's side of the cluster's certificates and keys (docs/operations/joining.md).
+//! A role's side of the cluster's certificates and keys (docs/operations/certificates.md).
 //!
 //! - `directory`: the files in which a role keeps its certificate, and the keys and revocations of the SCM.
 //! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and expired SCMs.

@@ -1,4 +1,4 @@
-//! Commands that advance the OM's timeline and accept a rollback (docs/operations/rollback.md).
+//! Commands that advance the OM's timeline and accept a rollback (docs/operations/recovery.md).
 
 use ozone_common::Error;
 use ozone_consensus::timeline::Mark;

@@ -109,7 +109,7 @@ pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
 /// Frees the space that the documentation or a report leaves to the operator.
 async fn clean_up(cluster: &Cluster) -> anyhow::Result<()> {
     if members::allows_rollback(Group::Scm) {
-        // Deletes that only the SCM's lost state had leave orphans (docs/operations/rollback.md).
+        // Deletes that only the SCM's lost state had leave orphans (docs/operations/recovery.md).
         fsck::free_orphans(cluster).await.context("failed to free the orphans of a rollback")?;
     }
     prune_if_asked(cluster).await.context("failed to prune containers")

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The OM uses its own clock while that is within this margin of its group's time.
 const CLOCK_TOLERANCE_MS: u64 = 5_000;
-/// An OM without peers accepts a clock that is ahead by up to this much (`docs/operations/time.md`).
+/// An OM without peers accepts a clock that is ahead by up to this much (`docs/operations/recovery.md`).
 const UNCONFIRMED_GAP_MAX_MS: u64 = 15 * 60_000;
 
 /// Keys that are due as soon as they are written.
