@@ -21,8 +21,8 @@ unused=$CARGO_TARGET_DIR/build-profiles
 trap 'rm -rf "$work" "$unused"' EXIT
 
 # The optimized build must use the same Cargo profile and package, because both are part of each function's name.
-cargo build --release --locked -p ozone-cli --config "build.rustflags=['-Cprofile-generate=$unused']"
-LLVM_PROFILE_FILE=$work/%m.profraw scripts/benchmark.sh train --program "$CARGO_TARGET_DIR/release/ozone"
+cargo build --profile dist --locked -p ozone-cli --config "build.rustflags=['-Cprofile-generate=$unused']"
+LLVM_PROFILE_FILE=$work/%m.profraw scripts/benchmark.sh train --program "$CARGO_TARGET_DIR/dist/ozone"
 # --sparse leaves out the functions that never ran. They are then optimized as usual instead of for size, which matters
 # for repair and for the vector code of other processors.
 "$profdata" merge --sparse --output "$output" "$work"/*.profraw

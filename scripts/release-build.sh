@@ -21,6 +21,7 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 unset RUSTC_WORKSPACE_WRAPPER
 # The linker keeps the code that ran apart from the rest, so that fewer pages of the program become resident.
 flags="'-Cprofile-use=$work/ozone.profdata', '-Clink-arg=-Wl,-z,keep-text-section-prefix'"
-cargo build --release --locked -p ozone-cli --config "build.rustflags=[$flags, '-Clink-arg=-Wl,-rpath,\$ORIGIN']"
-cp "$CARGO_TARGET_DIR/release/ozone" "$output"
+flags+=", '-Clink-arg=-Wl,-rpath,\$ORIGIN'"
+cargo build --profile dist --locked -p ozone-cli --config "build.rustflags=[$flags]"
+cp "$CARGO_TARGET_DIR/dist/ozone" "$output"
 [ -z "${ROCKSDB_LIB_DIR:-}" ] || cp "$ROCKSDB_LIB_DIR/librocksdb.so" "$(dirname "$output")"

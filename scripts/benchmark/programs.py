@@ -64,8 +64,10 @@ def build(source: Path, destination: Path, guided: bool, variables: dict[str, st
     if guided:
         install(f"build {source}", [source / RELEASE_BUILD, program], source, variables)
     else:
-        script = ". scripts/env.sh && cargo build --release --locked -p ozone-cli"
-        script += ' && cp "$CARGO_TARGET_DIR/release/ozone" "$0"'
+        # Older trees have no profile `dist`, and do link-time optimization in `release`.
+        profile = "dist" if "[profile.dist]" in (source / "Cargo.toml").read_text() else "release"
+        script = f". scripts/env.sh && cargo build --profile {profile} --locked -p ozone-cli"
+        script += f' && cp "$CARGO_TARGET_DIR/{profile}/ozone" "$0"'
         install(f"build {source}", ["bash", "-c", script, program], source, variables)
     if "librocksdb.so => not found" in run(["ldd", program]):  # The program's run path is ../lib.
         library = Path(install("fetch RocksDB", [source / "scripts/rocksdb-prebuilt.sh"], source)) / "librocksdb.so"

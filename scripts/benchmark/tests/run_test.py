@@ -99,6 +99,18 @@ class BuildTest(unittest.TestCase):
             with self.assertRaisesRegex(BenchmarkError, "release-build.sh` exited with 3"):
                 programs.build(source, result, guided=True)
 
+    def test_a_plain_build_uses_the_profile_that_its_source_tree_is_released_with(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            source, result = Path(directory, "source"), Path(directory, "result")
+            (source / "scripts").mkdir(parents=True)
+            cargo = f'cargo() {{ install -D {shutil.which("echo")} "$CARGO_TARGET_DIR/$3/ozone"; }}'
+            (source / "scripts/env.sh").write_text(cargo)
+            for profile, manifest in (("release", "[profile.release]"), ("dist", "[profile.release]\n[profile.dist]")):
+                (source / "Cargo.toml").write_text(manifest)
+                target = Path(directory, f"target-{profile}")
+                programs.build(source, result, guided=False, variables={"CARGO_TARGET_DIR": str(target)})
+                self.assertEqual(os.listdir(target), [profile])
+
 
 class ChecksTest(unittest.TestCase):
     def test_a_profile_counts_each_cost_once_and_no_clock_read_as_a_system_call(self) -> None:
