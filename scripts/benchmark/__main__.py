@@ -49,6 +49,7 @@ def _measure(options: Namespace, installation: Installation, work: Callable[[Tes
     description = machine.describe(options.data)
     results = Results(options.command, f"{now:%Y-%m-%d}", description, installation.versions, options.scale)
     results.builds = installation.builds
+    results.releases = {name: programs.version(installation.programs[name]) for name in installation.builds}
     results.save(file)
     try:
         with ExitStack() as stack:
@@ -62,7 +63,7 @@ def _measure(options: Namespace, installation: Installation, work: Callable[[Tes
         pages.publish(results, prices, programs.ROOT)
         print("updated the docs", file=sys.stderr)
     else:
-        print("the docs are unchanged, because this was a partial run", file=sys.stderr)
+        print("the docs are unchanged, because they do not report this selection", file=sys.stderr)
     print(pages.standalone(results, prices))
     return 1 if results.failures() else 0
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from .catalog import PARTS, SYSTEMS, product
-from .programs import LATEST_RELEASE
+from .programs import DEFAULT_BASELINE
 from .report.cost import DEFAULT_PRICES
 
 PRODUCTS = list(dict.fromkeys(map(product, SYSTEMS)))
@@ -48,7 +48,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
     counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
     tpcds = commands.add_parser("tpcds", help="Run TPC-DS with Spark on O3 and on HDFS; a full run updates the docs")
-    keys = commands.add_parser("keys", help="Stat 100 million keys in limited memory; a full run updates the docs")
+    keys = commands.add_parser("keys", help="Stat 100 million keys in limited memory")
     train = commands.add_parser("train", help="Load an instrumented program, for scripts/record-profile.sh")
 
     train.add_argument("--program", type=Path, required=True, metavar="FILE", help="Run this instrumented program")
@@ -61,7 +61,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         add("--data", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR", help="Keep the stores' data here")
     for command in (run, counts, keys):
         add = command.add_argument
-        add("--baseline", default=LATEST_RELEASE, metavar="COMMIT", help="Compare with this commit [%(default)s]")
+        add("--baseline", default=DEFAULT_BASELINE, metavar="COMMIT", help="Compare with this commit [0.1.0]")
         add("--baseline-program", type=Path, metavar="FILE", help="Use this build of the baseline")
     for command in (run, render, tpcds, keys):
         command.set_defaults(prices=DEFAULT_PRICES)
@@ -112,6 +112,6 @@ def is_full(options: argparse.Namespace) -> bool:
     if options.command == "tpcds":
         return bool(options.scale == 1 and options.queries == list(TPCDS_QUERIES))
     if options.command == "keys":
-        return bool(options.scale == 1)
+        return False
     has_all = set(options.only) == set(PARTS) and set(options.systems) == set(PRODUCTS)
     return bool(has_all and options.scale == 1 and options.rounds >= FULL_ROUNDS_MIN)

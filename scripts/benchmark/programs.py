@@ -15,7 +15,7 @@ from .processes import Command, run
 
 ROOT = Path(__file__).resolve().parents[2]
 HADOOP_SOURCES = Path(__file__).resolve().parent / "hadoop"
-LATEST_RELEASE = "d36e603"
+DEFAULT_BASELINE = "d36e603"  # Release 0.1.0.
 RELEASE_BUILD = "scripts/release-build.sh"
 BUILD_NOTES = {True: "profile-guided release build", False: "plain release build"}
 
@@ -103,6 +103,11 @@ def baseline(given: Path | None, revision: str, plain: bool) -> Build:
             build(work / "source", work / "result", guided, {"CARGO_TARGET_DIR": str(work / "target")})
             (work / "result").rename(directory)
     return Build(directory / "bin/ozone", commit, BUILD_NOTES[guided])
+
+
+def version(program: Path) -> str:
+    """Returns the version number that a program of O3 reports."""
+    return run([program, "--version"]).split()[1]
 
 
 def current_commit() -> str:

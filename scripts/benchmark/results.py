@@ -91,6 +91,8 @@ class Results:
     scale: float
     builds: dict[str, str] = field(default_factory=dict)
     """How O3 and the baseline were built."""
+    releases: dict[str, str] = field(default_factory=dict)
+    """The version numbers that O3 and the baseline report."""
     full: bool = False
     """Whether the run had the default parts, systems and sizes, and was not interrupted."""
     seconds: float = 0.0

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 from ..catalog import FILESYSTEM, JOBS, PARTS, S3_LARGE, S3_SMALL, WORKLOADS, product
-from ..results import Figure, Missing, Results, ratio
+from ..results import Figure, Missing, Results, cpu, rate
 from .figures import number, server_cpu, speed, system_name, workload_name
-from .tables import against_best_peer
+from .peers import against_best_peer
 
 # This gray has a contrast of about 4.3 with both white and GitHub's dark background.
 TEXT_COLOR, PEER_COLOR, BEHIND_COLOR = "#747b85", "#9aa1ab", "#d9822b"
@@ -61,13 +61,12 @@ def _systems_chart(results: Results, workloads: Sequence[str], part: str) -> lis
 
 def _summary_chart(results: Results) -> list[list[Panel]]:
     row = []
-    for title, metric in (("O3's speed ÷ the best peer's", "rate"), ("O3's CPU efficiency ÷ the best peer's", "CPU")):
+    for title, metric in (("O3's speed ÷ the best peer's", rate), ("O3's CPU efficiency ÷ the best peer's", cpu)):
         bars = []
         for workload in (*S3_SMALL, *S3_LARGE, *FILESYSTEM, *JOBS):
-            outcome = against_best_peer(results, workload, metric)
-            factor = outcome.value if metric == "rate" else ratio(1, outcome.value)
-            text = number(factor, f"× {system_name(results, outcome.reference)}" if outcome.reference else "")
-            color = COLORS["o3"] if outcome.verdict == "met" else BEHIND_COLOR
+            factor, peer = against_best_peer(results, workload, metric)
+            text = number(factor, f"× {system_name(results, peer)}" if peer else "")
+            color = BEHIND_COLOR if isinstance(factor, Missing) or factor < 1 else COLORS["o3"]
             bars.append(Bar(workload_name(workload).replace("`", ""), factor, text, color))
         row.append(Panel(title, bars, mark=1))
     return [row]

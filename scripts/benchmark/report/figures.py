@@ -35,14 +35,14 @@ def server_cpu(results: Results, workload: str, system: str) -> tuple[Figure, st
             return results.median(workload, system, lambda sample: cpu(sample) * 1e6), " µs"
         case "byte":
             per_gib = results.median(workload, system, lambda sample: sample.server_cpu_seconds * GIB / sample.bytes)
-            return per_gib, " s per GiB"
+            return per_gib, " s/GiB"
         case "job":
             return results.median(workload, system, cpu), " s"
 
 
 def system_name(results: Results, system: str) -> str:
-    """Returns the name of a system. The baseline is named by its commit."""
-    return SYSTEMS[system].replace("Baseline", results.versions.get("baseline", "Baseline"))
+    """Returns the name of a system. The baseline is named by its version."""
+    return SYSTEMS[system].replace("Baseline", results.releases.get("baseline", "Baseline"))
 
 
 def workload_name(workload: str) -> str:

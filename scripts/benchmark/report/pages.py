@@ -9,16 +9,12 @@ from .charts import charts, draw
 from .cost import Prices
 from .tables import regions
 
-SAVED_RESULTS = {
-    "run": "docs/benchmarks.json",
-    "tpcds": "docs/benchmarks-tpcds.json",
-    "keys": "docs/benchmarks-keys.json",
-}
+SAVED_RESULTS = {"run": "docs/benchmarks.json", "tpcds": "docs/benchmarks-tpcds.json"}
 SUMMARY = ("benchmark-summary.svg", "O3's speed and CPU efficiency as multiples of the best peer's")
 # The chart at the top of a region, and its description.
 CHARTS = {
     "headlines": SUMMARY,
-    "targets": SUMMARY,
+    "run": SUMMARY,
     "s3": ("benchmark-s3.svg", "Rate and server CPU of each S3 workload, for each system"),
     "filesystem": ("benchmark-filesystem.svg", "Rate and server CPU of each filesystem operation, for each system"),
     "jobs": ("benchmark-jobs.svg", "Time and server CPU of each job, for each system"),
@@ -37,6 +33,8 @@ def replace_region(page: str, name: str, contents: str) -> str:
 
 def updated_pages(results: Results, prices: Prices, root: Path) -> dict[Path, str]:
     """Returns the new text of each page of the repository in `root`."""
+    if results.command not in SAVED_RESULTS:
+        raise BenchmarkError(f"the docs have no tables for the results of `{results.command}`; see them with --print")
     pages: dict[Path, str] = {}
     for name, contents in regions(results, prices).items():
         path = root / ("README.md" if name == "headlines" else "docs/benchmarks.md")
@@ -71,5 +69,5 @@ def _measured_rows(block: str) -> str:
     if not block.startswith("|"):
         return block
     header, rule, *rows = block.splitlines()
-    rows = [row for row in rows if "**not measured**" not in row and set(row[:-2].split(" | ")[1:]) != {"not measured"}]
+    rows = [row for row in rows if set(row[:-2].split(" | ")[1:]) != {"not measured"}]
     return "\n".join([header, rule, *rows]) if rows else ""

@@ -4,11 +4,11 @@ import statistics
 import textwrap
 from collections.abc import Callable, Sequence
 
-from ..catalog import FILESYSTEM, JOBS, MIB, PARTS, S3_LARGE, S3_PEERS, S3_SMALL, SECURE, TPCDS, WORKLOADS, one_client
-from ..results import Figure, Missing, Results, cpu, memory, rate, ratio
+from ..catalog import FILESYSTEM, JOBS, MIB, PARTS, S3_LARGE, S3_SMALL, SECURE, TPCDS, WORKLOADS, one_client
+from ..results import Figure, Metric, Missing, Results, cpu, memory, rate, ratio
 from .cost import Prices, job_cost
 from .figures import number, server_cpu, speed, system_name, table, workload_name
-from .targets import KEYS_TARGETS, TARGETS, TPCDS_TARGETS, Outcome, Target, evaluate
+from .peers import against_best_peer
 
 Cell = Callable[[Results, str, str], tuple[Figure, str]]
 HEADLINES = ("s3-put", "s3-get", "s3-put-large", "s3-get-large", "fs-create", "fs-stat", "dfsio-write", "dfsio-read")
@@ -30,11 +30,17 @@ def _spread(results: Results) -> str:
     return f" The fastest and slowest rounds differ by {typical:.0f} % typically, and by {largest:.0f} % at most."
 
 
+def _program(results: Results, name: str) -> str:
+    if name not in results.builds:
+        return f"{system_name(results, name)} {results.versions[name]}"
+    # The docs name versions only. The saved results have the commits.
+    commit = "" if results.full else f" at commit {results.versions[name]}"
+    role = " as the baseline" * (name == "baseline")
+    return f"a {results.builds[name]} of O3 {results.releases[name]}{commit}{role}"
+
+
 def _run(results: Results) -> str:
-    own, programs = {"o3": "O3", "baseline": "the baseline"}, []
-    for name, version in results.versions.items():
-        title = f"{own[name]} at commit" if name in own else system_name(results, name)
-        programs.append(f"{title} {version}" + (f" ({results.builds[name]})" if name in results.builds else ""))
+    programs = [_program(results, name) for name in results.versions]
     rounds = max((record.round for record in results.records), default=0)
     duration = f"{rounds} round{'s' * (rounds != 1)} in {results.seconds / 60:.1f} minutes"
     items = [f"**Machine:** {results.machine}.", f"**Programs:** {', '.join(programs)}."]
@@ -67,43 +73,17 @@ def _latency(results: Results, workloads: Sequence[str], systems: Sequence[str])
     def cell(workload: str, system: str) -> str:
         p50 = results.median(workload, system, lambda sample: sample.p50_ms)
         p99 = results.median(workload, system, lambda sample: sample.p99_ms)
-        return p50.value if isinstance(p50, Missing) else f"{number(p50)} / {number(p99)}"
+        return p50.value if isinstance(p50, Missing) else f"{number(p50)}/{number(p99)}"
 
     variants = [(name, "one client", one_client(name)) for name in workloads if WORKLOADS[name].unit == "request"]
     variants += [(name, "under load", name) for name in workloads]
     rows = [[f"{WORKLOADS[name].label}, {load}", *(cell(key, s) for s in systems)] for name, load, key in variants]
-    return table(["Latency, p50 / p99 (ms)", *(system_name(results, system) for system in systems)], rows)
+    return table(["Latency, p50/p99 (ms)", *(system_name(results, system) for system in systems)], rows)
 
 
 def _requests(results: Results, workloads: Sequence[str], part: str) -> str:
     systems = PARTS[part].systems
     return f"{_speed_and_cpu(results, workloads, systems)}\n\n{_latency(results, workloads, systems)}"
-
-
-def _measure(results: Results, outcome: Outcome) -> str:
-    target = outcome.target
-    if not target.references:
-        return target.metric
-    if len(target.references) > 1:
-        best = f" ({system_name(results, outcome.reference)})" if outcome.reference else ""
-        return f"{target.metric} ÷ best peer{best}"
-    reference = {"o3": "same host", "o3-tcp": "insecure"}.get(target.references[0])
-    return f"{target.metric} ÷ {reference or system_name(results, target.references[0].partition('-')[0])}"
-
-
-def _targets(results: Results, targets: Sequence[Target]) -> str:
-    outcomes = [evaluate(target, results) for target in targets]
-    rows = []
-    for outcome in outcomes:
-        target = outcome.target
-        variant = {"o3-remote": ", remote datanodes", "o3-secure": ", secure"}.get(target.system, "")
-        bound = f"{'≥' if target.is_minimum else '≤'} {target.bound:g}"
-        verdict = outcome.verdict if outcome.verdict == "met" else f"**{outcome.verdict}**"
-        work = workload_name(target.workload) + variant
-        rows.append([work, _measure(results, outcome), number(outcome.value), bound, verdict])
-    met = sum(outcome.verdict == "met" for outcome in outcomes)
-    summary = f"This run meets {met} of the {len(outcomes)} targets."
-    return f"{summary}\n\n{table(['Work', 'Measure', 'Measured', 'Target', 'Result'], rows)}"
 
 
 def _cost(results: Results, prices: Prices) -> str:
@@ -136,20 +116,15 @@ def _secure(results: Results) -> str:
     return table(["Server CPU", "Insecure", "Secure", "Secure ÷ insecure"], rows)
 
 
-def against_best_peer(results: Results, workload: str, metric: str) -> Outcome:
-    """Compares O3 with the peer that is best in a metric of a workload."""
-    return evaluate(Target(workload, metric, S3_PEERS if workload.startswith("s3-") else ("hdfs",), 1), results)
-
-
 def _headlines(results: Results) -> str:
-    def cells(workload: str, metric: str, cell: Cell) -> list[str]:
-        outcome = against_best_peer(results, workload, metric)
-        own, peer = number(*cell(results, workload, "o3")), outcome.reference
+    def cells(workload: str, metric: Metric, cell: Cell) -> list[str]:
+        factor, peer = against_best_peer(results, workload, metric)
+        own = number(*cell(results, workload, "o3"))
         if peer is None:
-            return [own, outcome.verdict]
+            return [own, number(factor)]
         return [own, f"{number(*cell(results, workload, peer))} ({system_name(results, peer)})"]
 
-    rows = [[workload_name(w), *cells(w, "rate", speed), *cells(w, "CPU", server_cpu)] for w in HEADLINES]
+    rows = [[workload_name(w), *cells(w, rate, speed), *cells(w, cpu, server_cpu)] for w in HEADLINES]
     sentence = _wrap(f"These are the medians of {'one' if results.full else 'a partial'} run on {results.machine}.")
     return f"{sentence}\n\n{table(['Work', 'O3', 'Fastest peer', 'O3, server CPU', 'Peer with the least CPU'], rows)}"
 
@@ -157,14 +132,11 @@ def _headlines(results: Results) -> str:
 def regions(results: Results, prices: Prices) -> dict[str, str]:
     """Returns the contents of each region that the results fill, by the region's name."""
     if results.command == "tpcds":
-        parts = [_run(results), _speed_and_cpu(results, TPCDS, ("o3", "hdfs")), _targets(results, TPCDS_TARGETS)]
-        return {"tpcds": "\n\n".join(parts)}
+        return {"tpcds": f"{_run(results)}\n\n{_speed_and_cpu(results, TPCDS, ('o3', 'hdfs'))}"}
     if results.command == "keys":
-        figures = _speed_and_cpu(results, ["om-stat"], ("o3", "baseline"))
-        return {"keys": "\n\n".join([_run(results), figures, _targets(results, KEYS_TARGETS)])}
+        return {"run": _run(results), "keys": _speed_and_cpu(results, ["om-stat"], ("o3", "baseline"))}
     return {
         "run": _run(results),
-        "targets": _targets(results, TARGETS),
         "s3": _requests(results, (*S3_SMALL, *S3_LARGE), "s3"),
         "remote": _speed_and_cpu(results, S3_LARGE, PARTS["remote"].systems),
         "filesystem": _requests(results, FILESYSTEM, "filesystem"),

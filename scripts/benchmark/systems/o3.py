@@ -13,7 +13,7 @@ from ..processes import Server, run, session_of, wait_for
 from .cluster import Cluster
 
 ERASURE_CODE, ERASURE_CODE_DATANODES = "rs-3-2-1024k", 5
-# The latest release has these flags too. The other listeners use a free port if their default one is taken.
+# Release 0.1.0 has these flags too. The other listeners use a free port if their default one is taken.
 PORTS = "s3 s3-http hdfs webhdfs om om-http scm scm-http datanode datanode-http".split()
 
 

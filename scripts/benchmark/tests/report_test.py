@@ -1,4 +1,4 @@
-"""Tests targets, costs, tables and charts."""
+"""Tests comparisons, costs, tables and charts."""
 
 import re
 import tempfile
@@ -7,52 +7,45 @@ from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
-from ..catalog import GIB, S3_PEERS
+from ..catalog import GIB
 from ..errors import BenchmarkError
 from ..programs import ROOT
 from ..report import charts, pages
 from ..report.cost import DEFAULT_PRICES, Prices, job_cost, load_prices
 from ..report.figures import number
+from ..report.peers import against_best_peer
 from ..report.tables import regions
-from ..report.targets import TARGETS, Target, evaluate
-from ..results import Missing, Record, Sample, load
+from ..results import Missing, Record, Sample, cpu, load, rate
 from .fixtures import complete_results, failure, record, results_of
 
 
-class TargetsTest(unittest.TestCase):
-    def check(self, metric: str, bound: float, records: list[Record], expected: tuple[object, ...]) -> None:
-        outcome = evaluate(Target("s3-put", metric, S3_PEERS, bound), results_of(*records))
-        self.assertEqual((outcome.value, outcome.reference, outcome.verdict), expected)
-
+class ComparisonTest(unittest.TestCase):
     def test_the_best_peer_depends_on_the_metric(self) -> None:
         figures = (("o3", 1000, 125), ("minio", 500, 1000), ("garage", 250, 500))
-        records = [record("s3-put", *figure) for figure in figures]
-        self.check("rate", 2, records, (2, "minio", "met"))
-        self.check("rate", 2.01, records, (2, "minio", "missed"))
-        self.check("CPU", 0.25, records, (0.25, "garage", "met"))
-        self.check("CPU", 0.24, records, (0.25, "garage", "missed"))
+        results = results_of(*(record("s3-put", *figure) for figure in figures))
+        self.assertEqual(against_best_peer(results, "s3-put", rate), (2, "minio"))
+        self.assertEqual(against_best_peer(results, "s3-put", cpu), (4, "garage"))
 
-    def test_a_failure_never_meets_a_target(self) -> None:
+    def test_a_failure_never_counts_as_slow(self) -> None:
         own, peer = record("s3-put", "o3", 1000), record("s3-put", "garage", 1000)
-        self.check("rate", 2, [own, failure("s3-put", "minio"), peer], (1, "garage", "missed"))
-        self.check("rate", 2, [own, failure("s3-put", "minio")], (Missing.FAILED, None, "failed"))
-        self.check("rate", 2, [failure("s3-put", "o3"), peer], (Missing.FAILED, "garage", "failed"))
-        self.check("rate", 2, [own], (Missing.NOT_MEASURED, None, "not measured"))
+        for records, expected in (
+            ([own, failure("s3-put", "minio"), peer], (1, "garage")),
+            ([own, failure("s3-put", "minio")], (Missing.FAILED, None)),
+            ([failure("s3-put", "o3"), peer], (Missing.FAILED, "garage")),
+            ([own], (Missing.NOT_MEASURED, None)),
+        ):
+            self.assertEqual(against_best_peer(results_of(*records), "s3-put", rate), expected)
 
     def test_systems_that_run_together_are_compared_round_by_round(self) -> None:
-        target = Target("s3-get", "CPU", ("o3-tcp",), 1.15, "o3-secure", is_paired=True)
+        def overhead(*records: Record) -> object:
+            return results_of(*records).paired_ratio("s3-get", "o3-secure", "o3-tcp", cpu)
+
         costs = {"o3-tcp": (100, 200, 400), "o3-secure": (150, 220, 500)}
         records = [record("s3-get", s, 1, us, n) for s, rounds in costs.items() for n, us in enumerate(rounds, 1)]
-        outcome = evaluate(target, results_of(*records))
-        self.assertEqual((outcome.value, outcome.verdict), (1.25, "missed"))
-        self.assertEqual(evaluate(target, results_of(*records, failure("s3-get", "o3-tcp", 4))).verdict, "failed")
-        self.assertEqual(evaluate(target, results_of(*records[:3])).verdict, "not measured")
-        no_cpu_time = record("s3-get", "o3-tcp", 1, 0)
-        self.assertEqual(evaluate(target, results_of(no_cpu_time, records[3])).verdict, "not measured")
-
-    def test_a_full_run_measures_every_target(self) -> None:
-        results = complete_results()
-        self.assertEqual({evaluate(target, results).verdict for target in TARGETS}, {"met", "missed"})
+        self.assertEqual(overhead(*records), 1.25)
+        self.assertEqual(overhead(*records, failure("s3-get", "o3-tcp", 4)), Missing.FAILED)
+        self.assertEqual(overhead(*records[:3]), Missing.NOT_MEASURED)
+        self.assertEqual(overhead(record("s3-get", "o3-tcp", 1, 0), records[3]), Missing.NOT_MEASURED)
 
 
 class CostTest(unittest.TestCase):
@@ -106,6 +99,12 @@ class RenderingTest(unittest.TestCase):
         readme, page = texts[ROOT / "README.md"], texts[ROOT / "docs/benchmarks.md"]
         self.assertIn("| S3 PUT 4 KiB | 500/s | 500/s (MinIO) | 100 µs | 100 µs (MinIO) |", readme)
         self.assertEqual(set(re.findall(r"images/(benchmark.*svg)", page)), set(charts.charts(complete_results())))
+
+    def test_only_a_partial_run_names_commits(self) -> None:
+        builds, releases = {"o3": "plain build", "baseline": "plain build"}, {"o3": "0.2.0", "baseline": "0.1.0"}
+        results = replace(complete_results(), builds=builds, releases=releases)
+        self.assertNotRegex(pages.standalone(results, Prices()), "1111111|2222222")
+        self.assertIn("O3 0.2.0 at commit 1111111", pages.standalone(replace(results, full=False), Prices()))
 
     def test_the_published_tables_follow_from_the_published_results(self) -> None:
         for file in sorted(ROOT.glob("docs/benchmarks*.json")):

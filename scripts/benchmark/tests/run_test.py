@@ -22,10 +22,11 @@ from ..rounds import turn_order
 
 class SelectionTest(unittest.TestCase):
     def test_only_a_run_of_everything_is_full(self) -> None:
-        for words in ("", "--program x --rounds 2", "tpcds", "keys --cgroup x"):
+        for words in ("", "--program x --rounds 2", "tpcds"):
             self.assertTrue(is_full(parse(words.split())), words)
         for words in ("--only s3", "--systems o3", "--rounds 1", "--scale 0.5", "tpcds --queries 3", "tpcds --scale 2"):
             self.assertFalse(is_full(parse(words.split())), words)
+        self.assertFalse(is_full(parse(["keys", "--cgroup=x"])))
 
     def test_a_cgroup_must_limit_memory(self) -> None:
         with tempfile.TemporaryDirectory() as name:
