@@ -20,6 +20,7 @@ select_files() {
         fi
         files+=("$file")
         case $file in
+            integration-tests/harness/*) sources+=("$file") ;;
             integration-tests/* | */test/* | */tests/* | *_test.* | *.test.*) ;;
             *) sources+=("$file") ;;
         esac

@@ -1,0 +1,36 @@
+"""The fixtures and hooks of all suites."""
+
+import os
+
+import pytest
+
+from harness import logs
+
+SOAK_TIMEOUT = 40 * 60
+
+# Servers that run as another user must be able to read the files that a test writes.
+os.umask(0o022)
+
+
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.get_closest_marker("soak") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SOAK_TIMEOUT))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the ends of the servers' logs to the report of a failure."""
+    report = yield
+    if report.failed and hasattr(report.longrepr, "addsection"):
+        for path, tail in logs.tails():
+            report.longrepr.addsection(str(path), tail)
+        logs.keep(item.name)
+    return report
+
+
+@pytest.fixture
+def directory():
+    """A directory for the test's files, and for the data and logs of its servers."""
+    with logs.scratch_directory() as path:
+        yield path
