@@ -1,28 +1,32 @@
-"""Test hosts on one machine.
+"""Test machines, which share the kernel of the real one.
 
-A host has its own network, host name, processes and root filesystem, which is a private overlay of the machine's. The
-hosts share a bridge without a route outward. The calling program must run as root under `unshare --net --mount`.
+A machine has its own network, host name, processes and root filesystem, which is a private overlay of the real one. The
+machines share a bridge without a route outward. The test must run as root, in `private_namespaces`.
 """
 
+import ctypes
 import os
 import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+
+from .program import attempt, output, run
 
 # An address range that is reserved for documentation.
 NETWORK = "192.0.2"
-# By default a bridge takes the lowest MAC address of its ports, which may change when a host boots or powers off. The
-# other hosts would then send their responses to the old address for up to two minutes.
+# By default a bridge takes the lowest MAC address of its ports, which may change when a machine boots or powers off.
+# The others would then send their responses to the old address for up to two minutes.
 BRIDGE_MAC = "02:00:00:00:00:fe"
-ENVIRONMENT = {
+MACHINE_ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME": "/root",
     "USER": "root",
     "AWS_EC2_METADATA_DISABLED": "true",
 }
+CLONE_FS, CLONE_NEWNS, CLONE_NEWNET = 0x200, 0x20000, 0x40000000
 
-# The host's first process. It ends when its stdin closes, and the kernel then kills the host's other processes.
+# A machine's first process. It ends when its stdin closes, and the kernel then kills the machine's other processes.
 INIT = """
 cd "$1" && mkdir upper work root
 mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
@@ -40,11 +44,47 @@ cat >/dev/null
 
 
 def ip(line: str) -> str:
-    return subprocess.run(["ip", *line.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
+    return run(["ip", *line.split()])
 
 
-class Host:
-    """A running host. `shared` maps paths on the host to directories of the machine."""
+def children(pid: int) -> list[int]:
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def _call_libc(function: str, *arguments: int) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
+        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
+
+
+@contextmanager
+def private_namespaces() -> Iterator[None]:
+    """Gives the calling thread, and the threads and processes that it starts, a private network and private mounts.
+
+    The network has only a loopback interface. All mounts and interfaces disappear with the last of those processes.
+    """
+    with open("/proc/thread-self/ns/net") as network, open("/proc/thread-self/ns/mnt") as mounts:
+        working_directory = os.getcwd()
+        _call_libc("unshare", CLONE_NEWNET | CLONE_NEWNS)
+        try:
+            run(["mount", "--make-rprivate", "/"])
+            ip("link set lo up")
+            yield
+        finally:
+            _call_libc("setns", network.fileno(), CLONE_NEWNET)
+            # A thread cannot change its mount namespace while it shares its root directory with another thread.
+            _call_libc("unshare", CLONE_FS)
+            _call_libc("setns", mounts.fileno(), CLONE_NEWNS)
+            os.chdir(working_directory)
+
+
+def mount_tmpfs(path: Path, size: str) -> None:
+    """Mounts an empty filesystem. The test must be in `private_namespaces`."""
+    path.mkdir(parents=True, exist_ok=True)
+    run(["mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "disk", path])
+
+
+class Machine:
+    """A running machine. `shared` maps paths on it to directories of the real one."""
 
     def __init__(self, directory: Path, name: str, number: int, shared: Mapping[str, Path]) -> None:
         self.name, self.address = name, f"{NETWORK}.{number}"
@@ -54,7 +94,7 @@ class Host:
         command = [*unshare, "bash", "-ec", INIT, "init", str(directory), name, *mounts]
         self._init = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._init.stdout and self._init.stdout.readline() == "ready\n", f"{name} did not boot"
-        self._pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
+        (self._pid,) = children(self._init.pid)
         ip(f"link add host{number} type veth peer name eth0 netns {self._pid}")
         ip(f"link set host{number} master hosts up")
         self.run(f"ip address add {self.address}/24 dev eth0; ip link set eth0 up; ip link set lo up")
@@ -62,64 +102,52 @@ class Host:
         self.run("sed -i 's/^hosts:.*/hosts: files/' /etc/nsswitch.conf")
 
     @property
+    def is_on(self) -> bool:
+        return self._init.poll() is None
+
+    @property
     def prefix(self) -> list[str]:
-        """The words that run a command on this host."""
+        """The words that run a command on this machine."""
         return ["nsenter", "--target", str(self._pid), "--net", "--mount", "--uts", "--ipc", "--pid"]
 
     def path(self, path: str) -> Path:
-        """Returns the path by which the calling program reaches a file of this host."""
+        """Returns the path by which the test reaches a file of this machine."""
         return Path(f"/proc/{self._pid}/root{path}")
 
-    def attempt(self, script: str, timeout: float = 300, **variables: str) -> subprocess.CompletedProcess[str]:
+    def attempt(self, script: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs a script in a root shell, which stops at the first command that fails."""
         command = [*self.prefix, "bash", "-euo", "pipefail", "-c", f"cd\n{script}"]
-        environment = ENVIRONMENT | variables
-        return subprocess.run(
-            command, env=environment, input="", capture_output=True, text=True, timeout=timeout, check=False
-        )
+        return attempt(command, variables, base=MACHINE_ENVIRONMENT)
 
-    def run(self, script: str, timeout: float = 300, **variables: str) -> str:
-        """Runs a script that must succeed, and returns its stdout."""
-        result = self.attempt(script, timeout, **variables)
-        assert result.returncode == 0, f"{self.name}: {script}\n{result.returncode}: {result.stdout}{result.stderr}"
-        return result.stdout
+    def run(self, script: str, **variables: str) -> str:
+        return output(self.attempt(script, **variables))
 
     def power_off(self) -> None:
-        self._init.communicate(timeout=60)
+        if self.is_on:
+            self._init.communicate(timeout=60)
 
 
 class Network:
-    """The bridge and its hosts. The calling program is on the bridge too."""
+    """The bridge and its machines, which `cleanup` powers off. The test is on the bridge too."""
 
-    def __init__(self, directory: Path) -> None:
-        assert os.geteuid() == 0 and not ip("route"), "run this as root in a new network namespace"
-        self.hosts: dict[str, Host] = {}
-        self._directory, self._booted = directory, 0
+    def __init__(self, directory: Path, cleanup: ExitStack) -> None:
+        assert not ip("route"), "this is not a new network namespace"
+        self.machines: dict[str, Machine] = {}
+        self._directory, self._cleanup, self._booted = directory, cleanup, 0
         ip(f"link add hosts address {BRIDGE_MAC} type bridge")
         ip(f"address add {NETWORK}.254/24 dev hosts")
         ip("link set hosts up")
-        ip("link set lo up")
 
-    def boot(self, name: str, shared: Mapping[str, Path] | None = None) -> Host:
-        """Starts a host with a new address and a new root filesystem. It replaces a host of the same name."""
-        if name in self.hosts:
-            self.hosts.pop(name).power_off()
+    def boot(self, name: str, shared: Mapping[str, Path]) -> Machine:
+        """Starts a machine with a new address and a new root filesystem. It replaces a machine of the same name."""
+        if name in self.machines:
+            self.machines.pop(name).power_off()
         self._booted += 1
-        self.hosts[name] = Host(self._directory / f"host{self._booted}", name, self._booted, shared or {})
+        self.machines[name] = Machine(self._directory / f"machine{self._booted}", name, self._booted, shared)
+        self._cleanup.callback(self.machines[name].power_off)
         assert BRIDGE_MAC in ip("link show hosts"), "the bridge changed its MAC address"
-        for host in self.hosts.values():
-            # As on Debian, a host's own name resolves to a loopback address.
-            lines = [f"{'127.0.1.1' if peer is host else peer.address} {peer.name}\n" for peer in self.hosts.values()]
-            host.path("/etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
-        return self.hosts[name]
-
-
-@contextmanager
-def network(directory: Path) -> Iterator[Network]:
-    """Yields a network without hosts, and powers off its hosts afterwards."""
-    hosts = Network(directory)
-    try:
-        yield hosts
-    finally:
-        for host in hosts.hosts.values():
-            host.power_off()
+        for machine in self.machines.values():
+            # As on Debian, a machine's own name resolves to a loopback address.
+            lines = [f"{'127.0.1.1' if it is machine else it.address} {it.name}\n" for it in self.machines.values()]
+            machine.path("/etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+        return self.machines[name]

@@ -1,12 +1,12 @@
-"""Runs the commands of the operations manual on test hosts."""
+"""Runs the commands of the operations manual on test machines."""
 
 import re
 from collections.abc import Container, Mapping
-from pathlib import Path
 
-from testhost import Host
+from . import ROOT
+from .machine import Machine
 
-PAGES = Path(__file__).resolve().parents[3] / "docs/operations"
+PAGES = ROOT / "docs/operations"
 JOIN_TOKEN = re.compile(r"o3join-[\w.-]+")
 
 
@@ -24,7 +24,7 @@ def code_block(reference: str, language: str = "sh") -> str:
 class Operator:
     """Types the manual's commands. A line such as `# on h2 and h3` selects the hosts for the commands below it."""
 
-    def __init__(self, hosts: Mapping[str, Host]) -> None:
+    def __init__(self, hosts: Mapping[str, Machine]) -> None:
         self._hosts, self._token = hosts, ""
 
     def follow(self, reference: str, replace: Mapping[str, str] | None = None, statuses: Container[int] = (0,)) -> str:
@@ -46,7 +46,7 @@ class Operator:
                 output += printed
         return output
 
-    def _select(self, place: str) -> list[Host]:
+    def _select(self, place: str) -> list[Machine]:
         if place.startswith("every host"):
             return list(self._hosts.values())
         names = re.findall(r"\bh\d+\b", re.split(r"[:;(]", place)[0])

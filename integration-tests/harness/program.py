@@ -72,7 +72,7 @@ def attempt(
     variables: Variables | None = None,
     *,
     stdin: str = "",
-    timeout: float = 300,
+    timeout: float | None = 300,
     cwd: Path | None = None,
     base: Variables = ENVIRONMENT,
 ) -> subprocess.CompletedProcess[str]:

@@ -1,6 +1,7 @@
 """Creates S3 and STS clients."""
 
 import os
+import re
 import shlex
 import threading
 from collections.abc import Mapping
@@ -41,6 +42,13 @@ def key_pair(access_key: str, secret: str) -> dict[str, str]:
     return {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret}
 
 
+def temporary_keys(sts: Any) -> dict[str, str]:
+    """Returns the keys of a new session of an STS client's user."""
+    issued = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="test")["Credentials"]
+    return key_pair(issued["AccessKeyId"], issued["SecretAccessKey"]) | {"AWS_SESSION_TOKEN": issued["SessionToken"]}
+
+
 def exported(text: str) -> dict[str, str]:
-    """Returns the variables in the `export` lines of `ozone s3 getsecret -e` or of a `cluster.env` file."""
-    return dict(shlex.split(line)[1].split("=", 1) for line in text.splitlines() if line.startswith("export "))
+    """Returns the variables that the output of `ozone s3 getsecret -e` or a `cluster.env` file assigns."""
+    assignments = re.findall(r"^(?:export )?(\w+)=(.*)", text, re.MULTILINE)
+    return {name: "".join(shlex.split(value)) for name, value in assignments}

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Stands in for `systemctl` on a test host, which has no systemd.
+"""Stands in for `systemctl` on a test machine, which has no systemd.
 
 It runs a unit's commands as the unit's user and with its environment, and waits for the notification of readiness. It
 applies no sandboxing and restarts nothing. The output goes to /var/log/UNIT.log.

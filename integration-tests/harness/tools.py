@@ -1,4 +1,4 @@
-"""Installs the third-party programs that tests need."""
+"""Installs and runs the third-party programs that tests need."""
 
 import functools
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from . import ROOT
-from .program import attempt
+from .program import attempt, run
 
 
 def install(name: str, script: str) -> str:
@@ -32,5 +32,15 @@ def _install_once(script: str) -> subprocess.CompletedProcess[str]:
 
 def tool(name: str, package: str | None = None) -> Path:
     """Returns the path of a command of a Debian package, or without `package` of a program of scripts/program.sh."""
-    script = f"require {name} {package} && command -v {name}" if package else f"scripts/program.sh {name}"
-    return Path(install(name, script))
+    if not package:
+        return Path(install(name, f"scripts/program.sh {name}"))
+    # Tests run side by side, and apt-get fails instead of waiting for another instance.
+    lock = "exec 9<scripts/install.sh && flock 9"
+    return Path(install(name, f"{lock} && require {name} {package} && command -v {name}"))
+
+
+def self_signed_certificate(stem: Path, *addresses: str) -> None:
+    """Writes STEM.pem and STEM.key, for IP addresses. The certificate is valid for 90 days."""
+    names = ",".join(f"IP:{address}" for address in addresses)
+    request = f"req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=test -addext subjectAltName={names}"
+    run(["openssl", *request.split(), "-keyout", f"{stem}.key", "-out", f"{stem}.pem"])

@@ -1,4 +1,4 @@
-"""The fixtures and hooks of all suites."""
+"""The hooks of all suites. Their fixtures are in `harness/fixtures.py`."""
 
 import os
 
@@ -27,10 +27,3 @@ def pytest_runtest_makereport(item):
             report.longrepr.addsection(str(path), tail)
         logs.keep(item.name)
     return report
-
-
-@pytest.fixture
-def directory():
-    """A directory for the test's files, and for the data and logs of its servers."""
-    with logs.scratch_directory() as path:
-        yield path

@@ -2,21 +2,29 @@
 
 import functools
 import json
-import os
 import random
 import secrets
 import subprocess
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from common import ACCESS_KEY, ROOT, SECRET_KEY, Objects, first_object, run, s3, wait_for
-from container import Image
-from control_plane import CORE, NAMESPACE, Api, control_plane
-from kubelet import HTTP, Kubelet
+import pytest
+
+from harness import ROOT
+from harness.host import fetch
+from harness.load import Load
+from harness.machine import NETWORK
+from harness.objects import Objects
+from harness.program import assert_failed, attempt, output, run
+from harness.s3 import client
+from harness.tools import self_signed_certificate, tool
+from harness.wait import wait_for
+from suites.artifacts.control_plane import CORE, NAMESPACE, Api, control_plane
+from suites.artifacts.kubelet import Kubelet
+from suites.artifacts.root_user import ACCESS_KEY, ROOT_KEYS, SECRET_KEY
+
+pytestmark = pytest.mark.soak
 
 CHART = ROOT / "packaging/helm/ozone"
 MONITORS = f"/apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/servicemonitors"
@@ -28,7 +36,7 @@ HA = REQUIRED | {
     "datanode": {"disks": {"count": 2}},
     "serviceMonitor": {"enabled": True},
 }
-cached_client = functools.cache(s3)
+cached_client = functools.cache(lambda endpoint: client(endpoint, ROOT_KEYS))
 
 
 class Release:
@@ -38,26 +46,22 @@ class Release:
         self.api, self.kubelet, self.directory = api, kubelet, directory
 
     def helm(self, *words: str | Path, values: Any = None) -> subprocess.CompletedProcess[str]:
-        command = [os.environ["HELM"], *words, *([] if values is None else ["--values", "-"])]
+        command = [tool("helm"), *words, *([] if values is None else ["--values", "-"])]
         environment = {"KUBECONFIG": str(self.api.kubeconfig), "HOME": str(self.directory)}
-        return subprocess.run(command, input=json.dumps(values), env=environment, capture_output=True, text=True)
+        return attempt(command, stdin=json.dumps(values), base=environment)
 
     def upgrade(self, values: Any) -> None:
-        result = self.helm("upgrade", "--install", "ozone", CHART, values=values)
-        assert result.returncode == 0, result.stderr
+        output(self.helm("upgrade", "--install", "ozone", CHART, values=values))
 
     def refuses(self, values: Any, reason: str) -> None:
-        result = self.helm("upgrade", "--install", "ozone", CHART, values=values)
-        assert result.returncode != 0 and reason in result.stderr, f"{values}: {result.stderr}"
+        assert_failed(self.helm("upgrade", "--install", "ozone", CHART, values=values), reason)
 
     def uninstall(self) -> None:
-        result = self.helm("uninstall", "ozone")
-        assert result.returncode == 0, result.stderr
-        self.wait("the pods to end", lambda: not self.pods())
+        output(self.helm("uninstall", "ozone"))
+        self.wait("the pods have ended", lambda: not self.pods())
 
-    def wait(self, what: str, condition: Callable[[], Any]) -> None:
-        print(f"waiting for {what}", flush=True)
-        wait_for(what, lambda: self.kubelet.check() or condition(), 600)
+    def wait(self, condition: str, is_met: Callable[[], Any]) -> None:
+        wait_for(condition, lambda: self.kubelet.check() or is_met(), 600)
 
     def pods(self) -> dict[str, Any]:
         return {pod["metadata"]["name"]: pod for pod in self.api.list(f"{CORE}/pods")}
@@ -77,7 +81,7 @@ class Release:
             is_ending = any("deletionTimestamp" in pod["metadata"] for pod in self.pods().values())
             return bool(sets) and all(map(is_complete, sets)) and not is_ending
 
-        self.wait("the rollout", all_complete)
+        self.wait("the rollout is complete", all_complete)
 
     def targets(self, service: str, port_name: str) -> list[str]:
         """Returns the addresses to which the Service sends connections."""
@@ -89,13 +93,8 @@ class Release:
             if port["name"] == port_name and endpoint["conditions"]["ready"]
         ]
 
-    def s3(self) -> Any:
-        return cached_client(f"http://{random.choice(self.targets('ozone-s3', 'http'))}")
-
     def exec(self, pod: str, line: str) -> str:
-        result = self.kubelet.containers[pod].exec(line.split())
-        assert result.returncode == 0, f"{pod}: {line}: {result.stdout}{result.stderr}"
-        return result.stdout
+        return output(self.kubelet.containers[pod].exec(line.split()))
 
     def evict(self, pod: str) -> int:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
@@ -104,37 +103,42 @@ class Release:
     def delete_pods(self, component: str) -> None:
         self.api.call("DELETE", f"{CORE}/pods?labelSelector=app.kubernetes.io/component={component}")
 
-    @contextmanager
-    def load(self, objects: Objects) -> Iterator[None]:
-        """Writes and reads objects through the Service. No request may fail."""
-        done = threading.Event()
 
-        def work() -> None:
-            while not done.wait(0.5):
-                objects.put(self.s3())
-                objects.check(self.s3(), random.choice(list(objects.stored)))
+class Service:
+    """Sends each S3 request once, to a random pod behind the release's Service."""
 
-        with ThreadPoolExecutor(1) as thread:
-            before, future = len(objects.stored), thread.submit(work)
-            try:
-                yield
-            finally:
-                done.set()
-            future.result()
-        assert len(objects.stored) > before
-        objects.check(self.s3())
+    def __init__(self, release: Release) -> None:
+        self._release = release
+
+    def __getattr__(self, operation: str) -> Any:
+        return getattr(cached_client(f"http://{random.choice(self._release.targets('ozone-s3', 'http'))}"), operation)
+
+
+@pytest.fixture(scope="session")
+def kubernetes(privileges):
+    """The directory of the control plane's programs."""
+    tool("helm")
+    return tool("kube-apiserver").parent
+
+
+@pytest.fixture
+def release(kubernetes, image, directory, cleanup):
+    api = cleanup.enter_context(control_plane(directory, kubernetes))
+    prepare(api, directory)
+    kubelet = Kubelet(api, image, nodes=4)
+    cleanup.callback(kubelet.stop)
+    yield Release(api, kubelet, directory)
+    kubelet.check()
 
 
 def prepare(api: Api, directory: Path) -> None:
     """Creates what the chart expects of the cluster."""
     keys = {"root-access-key": ACCESS_KEY, "root-secret-key": SECRET_KEY, "bootstrap-secret": secrets.token_hex(32)}
-    run(directory / "image/usr/bin/ozone", "admin", "backup", "keygen", directory / "backup.key")
+    run([directory / "image/usr/bin/ozone", "admin", "backup", "keygen", directory / "backup.key"])
     keys["backup-key"] = (directory / "backup.key").read_text()
     api.call("POST", f"{CORE}/secrets", {"metadata": {"name": "ozone"}, "stringData": keys})
-    names = ",".join(f"IP:192.0.2.{number}" for number in range(1, 254))
-    request = f"req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=s3 -addext subjectAltName={names}"
-    run("openssl", *request.split(), "-keyout", "tls.key", "-out", "tls.crt", cwd=directory)
-    files = {name: (directory / name).read_text() for name in ("tls.key", "tls.crt")}
+    self_signed_certificate(directory / "tls", *(f"{NETWORK}.{number}" for number in range(1, 254)))
+    files = {"tls.key": (directory / "tls.key").read_text(), "tls.crt": (directory / "tls.pem").read_text()}
     api.call("POST", f"{CORE}/secrets", {"metadata": {"name": "tls"}, "type": "kubernetes.io/tls", "stringData": files})
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": claim})
@@ -151,13 +155,12 @@ def prepare(api: Api, directory: Path) -> None:
     )
 
 
-def invalid_values(release: Release) -> None:
+def test_chart_refuses_invalid_values(release):
     pod = {"metadata": {"name": "unrestricted"}, "spec": {"containers": [{"name": "a", "image": "localhost/a"}]}}
     status, response = release.api.attempt("POST", f"{CORE}/pods", pod)
     assert status == 403 and "restricted" in response["message"], "the namespace does not enforce Pod Security"
     for values in (REQUIRED, HA):
-        result = release.helm("lint", "--strict", CHART, values=values)
-        assert result.returncode == 0, result.stdout
+        output(release.helm("lint", "--strict", CHART, values=values))
     release.refuses({"secretName": "ozone"}, "set image.repository")
     release.refuses({"image": REQUIRED["image"]}, "set secretName")
     release.refuses(HA | {"datanodes": {"replicas": 4}}, "datanodes")
@@ -169,15 +172,18 @@ def invalid_values(release: Release) -> None:
     assert not release.api.endpoint_slices()
 
 
-def single_pod(release: Release) -> None:
+def test_single_pod_keeps_its_objects_through_an_eviction(release):
     release.upgrade(REQUIRED | {"tlsSecretName": "tls"})
     release.wait_for_rollout()
-    objects, before = first_object(release.s3()), release.addresses()
+    objects, before = Objects.create(Service(release)), release.addresses()
+    objects.check()
     assert release.evict("ozone-single-0") == 201
     release.wait_for_rollout()
     assert not before & release.addresses()
-    objects.put(release.s3())
-    objects.check(s3(f"https://{release.targets('ozone-s3', 'https')[0]}", release.directory / "tls.crt"))
+    objects.put()
+    endpoint = f"https://{release.targets('ozone-s3', 'https')[0]}"
+    objects.s3 = client(endpoint, ROOT_KEYS, ca_file=release.directory / "tls.pem")
+    objects.check()
     release.refuses(HA, "the mode cannot change")
     release.uninstall()
 
@@ -196,7 +202,7 @@ def placement_and_metrics(release: Release) -> None:
     ]
     assert len(urls) == 3 * 2 + 3 + 2 * 2, urls
     for url in urls:
-        assert b"\nozone_" in HTTP.open(url, timeout=30).read(), url
+        assert "\nozone_" in (fetch(url) or ""), url
 
 
 def evictions(release: Release) -> None:
@@ -210,7 +216,7 @@ def evictions(release: Release) -> None:
     def are_pending() -> bool:
         return {name for name, pod in release.pods().items() if pod["status"]["phase"] == "Pending"} == names
 
-    release.wait("the evicted pods to end", are_pending)
+    release.wait("the evicted pods have ended", are_pending)
     release.refuses(HA | {"settings": "# changed"}, "only 2 of the 3 pods")
     release.kubelet.held.clear()
     release.wait_for_rollout()
@@ -223,14 +229,14 @@ def lost_node(release: Release, objects: Objects) -> None:
     release.kubelet.held.update(names)
     for name in names:
         release.api.call("DELETE", f"{CORE}/pods/{name}")
-    release.wait("the pods to end", lambda: release.kubelet.containers.keys().isdisjoint(names))
+    release.wait("the pods have ended", lambda: release.kubelet.containers.keys().isdisjoint(names))
     for name in names:
         release.kubelet.erase_volumes(name)
     release.kubelet.held.clear()
     release.wait_for_rollout()
     assert len(release.addresses() - before) == len(names)
-    objects.put(release.s3())
-    objects.check(release.s3())
+    objects.put()
+    objects.check()
 
 
 def restore(release: Release, objects: Objects) -> None:
@@ -242,7 +248,7 @@ def restore(release: Release, objects: Objects) -> None:
         release.wait_for_rollout("manager")
 
     release.exec("ozone-manager-0", "ozone admin backup create")
-    release.s3().delete_object(Bucket=objects.bucket, Key=next(iter(objects.stored)))
+    objects.s3.delete_object(Bucket=objects.bucket, Key=next(iter(objects.stored)))
     pause(0, 1, 2)
     release.exec("ozone-manager-0", "ozone restore /mnt/backup --yes")
     pause(1, 2)
@@ -251,52 +257,47 @@ def restore(release: Release, objects: Objects) -> None:
         release.exec(f"ozone-manager-{number}", "ozone recover rejoin --yes")
     pause()
     release.wait_for_rollout()
-    objects.check(release.s3())
+    objects.check()
 
 
-def high_availability(release: Release) -> None:
+def test_highly_available_release_survives_disruptions_upgrades_and_a_restore(release):
     release.upgrade(HA)
     release.wait_for_rollout()
-    objects = Objects("declared")
-    objects.check(release.s3(), objects.put(release.s3()))
+    objects = Objects(Service(release), "declared")
+    objects.check(objects.put())
     placement_and_metrics(release)
     release.wait(
-        "a scheduled backup", lambda: "COMPLETE" in release.exec("ozone-manager-0", "ozone admin backup list").split()
+        "a backup exists", lambda: "COMPLETE" in release.exec("ozone-manager-0", "ozone admin backup list").split()
     )
-    with release.load(objects):
+
+    def write_and_read() -> None:
+        objects.put()
+        objects.check(random.choice(list(objects.stored)))
+
+    with Load(write_and_read, pause=0.5) as load:
         evictions(release)
         before = release.addresses()
         release.upgrade(HA | {"settings": '[telemetry]\nlog_filter = "info"\n'})
         release.wait_for_rollout()
         assert not before & release.addresses()
+        load.advance(1)
+    objects.check()
 
     # The volumes outlive the release.
     release.uninstall()
     four = HA | {"datanode": {"replicas": 4, "disks": {"count": 2}}}
     release.upgrade(four)
     release.wait_for_rollout()
-    objects.check(release.s3())
+    objects.check()
     datanodes = json.loads(release.exec("ozone-manager-1", "ozone admin datanode list --json"))
     assert len(datanodes) == 4, datanodes
     release.refuses(four | {"manager": {"replicas": 5}}, "this number cannot change")
     release.refuses(HA, "decommission")
     name = f"ozone-datanode-3.ozone-datanode.{NAMESPACE}.svc.cluster.local"
     release.exec("ozone-manager-0", f"ozone admin datanode decommission {name}")
-    release.wait("the drain", lambda: "DECOMMISSIONED" in release.exec("ozone-manager-0", "ozone admin datanode list"))
+    listing = functools.partial(release.exec, "ozone-manager-0", "ozone admin datanode list")
+    release.wait("the datanode is drained", lambda: "DECOMMISSIONED" in listing())
     release.upgrade(HA | {"upgradeChecks": False})
     release.wait_for_rollout()
     restore(release, objects)
     lost_node(release, objects)
-
-
-def test(directory: Path) -> None:
-    image = Image(directory)
-    with control_plane(directory) as api:
-        prepare(api, directory)
-        kubelet = Kubelet(api, image, nodes=4)
-        try:
-            for scenario in (invalid_values, single_pod, high_availability):
-                scenario(Release(api, kubelet, directory))
-                kubelet.check()
-        finally:
-            kubelet.stop()

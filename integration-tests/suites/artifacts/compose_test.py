@@ -4,22 +4,34 @@ import json
 import os
 import secrets
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
-from common import ROOT, ROOT_VARIABLES, first_object, run, s3, wait_for
-from container import Container, Image, Mount, Spec
+import pytest
+
+from harness import ROOT
+from harness.objects import Objects
+from harness.program import assert_failed, attempt, output, run
+from harness.s3 import client
+from harness.tools import tool
+from harness.wait import wait_for
+from suites.artifacts.container import Container, Image, Mount, Spec
+from suites.artifacts.root_user import ROOT_KEYS, ROOT_VARIABLES
 
 VARIABLES = ROOT_VARIABLES | {"OZONE_BOOTSTRAP_SECRET": secrets.token_hex(32)}
 
 
+@pytest.fixture(scope="session")
+def compose(privileges):
+    return tool("docker-compose")
+
+
 class Project:
-    def __init__(self, image: Image, file: str) -> None:
-        command = [os.environ["DOCKER_COMPOSE"], "--file", str(ROOT / "packaging/container" / file), "config"]
-        unset = subprocess.run(command, env={}, capture_output=True, text=True, check=False)
-        assert unset.returncode != 0 and "OZONE_ROOT_" in unset.stderr, "there must be no default credentials"
-        self._config = json.loads(run(*command, "--format=json", env=VARIABLES))
+    def __init__(self, compose: Path, image: Image, file: str) -> None:
+        command = [compose, "--file", ROOT / "packaging/container" / file, "config"]
+        # There must be no default credentials.
+        assert_failed(attempt(command, base={}), "OZONE_ROOT_")
+        self._config = json.loads(output(attempt([*command, "--format=json"], base=VARIABLES)))
         self._image, self._directory = image, image.directory / self._config["name"]
         self._directory.mkdir()
         self.containers: dict[str, Container] = {}
@@ -33,7 +45,7 @@ class Project:
             path = self._directory / volume["source"]
             if not path.exists():
                 # A new volume starts as a copy of the image's directory.
-                run("cp", "-a", f"{self._image.files}{volume['target']}", path)
+                run(["cp", "-a", f"{self._image.files}{volume['target']}", path])
             mounts.append(Mount(path, volume["target"]))
         assert self._image.volume in [mount.target for mount in mounts]
         for secret in service.get("secrets", []):
@@ -63,7 +75,7 @@ class Project:
             assert container.process and container.process.poll() is None, f"{container.spec.name} exited"
             return container.exec(self._image.health_check).returncode == 0
 
-        wait_for("healthy containers", lambda: all(map(is_healthy, self.containers.values())))
+        wait_for("all containers are healthy", lambda: all(map(is_healthy, self.containers.values())), 300)
 
     def remove(self, name: str) -> None:
         assert self.containers.pop(name).stop(180) == 0, f"{name} did not stop cleanly"
@@ -71,26 +83,32 @@ class Project:
     def s3(self, name: str) -> Any:
         (port,) = self._config["services"][name]["ports"]
         assert port["host_ip"] == "127.0.0.1"
-        return s3(f"http://{self.containers[name].address}:{port['target']}")
+        return client(f"http://{self.containers[name].address}:{port['target']}", ROOT_KEYS)
+
+    def kill(self) -> None:
+        for container in self.containers.values():
+            container.stop(0)
 
 
-def test(directory: Path) -> None:
-    image = Image(directory)
-    for file in ("compose.yaml", "compose.cluster.yaml"):
-        project = Project(image, file)
-        try:
-            project.up()
-            first, *others = sorted(project.containers)
-            objects = first_object(project.s3(first))
-            project.remove(first)
-            for name in others:
-                objects.put(project.s3(name))
-                objects.check(project.s3(name))
-            project.up()
-            objects.put(project.s3(first))
-            objects.check(project.s3(first))
-            listed = project.containers[first].exec(["ozone", "admin", "datanode", "list", "--json"])
-            assert len(json.loads(listed.stdout)) == len(project.containers), listed
-        finally:
-            for container in project.containers.values():
-                container.stop(0)
+@pytest.mark.soak
+@pytest.mark.parametrize("file", ["compose.yaml", "compose.cluster.yaml"])
+def test_compose_services_keep_their_objects_when_a_container_is_replaced(compose, image, cleanup, file):
+    project = Project(compose, image, file)
+    cleanup.callback(project.kill)
+    project.up()
+    first, *others = sorted(project.containers)
+    objects = Objects.create(project.s3(first))
+    objects.check()
+
+    def write_and_read(name: str) -> None:
+        objects.s3 = project.s3(name)
+        objects.put()
+        objects.check()
+
+    project.remove(first)
+    for name in others:
+        write_and_read(name)
+    project.up()
+    write_and_read(first)
+    listed = project.containers[first].exec(["ozone", "admin", "datanode", "list", "--json"])
+    assert len(json.loads(output(listed))) == len(project.containers), listed

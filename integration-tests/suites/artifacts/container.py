@@ -1,4 +1,4 @@
-"""Runs containers without a container engine: each is a process on a test host, with its user and mounts."""
+"""Runs containers without a container engine: each is a process on a test machine, with its user and mounts."""
 
 import itertools
 import json
@@ -11,8 +11,9 @@ import threading
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from common import ROOT, artifact
-from testhost import ENVIRONMENT, Host
+from harness import ROOT
+from harness.machine import MACHINE_ENVIRONMENT, Machine, children
+from harness.program import attempt, spawn
 
 # Containers take their addresses from here on, and never reuse one.
 NUMBERS = itertools.count(20)
@@ -41,7 +42,7 @@ class Spec:
 class Image:
     """The result of the container file's instructions. The machine's root filesystem stands in for the base image."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, dist: Path) -> None:
         text = (ROOT / "packaging/container/Containerfile").read_text().replace("\\\n", " ")
         instructions = dict(re.findall(r"^([A-Z]+) (.*)$", text, re.MULTILINE))
         self.directory, self.files = directory, directory / "image"
@@ -50,8 +51,8 @@ class Image:
         self.health_check = json.loads(instructions["HEALTHCHECK"].partition("CMD")[2])
 
         self.files.mkdir()
-        shared = {"/dist": artifact("*.deb").parent, "/image": self.files}
-        host = Host(directory / "builder", "builder", next(NUMBERS), shared)
+        shared = {"/dist": dist, "/image": self.files}
+        host = Machine(directory / "builder", "builder", next(NUMBERS), shared)
         try:
             # The host has no network, and the machine already has the package's dependencies.
             offline = 'apt-get() { [ "$1" = update ] || dpkg --force-unsafe-io --no-triggers --install "${@: -1}"; }'
@@ -78,7 +79,8 @@ class Container:
         # A host shares only directories, so each source's parent is shared, and unmounted once the source is bound.
         mounts = [*spec.mounts, Mount(self._hosts_file, "/etc/hosts", True)]
         shared = {f"/root/{index}": mount.source.parent for index, mount in enumerate(mounts)}
-        self._host = Host(image.directory / f"container{number}", spec.name, number, shared | {"/image": image.files})
+        shared["/image"] = image.files
+        self._host = Machine(image.directory / f"container{number}", spec.name, number, shared)
         self.address = self._host.address
         script = ["cp -a /image/etc /image/var /", "ln -s /image/usr/bin/* /usr/bin/"]
         for index, mount in enumerate(mounts):
@@ -117,17 +119,15 @@ class Container:
             "--no-new-privs",
             "--bounding-set=-all",
         ]
-        variables = {"PATH": ENVIRONMENT["PATH"], "HOME": "/var/lib/ozone"} | self.spec.environment
+        variables = {"PATH": MACHINE_ENVIRONMENT["PATH"], "HOME": "/var/lib/ozone"} | self.spec.environment
         environment = [f"{name}={value}" for name, value in variables.items()]
         return [*self._host.prefix, "setpriv", *identity, "env", "-i", *environment, *command]
 
     def start(self) -> None:
-        with self._log.open("ab") as log:
-            words = self._words(self.spec.command)
-            self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = spawn(self._words(self.spec.command), self._log)
 
     def exec(self, command: list[str]) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(self._words(command), input="", capture_output=True, text=True, timeout=300, check=False)
+        return attempt(self._words(command))
 
     def stop(self, grace_seconds: float) -> int | None:
         """Sends SIGTERM and removes the container. Returns the exit code, or None if the process had to be killed."""
@@ -136,8 +136,8 @@ class Container:
                 return None
             if self.process.poll() is None:
                 # The command is the child of nsenter.
-                for child in Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split():
-                    os.kill(int(child), signal.SIGTERM)
+                for child in children(self.process.pid):
+                    os.kill(child, signal.SIGTERM)
             return self.process.wait(grace_seconds)
         except subprocess.TimeoutExpired:
             return None

@@ -1,10 +1,8 @@
 """A real Kubernetes control plane on loopback: etcd, the API server, the controller manager and the scheduler."""
 
 import json
-import os
 import secrets
 import ssl
-import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -12,7 +10,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from common import run, wait_for
+from harness.program import spawn
+from harness.tools import self_signed_certificate
+from harness.wait import wait_for
 
 SERVER = "https://127.0.0.1:6443"
 NAMESPACE = "storage"
@@ -60,13 +60,11 @@ class Api:
 
 
 @contextmanager
-def control_plane(directory: Path) -> Iterator[Api]:
+def control_plane(directory: Path, programs: Path) -> Iterator[Api]:
     """Yields the API of a cluster whose namespace enforces the Pod Security level `restricted`."""
-    programs = Path(os.environ["KUBE_APISERVER"]).parent
-    token, key, certificate = secrets.token_hex(16), directory / "key.pem", directory / "certificate.pem"
+    token, certificate = secrets.token_hex(16), directory / "api.pem"
     (directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
-    request = "req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
-    run("openssl", *request.split(), "-keyout", key, "-out", certificate)
+    self_signed_certificate(directory / "api", "127.0.0.1")
     kubeconfig = directory / "kubeconfig"
     config = {
         "apiVersion": "v1",
@@ -83,10 +81,8 @@ def control_plane(directory: Path) -> Iterator[Api]:
     with ExitStack() as stack:
 
         def start(name: str, flags: str) -> None:
-            with (directory / f"{name}.out").open("wb") as log:
-                process = subprocess.Popen(
-                    [programs / name, *flags.split()], stdout=log, stderr=log, cwd=directory, env={}
-                )
+            command = ["env", "-C", directory, programs / name, *flags.split()]
+            process = spawn(command, directory / f"{name}.log", base={})
             stack.callback(process.wait)
             stack.callback(process.kill)
 
@@ -95,15 +91,15 @@ def control_plane(directory: Path) -> Iterator[Api]:
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=127.0.0.1"
             " --endpoint-reconciler-type=none --service-cluster-ip-range=198.51.100.0/24 --token-auth-file=tokens.csv"
-            " --tls-cert-file=certificate.pem --tls-private-key-file=key.pem --authorization-mode=RBAC"
-            " --service-account-issuer=test --service-account-key-file=key.pem"
-            " --service-account-signing-key-file=key.pem --disable-admission-plugins=TaintNodesByCondition",
+            " --tls-cert-file=api.pem --tls-private-key-file=api.key --authorization-mode=RBAC"
+            " --service-account-issuer=test --service-account-key-file=api.key"
+            " --service-account-signing-key-file=api.key --disable-admission-plugins=TaintNodesByCondition",
         )
-        wait_for("the API server", api.is_ready)
+        wait_for("the API server is ready", api.is_ready, 300)
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         start("kube-controller-manager", f"{common} --controllers={CONTROLLERS} --pvclaimbinder-sync-period=1s")
         start("kube-scheduler", common)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         api.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-        wait_for("the service account", lambda: api.list(f"{CORE}/serviceaccounts"))
+        wait_for("the service account exists", lambda: api.list(f"{CORE}/serviceaccounts"))
         yield api

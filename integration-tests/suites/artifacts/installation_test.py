@@ -1,12 +1,22 @@
-"""Installs the package, the tarball and the output of `cargo install` on test hosts, which cannot see the checkout."""
+"""Installs the package, the tarball and the output of `cargo install` on machines that cannot see the checkout."""
 
 import json
 import os
-import subprocess
 from pathlib import Path
 
-from common import ROOT, ROOT_VARIABLES, artifact, first_object, manual, s3
-from testhost import ENVIRONMENT, Host
+import pytest
+
+from harness import ROOT
+from harness.machine import MACHINE_ENVIRONMENT, Machine
+from harness.manual import code_block
+from harness.objects import Objects
+from harness.package import artifact
+from harness.program import attempt, output, run, spawn
+from harness.s3 import client
+from harness.tools import tool
+from suites.artifacts.root_user import ROOT_KEYS, ROOT_VARIABLES
+
+pytestmark = pytest.mark.soak
 
 # The highest exposure that `systemd-analyze security` may report, on its scale of 0 to 100.
 EXPOSURE_MAX = 25
@@ -17,28 +27,47 @@ chmod +x /usr/local/sbin/systemctl
 """
 
 
-def boot(directory: Path, files: Path) -> Host:
-    host = Host(directory / "host", "h1", 1, {"/root/dist": files})
-    host.run(f"[ ! -d {ROOT} ] || mount -t tmpfs none {ROOT}")
-    return host
+@pytest.fixture(scope="session")
+def systemd(privileges):
+    tool("systemd-analyze", "systemd")
 
 
-def serve(host: Host, directory: Path, user: str, **variables: str) -> None:
+@pytest.fixture(scope="session")
+def cargo_installation(privileges, tmp_path_factory):
+    if not os.environ.get("OZONE_TEST_CARGO_INSTALL"):
+        pytest.skip("a release build with RocksDB from source takes too long; set OZONE_TEST_CARGO_INSTALL=1")
+    root = tmp_path_factory.mktemp("install")
+    output(attempt([Path(__file__).with_name("cargo-install.sh"), root], timeout=None, cwd=ROOT, base=os.environ))
+    return root
+
+
+@pytest.fixture
+def boot(network, directory, cleanup):
+    """Boots a machine that has a directory as /root/dist."""
+
+    def start(files: Path) -> Machine:
+        host = Machine(directory / "host", "h1", 1, {"/root/dist": files})
+        cleanup.callback(host.power_off)
+        host.run(f"[ ! -d {ROOT} ] || mount -t tmpfs none {ROOT}")
+        return host
+
+    return start
+
+
+def serve(host: Machine, directory: Path, user: str, **variables: str) -> None:
     """Runs a server as `user`, and writes and reads an object."""
     as_user = ["setpriv", f"--reuid={user}", "--regid=nogroup", "--clear-groups"]
     refused = host.attempt("ozone health", **variables)
     assert refused.returncode == 1 and "not ready: scm, om, datanode, s3g, httpfs, console" in refused.stderr, refused
-    with (directory / "server.log").open("wb") as log:
-        command = [*host.prefix, *as_user, "ozone", "server", "--standalone"]
-        environment = ENVIRONMENT | ROOT_VARIABLES | variables
-        subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    command = [*host.prefix, *as_user, "ozone", "server", "--standalone"]
+    spawn(command, directory / "server.log", ROOT_VARIABLES | variables, base=MACHINE_ENVIRONMENT)
     roles = json.loads(host.run("ozone health --wait 2min --json", **variables))
     assert [role["ready"] for role in roles] == [True] * 5, roles
-    first_object(s3(f"http://{host.address}:9878"))
+    Objects.create(client(f"http://{host.address}:9878", ROOT_KEYS), "first").check()
     assert "first" in host.run("ozone-sh bucket list /s3v", **variables)
 
 
-def check_units_and_help(host: Host, prefix: str) -> None:
+def check_units_and_help(host: Machine, prefix: str) -> None:
     for unit in ("ozone.service", "ozone@datanode.service"):
         verified = host.attempt(f"systemd-analyze verify {unit}")
         assert verified.returncode == 0 and "ozone" not in verified.stderr, verified.stderr
@@ -49,47 +78,38 @@ def check_units_and_help(host: Host, prefix: str) -> None:
         host.run(f". {prefix}/share/bash-completion/completions/{name}; complete -p {name}")
 
 
-def package(directory: Path) -> None:
-    name = artifact("*.deb").name
-    host = boot(directory, artifact("*.deb").parent)
-    try:
-        # Some container images exclude the documentation.
-        host.run(f"rm -f /etc/dpkg/dpkg.cfg.d/*; cd dist; sha256sum --check SHA256SUMS; {SYSTEMCTL}")
-        host.run(f"dpkg --install dist/{name}")
-        assert host.run("dpkg --verify ozone") == ""
-        assert host.run("stat -c '%U %a' /var/lib/ozone") == "ozone 750\n"
-        host.run("ozone config check /etc/ozone/ozone.toml")
-        check_units_and_help(host, "/usr")
-        serve(host, directory, "ozone")
+def test_package_is_installed_upgraded_and_purged(dist, systemd, boot, directory):
+    name, host = artifact(dist, "*.deb").name, boot(dist)
+    # Some container images exclude the documentation.
+    host.run(f"rm -f /etc/dpkg/dpkg.cfg.d/*; cd dist; sha256sum --check SHA256SUMS; {SYSTEMCTL}")
+    host.run(f"dpkg --install dist/{name}")
+    assert host.run("dpkg --verify ozone") == ""
+    assert host.run("stat -c '%U %a' /var/lib/ozone") == "ozone 750\n"
+    host.run("ozone config check /etc/ozone/ozone.toml")
+    check_units_and_help(host, "/usr")
+    serve(host, directory, "ozone")
 
-        host.run(f"echo '# edited' >>/etc/ozone/ozone.toml; dpkg --install dist/{name}")
-        host.run("grep -q edited /etc/ozone/ozone.toml; ozone health")
-        assert set(host.run("cat /run/systemctl").splitlines()) == {"--system daemon-reload"}
+    host.run(f"echo '# edited' >>/etc/ozone/ozone.toml; dpkg --install dist/{name}")
+    host.run("grep -q edited /etc/ozone/ozone.toml; ozone health")
+    assert set(host.run("cat /run/systemctl").splitlines()) == {"--system daemon-reload"}
 
-        host.run("find /var/lib/ozone -name '*.pem' >/run/kept; test -s /run/kept; dpkg --purge ozone")
-        assert "--system stop ozone.service ozone@*.service" in host.run("cat /run/systemctl")
-        host.run("xargs ls </run/kept; id ozone; test ! -e /usr/bin/ozone; test ! -e /etc/ozone/ozone.toml")
-    finally:
-        host.power_off()
+    host.run("find /var/lib/ozone -name '*.pem' >/run/kept; test -s /run/kept; dpkg --purge ozone")
+    assert "--system stop ozone.service ozone@*.service" in host.run("cat /run/systemctl")
+    host.run("xargs ls </run/kept; id ozone; test ! -e /usr/bin/ozone; test ! -e /etc/ozone/ozone.toml")
 
 
-def tarball(directory: Path) -> None:
-    path = artifact("*.tar*")
-    host = boot(directory, path.parent)
-    try:
-        host.run(f"ln -s dist/{path.name} .\n{manual('install.md', 'Install the tarball')}")
-        check_units_and_help(host, "/usr/local")
-        serve(host, directory, "ozone")
-    finally:
-        host.power_off()
+def test_tarball_is_installed_as_the_manual_says(dist, systemd, boot, directory):
+    host = boot(dist)
+    host.run(f"ln -s dist/{artifact(dist, '*.tar*').name} .\n{code_block('install.md#Install the tarball')}")
+    check_units_and_help(host, "/usr/local")
+    serve(host, directory, "ozone")
 
 
-def cargo_install(directory: Path) -> None:
-    host = boot(directory, Path(os.environ["OZONE_INSTALL_ROOT"]))
-    try:
-        size = Path(os.environ["OZONE_INSTALL_ROOT"], "bin/ozone").stat().st_size
-        assert size < 100 << 20, f"the program has {size} bytes"
-        host.run("cp dist/bin/* /usr/local/bin; install -d -o nobody /srv/ozone")
-        serve(host, directory, "nobody", OZONE__CLUSTER__DATA="/srv/ozone")
-    finally:
-        host.power_off()
+@pytest.mark.timeout(3 * 3600)
+def test_cargo_installs_the_last_commit(cargo_installation, boot, directory):
+    program, host = cargo_installation / "bin/ozone", boot(cargo_installation)
+    assert run(["git", "rev-parse", "HEAD"], cwd=ROOT).strip() in run([program, "version"])
+    size = program.stat().st_size
+    assert size < 100 << 20, f"the program has {size} bytes"
+    host.run("cp dist/bin/* /usr/local/bin; install -d -o nobody /srv/ozone")
+    serve(host, directory, "nobody", OZONE__CLUSTER__DATA="/srv/ozone")

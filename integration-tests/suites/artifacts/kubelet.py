@@ -7,17 +7,15 @@ import subprocess
 import tempfile
 import threading
 import time
-import urllib.request
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
-from common import run
-from container import Container, Image, Mount, Spec
-from control_plane import CORE, NAMESPACE, Api
-
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+from harness.host import HTTP
+from harness.program import run
+from suites.artifacts.container import Container, Image, Mount, Spec
+from suites.artifacts.control_plane import CORE, NAMESPACE, Api
 
 
 class Kubelet:
@@ -47,7 +45,7 @@ class Kubelet:
 
     def erase_volumes(self, pod: str) -> None:
         for volume in (self._image.directory / "volumes").glob(f"*-{pod}"):
-            run("find", volume, "-mindepth", "1", "-not", "-name", "lost+found", "-delete")
+            run(["find", volume, "-mindepth", "1", "-not", "-name", "lost+found", "-delete"])
 
     def stop(self) -> None:
         self._stopping.set()
@@ -93,12 +91,8 @@ class Kubelet:
         if "persistentVolumeClaim" in volume:
             path = self._image.directory / "volumes" / volume["persistentVolumeClaim"]["claimName"]
             if path.stat().st_gid != group or path.stat().st_mode & 0o2770 != 0o2770:
-                run(
-                    "sh",
-                    "-ec",
-                    f"chgrp -R {group} .; chmod -R ug+rwX .; find . -type d -exec chmod g+s {{}} +",
-                    cwd=path,
-                )
+                script = f"chgrp -R {group} .; chmod -R ug+rwX .; find . -type d -exec chmod g+s {{}} +"
+                run(["sh", "-ec", script], cwd=path)
             return path
         path = Path(tempfile.mkdtemp(dir=self._image.directory))
         os.chown(path, 0, group)

@@ -9,52 +9,55 @@ from pathlib import Path
 from typing import Any
 
 from botocore.exceptions import ClientError
-from hosts import ENVIRONMENT, HTTP, PROGRAM, aws_client, fails, run, wait_for
-from servers import OZONE, SETTINGS, Server, servers
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/operations/configuration.md"
-EXAMPLE = PAGE.read_text().split("```toml\n")[1].split("```")[0]
+from harness.host import fetch
+from harness.manual import PAGES
+from harness.program import ENVIRONMENT, assert_failed, attempt, program, run, unprivileged
+from harness.s3 import client, exported, key_pair
+from harness.server import SETTINGS, Server
+from harness.wait import wait_for
+
+EXAMPLE = (PAGES / "configuration.md").read_text().split("```toml\n")[1].split("```")[0]
 SECRETS = {"etl": "secret-of-etl", "alice-laptop": "secret-of-alice", "admin": "secret-of-root"}
 
 
 def write(path: Path, text: str) -> Path:
     path.write_text(text)
-    path.chmod(0o644)
     return path
 
 
 def s3(endpoint: str, key: str, secret: str = "") -> Any:
-    return aws_client("s3", endpoint, {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": secret or SECRETS[key]})
+    return client(endpoint, key_pair(key, secret or SECRETS[key]))
 
 
-def error_of(client: Any, operation: str = "list_buckets", **arguments: str) -> str:
+def error_of(user: Any, operation: str = "list_buckets", **arguments: str) -> str:
     """Returns the error code of a request, or an empty string if it succeeds."""
     try:
-        getattr(client, operation)(**arguments)
+        getattr(user, operation)(**arguments)
     except ClientError as error:
         return str(error.response["Error"]["Code"])
     return ""
 
 
-def declarations(root: Path) -> None:
-    with servers(root, 1) as (host,):
-        endpoint = f"http://{host.address}:9878"
-        write(host.directory / "etl.secret", SECRETS["etl"] + "\n")
-        write(host.directory / "first.toml", "[buckets.first]\n")
-        write(host.config, f'{SETTINGS}apply = "first.toml"\nmemory = "1GiB"\nmanagers = ["{host.address}"]\n')
-        host.variables |= {"OZONE_ROOT_ACCESS_KEY": "admin", "ALICE_SECRET": SECRETS["alice-laptop"]}
-        host.fails("server --standalone", "must be set together")
-        host.variables["OZONE_ROOT_SECRET_KEY"] = SECRETS["admin"]
-        host.start("--standalone")
-        wait_for("the gateway is ready", lambda: host.is_ready("s3g"))
-        assert [bucket["Name"] for bucket in s3(endpoint, "admin").list_buckets()["Buckets"]] == ["first"]
-        assert "is valid" in host.run("config check")
-        shown = {row["name"]: (row["value"], row["origin"]) for row in host.json("config show --all")}
-        assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("76MiB", "derived"))
-        wait_for("the datanode is healthy", lambda: "HEALTHY" in host.run("admin datanode list"))
-        apply_example(host, endpoint)
-        reload(host, endpoint)
-        assert not any(secret in host.log.read_text() for secret in SECRETS.values())
+def test_server_applies_declarations_and_reloads_its_settings(servers):
+    (host,) = servers(1)
+    endpoint = f"http://{host.address}:9878"
+    write(host.directory / "etl.secret", SECRETS["etl"] + "\n")
+    write(host.directory / "first.toml", "[buckets.first]\n")
+    write(host.config, f'{SETTINGS}apply = "first.toml"\nmemory = "1GiB"\nmanagers = ["{host.address}"]\n')
+    host.variables |= {"OZONE_ROOT_ACCESS_KEY": "admin", "ALICE_SECRET": SECRETS["alice-laptop"]}
+    host.fails("server --standalone", "must be set together")
+    host.variables["OZONE_ROOT_SECRET_KEY"] = SECRETS["admin"]
+    host.start("server --standalone")
+    host.wait_until_ready("s3g")
+    assert [bucket["Name"] for bucket in s3(endpoint, "admin").list_buckets()["Buckets"]] == ["first"]
+    assert "is valid" in host.run("config check")
+    shown = {row["name"]: (row["value"], row["origin"]) for row in host.json("config show --all")}
+    assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("76MiB", "derived"))
+    wait_for("the datanode is healthy", lambda: "HEALTHY" in host.run("admin datanode list"))
+    apply_example(host, endpoint)
+    reload(host, endpoint)
+    assert not any(secret in host.log() for secret in SECRETS.values())
 
 
 def apply_example(host: Server, endpoint: str) -> None:
@@ -72,7 +75,7 @@ def apply_example(host: Server, endpoint: str) -> None:
     assert alice.get_object(Bucket="reports", Key="q1")["Body"].read() == b"figures"
     assert error_of(alice, "put_object", Bucket="reports", Key="q2") == "AccessDenied"
     s3(endpoint, "admin").put_object(Bucket="site", Key="index", Body=b"public")
-    assert HTTP.open(f"{endpoint}/site/index").read() == b"public"
+    assert fetch(f"{endpoint}/site/index") == "public"
 
     for old, new, cause in (
         ('"FILE_SYSTEM_OPTIMIZED"', '"OBS"', "layout cannot be changed"),
@@ -109,12 +112,11 @@ def reload(host: Server, endpoint: str) -> None:
 
     def send(addition: str, message: str) -> str:
         """Reloads the settings, and returns what the roles logged."""
-        assert host.process
-        start = len(host.log.read_text())
+        start = len(host.log())
         write(host.config, settings + addition)
-        host.process.send_signal(signal.SIGHUP)
-        wait_for("all have reloaded", lambda: host.log.read_text()[start:].count(message) == len(children) + 1)
-        return host.log.read_text()[start:]
+        host.signal("server", signal.SIGHUP)
+        wait_for("all have reloaded", lambda: host.log()[start:].count(message) == len(children) + 1)
+        return host.log()[start:]
 
     etl = s3(endpoint, "etl", "another-secret")
     assert error_of(etl, "list_objects_v2", Bucket="first") == "AccessDenied"
@@ -129,31 +131,30 @@ def reload(host: Server, endpoint: str) -> None:
     assert host.children() == children
 
 
-def development_cluster(root: Path) -> None:
-    home = root / "home"
+def test_development_cluster_has_root_credentials_and_reopens_its_logs(directory):
+    home, ozone = directory / "home", unprivileged(directory)
     ports = [f"--{name}{kind}-port=0" for name in ("s3", "om", "scm", "datanode") for kind in ("", "-http")]
-    start: list[str | Path] = [PROGRAM, "dev", "--data", home, "--datanodes=1", "--detach"]
+    start = [*ozone, "dev", "--data", home, "--datanodes=1", "--detach"]
     start += [*ports, "--hdfs-port=0", "--webhdfs-port=0"]
-    fails(start, "8 to 128", OZONE_ROOT_ACCESS_KEY="first", OZONE_ROOT_SECRET_KEY="short")
+    assert_failed(attempt(start, {"OZONE_ROOT_ACCESS_KEY": "first", "OZONE_ROOT_SECRET_KEY": "short"}), "8 to 128")
     assert not home.exists()
-    start += ["--set", f"cluster.apply={write(root / 'apply.toml', '[buckets.declared]')}"]
+    start += ["--set", f"cluster.apply={write(directory / 'apply.toml', '[buckets.declared]')}"]
     for key, mode, log_name in (("first", [], "ozone.log"), ("second", ["--processes"], "om.log")):
         try:
             # The cluster inherits stderr, so a pipe would stay open.
             variables = ENVIRONMENT | {"OZONE_ROOT_ACCESS_KEY": key, "OZONE_ROOT_SECRET_KEY": "password"}
             subprocess.run([*start, *mode], env=variables, stdout=subprocess.DEVNULL, check=True, timeout=120)
-            lines = (home / "cluster.env").read_text().replace("'", "").replace('"', "").splitlines()
-            cluster = dict(line.removeprefix("export ").split("=", 1) for line in lines if "=" in line)
+            cluster = exported((home / "cluster.env").read_text())
             endpoint = cluster["OZONE_S3_ENDPOINT"]
             buckets = s3(endpoint, key, "password").list_buckets()["Buckets"]
             assert [bucket["Name"] for bucket in buckets] == ["declared"]
             # If the test runs as root, this checks as root the files of another user.
-            assert "is valid" in run([OZONE, "config", "check", home / "ozone.toml"])
+            assert "is valid" in run([program(), "config", "check", home / "ozone.toml"])
             assert error_of(s3(endpoint, "first", "password")) == ("" if key == "first" else "InvalidAccessKeyId")
             pids = dict(entry.split("=") for entry in cluster["OZONE_PIDS"].split())
             rotate_log(home, home / "log" / log_name, int(pids.get("om") or pids["all"]))
         finally:
-            run([PROGRAM, "dev", "stop", "--data", home])
+            run([*ozone, "dev", "stop", "--data", home])
 
 
 def rotate_log(home: Path, log: Path, pid: int) -> None:

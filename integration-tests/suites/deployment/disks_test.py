@@ -1,20 +1,23 @@
-"""Routine work on disks and datanodes. A disk is a tmpfs, so the scenarios need root and a new mount namespace."""
+"""Routine work on disks and datanodes. A disk is a tmpfs."""
 
 import json
-import os
-import random
 import signal
-import subprocess
 import tempfile
-import threading
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from hosts import CERTIFICATES, PROGRAM, Deployment, Host, deploy, fails, loopback_hosts, run, wait_for
-from unprivileged import BASE
+import pytest
+
+from harness.host import Host
+from harness.load import Load
+from harness.logs import scratch_directory
+from harness.machine import mount_tmpfs
+from harness.objects import Objects
+from harness.program import run
+from harness.roles import CERTIFICATES, RoleCluster
+from harness.wait import wait_for
+
+pytestmark = pytest.mark.soak
 
 
 class Drive:
@@ -22,7 +25,8 @@ class Drive:
 
     def __init__(self, shelf: Path) -> None:
         self.home = Path(tempfile.mkdtemp(dir=shelf))
-        run(["mount", "-t", "tmpfs", "-o", "size=2g", "drive", self.home])
+        mount_tmpfs(self.home, "2g")
+        self.home.chmod(0o1777)
 
     def mount(self, volume: Path) -> "Drive":
         volume.parent.mkdir(exist_ok=True)
@@ -36,37 +40,32 @@ def unmount(volume: Path) -> None:
     run(["umount", "--lazy", volume.parent])
 
 
-@contextmanager
-def shelf() -> Iterator[Path]:
-    """Yields a directory for drives and mount points, and unmounts all of them afterwards."""
-    assert os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt"), "use `unshare --mount`"
-    directory = Path(tempfile.mkdtemp(dir=BASE))
-    run(["mount", "-t", "tmpfs", "-o", "mode=755", "shelf", directory])
-    try:
-        yield directory
-    finally:
-        run(["umount", "--lazy", directory])
+@pytest.fixture
+def shelf(namespaces):
+    """A directory for drives and mount points. Its files remain root's, because it is outside the test's directory."""
+    with scratch_directory() as path:
+        mount_tmpfs(path, "1m")
+        yield path
+        run(["umount", "--lazy", path])
 
 
 def set_volumes(host: Host, volumes: list[Path]) -> None:
-    lines = [line for line in host.config.read_text().splitlines() if not line.startswith(("volumes", "reserved"))]
-    at = lines.index("[datanode]") + 1
-    lines[at:at] = [f"volumes = {json.dumps([str(volume) for volume in volumes])}", 'reserved = "1MiB"']
-    host.config.write_text("\n".join(lines) + "\n")
+    lines = host.config.read_text().splitlines(keepends=True)
+    host.config.write_text("".join(line for line in lines if not line.startswith(("volumes", "reserved"))))
+    host.configure("datanode", f'volumes = {json.dumps([str(volume) for volume in volumes])}\nreserved = "1MiB"')
 
 
 class Operator:
     """Runs the commands of `ozone admin datanode`."""
 
-    def __init__(self, cluster: Deployment) -> None:
+    def __init__(self, cluster: RoleCluster) -> None:
         self.cluster = cluster
 
     def run(self, line: str) -> Any:
-        return json.loads(self.cluster.admin(f"admin datanode {line} --json"))
+        return self.cluster.admin(f"datanode {line}")
 
     def is_refused(self, line: str, cause: str) -> None:
-        variables = {"OZONE_CONFIG": str(self.cluster.first.config), **self.cluster.credentials}
-        fails([PROGRAM, "admin", "datanode", *line.split()], cause, **variables)
+        self.cluster.operator.fails(f"admin datanode {line}", cause)
 
     def disks(self, host: Host) -> dict[Path, Any]:
         return {Path(disk["path"]): disk for disk in self.run(f"disk list {host.address}")}
@@ -76,94 +75,53 @@ class Operator:
 
     def obstacles(self, *hosts: Host) -> set[str]:
         """Returns the reasons of `ok-to-stop`, and checks that its exit code agrees."""
-        command = [PROGRAM, "admin", "datanode", "ok-to-stop", "--json", *[host.address for host in hosts]]
-        variables = {"OZONE_CONFIG": str(self.cluster.first.config), **self.cluster.credentials}
-        done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+        done = self.cluster.operator.attempt(f"admin datanode ok-to-stop --json {' '.join(it.address for it in hosts)}")
         assert done.stdout, done.stderr
         reasons = {reason["reason"] for reason in json.loads(done.stdout)["reasons"]}
         assert done.returncode == (1 if reasons else 0), done.stderr
         return reasons
 
-    def restart(self, host: Host) -> None:
-        host.kill("datanode")
-        host.start("datanode")
-        wait_for("the datanode is ready", lambda: host.status("datanode", "/health/ready"))
+
+def restart_datanode(host: Host) -> None:
+    host.kill("datanode")
+    host.start("datanode")
+    host.wait_until_ready("datanode")
 
 
-class Objects:
-    """The objects of a bucket, each of which is too large to be stored inline."""
-
-    def __init__(self, cluster: Deployment) -> None:
-        self.s3 = cluster.s3(cluster.access_key("alice"))
-        self.s3.create_bucket(Bucket="objects")
-        self.keys: list[str] = []
-        self.written = 0
-
-    @staticmethod
-    def body(key: str) -> bytes:
-        return random.Random(key).randbytes(100_000)
-
-    def put(self, count: int) -> None:
-        for _ in range(count):
-            key = f"key{self.written}"
-            self.s3.put_object(Bucket="objects", Key=key, Body=self.body(key))
-            self.keys.append(key)
-            self.written += 1
-
-    def delete(self, count: int) -> None:
-        for _ in range(count):
-            self.s3.delete_object(Bucket="objects", Key=self.keys.pop(0))
-
-    def check(self) -> None:
-        for key in self.keys:
-            assert self.s3.get_object(Bucket="objects", Key=key)["Body"].read() == self.body(key), key
-
-    @contextmanager
-    def load(self) -> Iterator[None]:
-        """Writes and deletes objects meanwhile. No request may fail."""
-        stop = threading.Event()
-
-        def work() -> None:
-            while not stop.wait(0.02):
-                self.put(2)
-                self.delete(1)
-
-        with ThreadPoolExecutor(1) as pool:
-            worker = pool.submit(work)
-            try:
-                yield
-            finally:
-                stop.set()
-            worker.result()
-
-    def wait_for_writes(self) -> None:
-        target = self.written + 10
-        wait_for("the load has written more objects", lambda: self.written >= target)
+def change(objects: Objects, puts: int = 0, deletes: int = 0) -> None:
+    """Writes new objects, and deletes the oldest ones."""
+    for _ in range(puts):
+        objects.put()
+    for key in list(objects.stored)[:deletes]:
+        objects.delete(key)
 
 
-def disks(root: Path) -> None:
+def churn(objects: Objects) -> Load:
+    return Load(lambda: change(objects, puts=2, deletes=1), pause=0.02)
+
+
+def test_routine_work_on_disks_loses_no_object(shelf, one_host):
     """One datanode holds the only replica of each container, so a mistake of any command loses objects."""
-    with shelf() as mounts, deploy(loopback_hosts(root, 1), managers=1) as cluster:
-        host, operator = cluster.first, Operator(cluster)
-        volumes = [mounts / f"data{n}/ozone" for n in (1, 2, 3, 4)]
-        drives = [Drive(mounts).mount(volume) for volume in volumes]
-        cluster.configure(CERTIFICATES)
-        set_volumes(host, volumes[:2])
-        host.config.write_text(host.config.read_text().replace("[om]", '[om]\nread_token_ttl = "1s"'))
-        cluster.init()
-        cluster.start_with_tokens()
-        objects = Objects(cluster)
-        objects.put(40)
-        wait_for("both disks hold data", lambda: all(disk["used"] for disk in operator.disks(host).values()))
+    cluster, host, operator = one_host, one_host.first, Operator(one_host)
+    volumes = [shelf / f"data{n}/ozone" for n in (1, 2, 3, 4)]
+    drives = [Drive(shelf).mount(volume) for volume in volumes]
+    cluster.configure(CERTIFICATES)
+    set_volumes(host, volumes[:2])
+    host.configure("om", 'read_token_ttl = "1s"')
+    cluster.init()
+    cluster.start_with_tokens()
+    objects = Objects.create(cluster.s3())
+    change(objects, puts=39)
+    wait_for("both disks hold data", lambda: all(disk["used"] for disk in operator.disks(host).values()))
 
-        return_after_unmount(operator, objects, volumes[1], drives[1])
-        start_without_a_disk(operator, objects, volumes[:2], drives)
-        refuse_bad_directories(operator, volumes, drives[1])
-        add_and_drain(operator, objects, volumes)
-        replace_last_replica(operator, objects, volumes[1], drives[1], volumes[0])
-        resume_drain_after_kill(operator, objects, volumes[0])
-        audit = (host.directory / "scm.audit").read_text()
-        assert all(f"{verb}_DISK" in audit for verb in ("ADD", "REPLACE", "ENABLE", "REMOVE")), audit
+    return_after_unmount(operator, objects, volumes[1], drives[1])
+    start_without_a_disk(operator, objects, volumes[:2], drives)
+    refuse_bad_directories(operator, volumes, drives[1])
+    add_and_drain(operator, objects, volumes)
+    replace_last_replica(operator, objects, volumes[1], drives[1], volumes[0])
+    resume_drain_after_kill(operator, objects, volumes[0])
+    audit = (host.directory / "scm.audit").read_text()
+    assert all(f"{verb}_DISK" in audit for verb in ("ADD", "REPLACE", "ENABLE", "REMOVE")), audit
 
 
 def return_after_unmount(operator: Operator, objects: Objects, volume: Path, drive: Drive) -> None:
@@ -179,14 +137,14 @@ def return_after_unmount(operator: Operator, objects: Objects, volume: Path, dri
     operator.is_refused(f"disk enable {host.address} {volume}", "is its disk mounted?")
     operator.is_refused(f"disk replace {host.address} {volume} --yes --force", "no disk is mounted")
     operator.is_refused(f"disk remove {host.address} {volume} --yes", "may hold the last replica")
-    objects.delete(20)
+    change(objects, deletes=20)
     deletes = "ozone_datanode_delete_transactions_total"
     wait_for("the datanode has acknowledged deletes", lambda: host.metric("datanode", deletes))
     assert not list(volume.parent.iterdir()), "the datanode wrote to the empty mount point"
     drive.mount(volume)
     operator.run(f"disk enable {host.address} {volume}")
     objects.check()
-    live = len(objects.keys) * len(objects.body(""))
+    live = len(objects.stored) * Objects.SIZE
     wait_for("only live blocks are left", lambda: sum(disk["used"] for disk in operator.disks(host).values()) == live)
 
 
@@ -195,14 +153,14 @@ def start_without_a_disk(operator: Operator, objects: Objects, volumes: list[Pat
     host.kill("datanode")
     for volume in volumes:
         unmount(volume)
-    fails(host.role("datanode"), "no usable disk volume")
+    host.fails("datanode", "no usable disk volume")
     drives[0].mount(volumes[0])
     host.start("datanode")
-    wait_for("the datanode is ready", lambda: host.status("datanode", "/health/ready"))
+    host.wait_until_ready("datanode")
     assert operator.states(host) == ["HEALTHY", "FAILED"] and not list(volumes[1].parent.iterdir())
     drives[1].mount(volumes[1])
     operator.run(f"disk enable {host.address} {volumes[1]}")
-    objects.put(10)
+    change(objects, puts=10)
     objects.check()
 
 
@@ -242,15 +200,15 @@ def add_and_drain(operator: Operator, objects: Objects, volumes: list[Path]) -> 
     host = operator.cluster.first
     operator.run(f"disk add {host.address} [SSD]{volumes[2]}")
     set_volumes(host, [*volumes[:2], volumes[3]])
-    host.processes["datanode"].send_signal(signal.SIGHUP)
+    host.signal("datanode", signal.SIGHUP)
     wait_for("the reload adds a disk", lambda: operator.states(host) == ["HEALTHY"] * 4)
-    with objects.load():
+    with churn(objects) as load:
         for volume in (volumes[3], volumes[0]):
-            objects.wait_for_writes()
+            load.advance(5)
             operator.run(f"disk remove {host.address} {volume} --yes")
             # A plain unmount fails until the datanode has closed all files.
             run(["umount", volume.parent])
-    operator.restart(host)
+    restart_datanode(host)
     assert operator.states(host) == ["REMOVED", "HEALTHY", "HEALTHY", "REMOVED"]
     assert operator.disks(host)[volumes[2]]["media"] == "SSD" and not list(volumes[0].parent.iterdir())
     objects.check()
@@ -270,7 +228,7 @@ def replace_last_replica(operator: Operator, objects: Objects, volume: Path, old
     old.mount(volume)
     wait_for("the swap is noticed", lambda: operator.disks(host)[volume]["state"] == "FAILED")
     operator.is_refused(f"disk enable {host.address} {volume}", "was replaced or removed")
-    operator.restart(host)
+    restart_datanode(host)
     assert "was replaced or removed" in operator.disks(host)[volume]["detail"]
     unmount(volume)
     new.mount(volume)
@@ -285,44 +243,44 @@ def resume_drain_after_kill(operator: Operator, objects: Objects, volume: Path) 
     host = operator.cluster.first
     assert operator.disks(host)[volume]["replicas"] > 0
     operator.run(f"disk remove {host.address} {volume} --yes --no-wait")
-    operator.restart(host)
+    restart_datanode(host)
     wait_for("the drain has finished", lambda: operator.disks(host)[volume]["state"] == "REMOVED")
     objects.check()
 
 
-def nodes(root: Path) -> None:
+def test_routine_work_on_datanodes_loses_no_object(shelf, hosts):
     """Under load, three hosts are restarted in turn, a disk is replaced, and a datanode is removed."""
-    *hosts, fourth = loopback_hosts(root, 4)
-    with shelf() as mounts, deploy([*hosts, fourth], managers=3) as cluster:
-        operator, volumes = Operator(cluster), [mounts / f"data{n}/ozone" for n in (1, 2)]
-        cluster.configure(CERTIFICATES, scm='stale_after = "5s"\ndead_after = "15s"')
-        for volume in volumes:
-            Drive(mounts).mount(volume)
-        set_volumes(hosts[1], volumes)
-        cluster.init()
-        cluster.start_with_tokens()
-        objects = Objects(cluster)
-        with objects.load():
-            objects.wait_for_writes()
-            remove_decommissioned(operator, fourth)
-            assert operator.obstacles(*hosts[1:]) >= {"NO_REDUNDANCY", "NO_WRITES", "OM_QUORUM", "SCM_QUORUM"}
-            operator.is_refused("ok-to-stop 127.0.0.1", "no datanode, OM or SCM runs on")
-            for host, following in zip(hosts, hosts[1:] + hosts[:1], strict=True):
-                restart_host(operator, objects, host, following)
-            unmount(volumes[0])
-            objects.wait_for_writes()
-            Drive(mounts).mount(volumes[0])
-            operator.run(f"disk replace {hosts[1].address} {volumes[0]} --yes")
-            operator.run(f"ok-to-stop --wait=100s {hosts[2].address}")
-        hosts[2].kill("datanode")
-        operator.is_refused(f"remove {hosts[2].address}", "neither DEAD nor DECOMMISSIONED")
-        wait_for("the datanode is DEAD", lambda: operator.run("list --health dead"))
-        operator.is_refused(f"remove {hosts[2].address}", "is still a member of")
-        operator.run(f"remove {hosts[2].address} --force --yes")
-        dead = 'ozone_scm_nodes{health="DEAD"}'
-        wait_for("no SCM counts a DEAD datanode", lambda: not any(host.metric("scm", dead) for host in hosts))
-        hosts[0].kill("datanode")
-        objects.check()
+    *managers, fourth = hosts(4)
+    cluster = RoleCluster([*managers, fourth], managers=3)
+    operator, volumes = Operator(cluster), [shelf / f"data{n}/ozone" for n in (1, 2)]
+    cluster.configure(CERTIFICATES, scm='stale_after = "5s"\ndead_after = "15s"')
+    for volume in volumes:
+        Drive(shelf).mount(volume)
+    set_volumes(managers[1], volumes)
+    cluster.init()
+    cluster.start_with_tokens()
+    objects = Objects.create(cluster.s3())
+    with churn(objects) as load:
+        load.advance(5)
+        remove_decommissioned(operator, fourth)
+        assert operator.obstacles(*managers[1:]) >= {"NO_REDUNDANCY", "NO_WRITES", "OM_QUORUM", "SCM_QUORUM"}
+        operator.is_refused("ok-to-stop 127.0.0.1", "no datanode, OM or SCM runs on")
+        for host, following in zip(managers, managers[1:] + managers[:1], strict=True):
+            restart_host(operator, load, host, following)
+        unmount(volumes[0])
+        load.advance(5)
+        Drive(shelf).mount(volumes[0])
+        operator.run(f"disk replace {managers[1].address} {volumes[0]} --yes")
+        operator.run(f"ok-to-stop --wait=100s {managers[2].address}")
+    managers[2].kill("datanode")
+    operator.is_refused(f"remove {managers[2].address}", "neither DEAD nor DECOMMISSIONED")
+    wait_for("the datanode is DEAD", lambda: operator.run("list --health dead"))
+    operator.is_refused(f"remove {managers[2].address}", "is still a member of")
+    operator.run(f"remove {managers[2].address} --force --yes")
+    dead = 'ozone_scm_nodes{health="DEAD"}'
+    wait_for("no SCM counts a DEAD datanode", lambda: not cluster.metric("scm", dead))
+    managers[0].kill("datanode")
+    objects.check()
 
 
 def remove_decommissioned(operator: Operator, host: Host) -> None:
@@ -339,11 +297,11 @@ def remove_decommissioned(operator: Operator, host: Host) -> None:
     operator.run(f"remove {host.address}")
 
 
-def restart_host(operator: Operator, objects: Objects, host: Host, following: Host) -> None:
+def restart_host(operator: Operator, load: Load, host: Host, following: Host) -> None:
     assert operator.run(f"ok-to-stop --wait=100s {host.address}")["okToStop"]
     for role in ("datanode", "om", "scm"):
         host.kill(role)
-    objects.wait_for_writes()
+    load.advance(5)
     wait_for("the next host must not stop", lambda: operator.obstacles(following) >= {"NO_REDUNDANCY", "OM_QUORUM"})
     for role in ("scm", "om", "datanode"):
         host.start(role)

@@ -1,37 +1,37 @@
 """Three hosts go through the life of a cluster with certificates: joins, rotations and a revocation."""
 
-import json
+import itertools
 import os
 import socket
-import threading
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from hosts import CERTIFICATES, Deployment, Host, aws_client, deploy, fails, loopback_hosts, run, wait_for
+from harness.host import Host
+from harness.load import Load
+from harness.objects import Objects
+from harness.roles import RoleCluster
+from harness.s3 import temporary_keys
+from harness.wait import wait_for
 
 
-def lifecycle(root: Path) -> None:
-    *hosts, spare = loopback_hosts(root, 4)
-    with deploy(hosts, managers=3) as cluster:
-        cluster.configure(CERTIFICATES)
-        cluster.init()
-        fails(cluster.first.ozone("init", "--config", cluster.first.config), "is not empty and was not changed")
-        tokens = cluster.start_with_tokens()
-        spare.config.write_text(hosts[2].config.read_text())
-        refuse_bad_joins(cluster, spare, used=tokens[-1])
-        rotate_under_load(cluster)
-        revoke_datanode(cluster, hosts[2])
-        start_without_scm(cluster)
-        for path in cluster.logs():
-            assert not any(token.split("-")[-1] in path.read_text() for token in tokens), f"{path} has a join token"
+def test_nodes_join_rotate_under_load_and_are_revoked(hosts):
+    *members, spare = hosts(4)
+    cluster = RoleCluster(members, managers=3)
+    cluster.init_certificates()
+    cluster.first.fails("init", "is not empty and was not changed")
+    tokens = cluster.start_with_tokens()
+    spare.config.write_text(members[2].config.read_text())
+    refuse_bad_joins(cluster, spare, used=tokens[-1])
+    rotate_under_load(cluster)
+    revoke_datanode(cluster, members[2])
+    start_without_scm(cluster)
+    assert not [token for token in tokens if token.split("-")[-1] in cluster.logs("log", "audit")]
 
 
-def refuse_bad_joins(cluster: Deployment, spare: Host, used: str) -> None:
+def refuse_bad_joins(cluster: RoleCluster, spare: Host, used: str) -> None:
     before = certificate_ids(cluster)
     other_role = cluster.token("s3g")
     prefix, fingerprint, secret = other_role.split("-")
-    fails(spare.role("datanode"), "has no certificate")
+    spare.fails("datanode", "has no certificate")
     for token, cause in [
         (used, "has already been used"),
         (other_role, "is for the role s3g, not datanode"),
@@ -39,77 +39,53 @@ def refuse_bad_joins(cluster: Deployment, spare: Host, used: str) -> None:
         (f"{prefix}-{fingerprint[::-1]}-{secret}", "the token may be for another cluster"),
         (other_role[:-1], "invalid join token"),
     ]:
-        fails(spare.role("datanode"), cause, OZONE_JOIN_TOKEN=token)
+        spare.fails("datanode", cause, OZONE_JOIN_TOKEN=token)
     assert certificate_ids(cluster) == before
     assert not (spare.directory / "datanode").exists() and not (spare.certificates / "datanode/identity.pem").exists()
-    wait_for("the refusal is audited", lambda: "has already been used" in audit_logs(cluster))
+    wait_for("the refusal is audited", lambda: "has already been used" in cluster.logs("audit"))
 
 
-def certificate_ids(cluster: Deployment) -> set[str]:
-    return {entry["id"] for entry in json.loads(cluster.admin("admin cert list --json"))}
+def certificate_ids(cluster: RoleCluster) -> set[str]:
+    return {entry["id"] for entry in cluster.admin("cert list")}
 
 
-def audit_logs(cluster: Deployment) -> str:
-    return "".join(path.read_text() for path in cluster.logs() if path.suffix == ".audit")
-
-
-def active_keys(cluster: Deployment) -> set[tuple[str, int]]:
-    keys = json.loads(cluster.admin("admin key list --json"))
+def active_keys(cluster: RoleCluster) -> set[tuple[str, int]]:
+    keys = cluster.admin("key list")
     return {(key["purpose"], key["id"]) for key in keys if key["state"] == "ACTIVE"}
 
 
-def rotate_under_load(cluster: Deployment) -> None:
+def rotate_under_load(cluster: RoleCluster) -> None:
     """Replaces the root and every key while clients that never retry a request read and write."""
-    first, keys = cluster.first, cluster.access_key("alice")
-    sts = aws_client("sts", f"http://{first.address}:9878", keys)
-    session = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="load")["Credentials"]
-    names = {"ACCESS_KEY_ID": "AccessKeyId", "SECRET_ACCESS_KEY": "SecretAccessKey", "SESSION_TOKEN": "SessionToken"}
-    s3 = cluster.s3({f"AWS_{variable}": session[field] for variable, field in names.items()})
-    s3.create_bucket(Bucket="load")
+    first, keys = cluster.first, cluster.operator.access_key()
+    session = temporary_keys(first.s3(keys, "sts"))
+    objects = Objects.create(cluster.s3(session), "load", ServerSideEncryption="AES256")
+    (oldest,), numbers = objects.stored, itertools.count()
     ca_file, body, source = first.certificates / "ca.pem", os.urandom(20_000).hex(), first.directory / "body"
     source.write_text(body)
-    s3.put_object(Bucket="load", Key="before", Body=body, ServerSideEncryption="AES256")
 
-    def s3_round(n: int) -> None:
-        s3.put_object(Bucket="load", Key=f"s3/{n}", Body=body, ServerSideEncryption="AES256")
-        for key in ("before", f"s3/{n}"):
-            assert s3.get_object(Bucket="load", Key=key)["Body"].read().decode() == body
+    def s3_round() -> None:
+        objects.check(oldest, objects.put(size=40_000, ServerSideEncryption="AES256"))
 
-    def native_round(n: int) -> None:
+    def native_round() -> None:
         # Each command is a new process, which verifies the servers' current certificates.
-        user = keys | {"OZONE_CONFIG": str(first.config), "OZONE_CA_FILE": str(ca_file)}
-        run(first.ozone("sh", "key", "put", f"/s3v/load/native/{n}", source), **user)
-        assert run(first.ozone("sh", "key", "cat", f"/s3v/load/native/{n}"), **user) == body
-
-    done, rounds = threading.Event(), {s3_round: 0, native_round: 0}
-
-    def repeat(client: Callable[[int], None]) -> None:
-        while not done.is_set():
-            client(rounds[client])
-            rounds[client] += 1
+        key, user = f"/s3v/load/native/{next(numbers)}", keys | {"OZONE_CA_FILE": str(ca_file)}
+        first.run(f"sh key put {key} {source}", **user)
+        assert first.run(f"sh key cat {key}", **user) == body
 
     old_keys, old_root = active_keys(cluster), ca_file.read_text()
-    with ThreadPoolExecutor() as pool:
-        loads = {client: pool.submit(repeat, client) for client in rounds}
+    with Load(s3_round, native_round, pause=0) as load:
 
-        def step(line: str) -> str:
+        def step(line: str) -> None:
             """Runs a command, and waits until each client has started and finished a round after it."""
-            output = cluster.admin(line)
-            for client, target in [(client, count + 2) for client, count in rounds.items()]:
-                wait_for("the load continues", lambda c=client, t=target: rounds[c] >= t or loads[c].done())
-            return output
+            cluster.run(line)
+            load.advance(2)
 
-        try:
-            step("admin key rotate --all --wait")
-            step("admin cert rotate-ca --wait")
-            ca_file.with_suffix(".new").write_text(cluster.admin("admin cert ca"))
-            ca_file.with_suffix(".new").rename(ca_file)
-            cluster.admin("admin cert renew")
-            step("admin cert retire-ca --wait")
-        finally:
-            done.set()
-        for load in loads.values():
-            load.result()
+        step("admin key rotate --all --wait")
+        step("admin cert rotate-ca --wait")
+        ca_file.with_suffix(".new").write_text(cluster.run("admin cert ca"))
+        ca_file.with_suffix(".new").rename(ca_file)
+        cluster.run("admin cert renew")
+        step("admin cert retire-ca --wait")
     new_keys = active_keys(cluster)
     assert len(new_keys) == len(old_keys) > 0 and not new_keys & old_keys
     for host in cluster.hosts:
@@ -122,36 +98,35 @@ def connections(host: Host, role: str, peer: str, port: int) -> set[str]:
     remote = f"{socket.inet_aton(peer)[::-1].hex().upper()}:{port:04X}"
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
     established = {f"socket:[{row[9]}]" for row in rows if row[2:4] == [remote, "01"]}
-    descriptors = Path(f"/proc/{host.processes[role].pid}/fd").iterdir()
+    descriptors = Path(f"/proc/{host.pid(role)}/fd").iterdir()
     return established & {os.path.basename(os.path.realpath(descriptor)) for descriptor in descriptors}
 
 
-def revoke_datanode(cluster: Deployment, host: Host) -> None:
+def revoke_datanode(cluster: RoleCluster, host: Host) -> None:
     def open_connections() -> list[set[str]]:
         to_scms = set().union(*(connections(host, "datanode", scm.address, 9860) for scm in cluster.managers))
         return [to_scms, connections(cluster.first, "s3g", host.address, 9859)]
 
-    s3 = cluster.s3(cluster.access_key("alice"))
-    s3.put_object(Bucket="load", Key="last", Body=bytes(100_000))
+    objects = Objects(cluster.s3(), "load")
+    objects.put("last")
     before = open_connections()
     assert all(before), before
     metrics = host.status("datanode", "/metrics") or ""
     identifier = metrics.split("ozone_node_certificate_expiry_timestamp_seconds{")[1].split('id="')[1].split('"')[0]
-    cluster.admin("admin cert revoke --yes", identifier)
-    wait_for("its connections end", lambda: not set().union(*before) & set().union(*open_connections()))
+    cluster.run(f"admin cert revoke --yes {identifier}")
+    wait_for("its connections end", lambda: not set().union(*before) & set().union(*open_connections()), 60)
     wait_for("the datanode reports the cause", lambda: "it is revoked" in host.log("datanode"))
-    wait_for("the refusal is audited", lambda: "it is revoked" in audit_logs(cluster))
-    assert s3.get_object(Bucket="load", Key="last")["Body"].read() == bytes(100_000)
+    wait_for("the refusal is audited", lambda: "it is revoked" in cluster.logs("audit"))
+    objects.check()
     host.kill("datanode")
 
 
-def start_without_scm(cluster: Deployment) -> None:
+def start_without_scm(cluster: RoleCluster) -> None:
     """A gateway needs neither its token nor an SCM to start with the rotated keys."""
     for host in cluster.managers:
         host.kill("scm")
     cluster.first.kill("s3g")
     cluster.first.start("s3g")
-    wait_for("the gateway is ready", lambda: cluster.first.status("s3g", "/health/ready"))
-    s3 = cluster.s3(cluster.access_key("alice"))
-    s3.put_object(Bucket="load", Key="inline", Body=b"inline", ServerSideEncryption="AES256")
-    assert s3.get_object(Bucket="load", Key="inline")["Body"].read() == b"inline"
+    cluster.first.wait_until_ready("s3g")
+    objects = Objects(cluster.s3(), "load")
+    objects.check(objects.put("inline", 6, ServerSideEncryption="AES256"))

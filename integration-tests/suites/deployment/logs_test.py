@@ -2,12 +2,12 @@
 
 import json
 import signal
-import subprocess
 from pathlib import Path
 from typing import Any
 
-from hosts import ENVIRONMENT, Host, deploy, loopback_hosts, run, wait_for
-from servers import SETTINGS, servers
+from harness.host import Host
+from harness.server import SETTINGS
+from harness.wait import wait_for
 
 HOSTILE = 'a\n{"level":"ERROR"}\u2028\x1b[2J\\"'
 
@@ -20,70 +20,67 @@ def objects(path: Path) -> list[Any]:
     return lines
 
 
-def json_logs(root: Path) -> None:
-    with servers(root, 1) as (host,):
-        host.variables["OZONE__CLUSTER__MANAGERS"] = host.address
-        settings = SETTINGS + '[telemetry]\nlog_format = "json"\n'
-        host.config.write_text(settings)
-        host.start("--standalone")
-        host.wait_until_ready()
-        s3 = host.s3()
-        s3.create_bucket(Bucket="kept")
-        s3.put_object(Bucket="kept", Key=HOSTILE, Body=b"x")
-        audit = host.data / "audit/om.log"
-        commits = wait_for("the PUT is audited", lambda: [r for r in objects(audit) if "KEY" in r["fields"]["op"]])
-        fields = commits[0]["fields"]
-        assert (fields["user"], fields["resource"], fields["protocol"]) == ("alice", f"/s3v/kept/{HOSTILE}", "s3")
-        assert (audit.stat().st_mode & 0o777, audit.parent.stat().st_mode & 0o777) == (0o600, 0o700)
-        assert objects(host.data / "audit/scm.log")
-        assert not any(line["level"] == "DEBUG" or line["target"] == "audit" for line in objects(host.log))
+def test_server_logs_only_json_and_changes_its_level_at_run_time(servers):
+    (host,) = servers(1)
+    log = host.directory / "server.log"
+    host.variables["OZONE__CLUSTER__MANAGERS"] = host.address
+    settings = SETTINGS + '[telemetry]\nlog_format = "json"\n'
+    host.config.write_text(settings)
+    host.start("server --standalone")
+    host.wait_until_ready()
+    s3 = host.s3()
+    s3.create_bucket(Bucket="kept")
+    s3.put_object(Bucket="kept", Key=HOSTILE, Body=b"x")
+    audit = host.data / "audit/om.log"
+    commits = wait_for("the PUT is audited", lambda: [r for r in objects(audit) if "KEY" in r["fields"]["op"]])
+    fields = commits[0]["fields"]
+    assert (fields["user"], fields["resource"], fields["protocol"]) == ("alice", f"/s3v/kept/{HOSTILE}", "s3")
+    assert (audit.stat().st_mode & 0o777, audit.parent.stat().st_mode & 0o777) == (0o600, 0o700)
+    assert objects(host.data / "audit/scm.log")
+    assert not any(line["level"] == "DEBUG" or line["target"] == "audit" for line in objects(log))
 
-        host.config.write_text(settings + 'log_filter = "info,ozone_datanode=debug"\n')
-        assert host.process
-        host.process.send_signal(signal.SIGHUP)
+    host.config.write_text(settings + 'log_filter = "info,ozone_datanode=debug"\n')
+    host.signal("server", signal.SIGHUP)
 
-        def has_debug_line() -> bool:
-            s3.put_object(Bucket="kept", Key="large", Body=bytes(100_000))
-            return any((line.get("role"), line["level"]) == ("datanode", "DEBUG") for line in objects(host.log))
+    def has_debug_line() -> bool:
+        s3.put_object(Bucket="kept", Key="large", Body=bytes(100_000))
+        return any((line.get("role"), line["level"]) == ("datanode", "DEBUG") for line in objects(log))
 
-        wait_for("the level has changed", has_debug_line)
-        host.stop()
-        lines = objects(host.log)
-        assert {line.get("role") for line in lines} >= {None, "om", "scm", "datanode", "s3g", "httpfs"}
-        assert not any(line["target"] in ("audit", "stderr") for line in lines)
+    wait_for("the level has changed", has_debug_line)
+    host.stop("server")
+    lines = objects(log)
+    assert {line.get("role") for line in lines} >= {None, "om", "scm", "datanode", "s3g", "httpfs"}
+    assert not any(line["target"] in ("audit", "stderr") for line in lines)
 
 
-def start_with_defaults(host: Host, role: str, *flags: str) -> None:
+def start_with_defaults(host: Host, role: str, flags: str = "") -> None:
     """Starts a role without `telemetry.audit_file`."""
-    with (host.directory / f"{role}.log").open("wb") as log:
-        command = host.ozone(role, "--config", host.config, *flags)
-        host.processes[role] = subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log)
-    wait_for(f"{role} has started", lambda: host.status(role, "/health/live"))
+    host.spawn(f"{role} {flags}")
+    host.wait_until_live(role)
 
 
-def default_audit_files(root: Path) -> None:
+def test_audit_records_go_to_a_default_file_or_else_to_the_log(one_host):
     """Roles whose settings have no `cluster.data`."""
-    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
-        host, audit = cluster.first, cluster.first.directory / "audit"
-        cluster.init_shared_secret()
-        cluster.found("scm")
-        run(host.role("om", "--init"))
-        start_with_defaults(host, "om")
-        start_with_defaults(host, "s3g")
-        assert "no place for an audit file" in host.log("s3g")
-        cluster.admin("sh volume create /to-file")
-        wait_for("the file has the record", lambda: any("/to-file" in p.read_text() for p in audit.glob("om.log")))
-        assert "/to-file" not in host.log("om")
+    cluster, host, audit = one_host, one_host.first, one_host.first.directory / "audit"
+    cluster.init_shared_secret()
+    cluster.found("scm")
+    host.run("om --init")
+    start_with_defaults(host, "om")
+    start_with_defaults(host, "s3g")
+    assert "no place for an audit file" in host.log("s3g")
+    cluster.run("sh volume create /to-file")
+    wait_for("the file has the record", lambda: any("/to-file" in p.read_text() for p in audit.glob("om.log")))
+    assert "/to-file" not in host.log("om")
 
-        host.kill("om")
-        start_with_defaults(host, "om", "--set", "telemetry.audit_to_log=true")
-        cluster.admin("sh volume create /to-log")
-        assert "/to-log" in host.log("om") and "no place" not in host.log("om")
+    host.kill("om")
+    start_with_defaults(host, "om", "--set telemetry.audit_to_log=true")
+    cluster.run("sh volume create /to-log")
+    assert "/to-log" in host.log("om") and "no place" not in host.log("om")
 
-        host.kill("om")
-        (audit / "om.log").unlink()
-        (audit / "om.log").mkdir()
-        start_with_defaults(host, "om")
-        cluster.admin("sh volume create /not-lost")
-        wait_for("the log has the warning", lambda: "failed to write to the audit file" in host.log("om"))
-        assert "op=CREATE_VOLUME resource=/not-lost" in host.log("om")
+    host.kill("om")
+    (audit / "om.log").unlink()
+    (audit / "om.log").mkdir()
+    start_with_defaults(host, "om")
+    cluster.run("sh volume create /not-lost")
+    wait_for("the log has the warning", lambda: "failed to write to the audit file" in host.log("om"))
+    assert "op=CREATE_VOLUME resource=/not-lost" in host.log("om")

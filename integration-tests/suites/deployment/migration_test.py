@@ -1,52 +1,51 @@
 """A cluster with a shared secret moves to certificates as docs/operations/certificates.md describes."""
 
-import os
-from pathlib import Path
+import pytest
 
-from hosts import CERTIFICATES, SHARED_SECRET, deploy, fails, loopback_hosts, run
+from harness.objects import Objects
+from harness.roles import CERTIFICATES, SHARED_SECRET
 
 
-def migration(root: Path) -> None:
-    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
-        host, body = cluster.first, os.urandom(100_000)
-        cluster.init_shared_secret()
-        cluster.start_with_secret()
-        assert "the cluster uses a shared secret" in host.log("om")
-        keys, with_secret = cluster.access_key("alice"), cluster.credentials
-        cluster.s3(keys).create_bucket(Bucket="old")
-        cluster.s3(keys).put_object(Bucket="old", Key="key", Body=body, ServerSideEncryption="AES256")
-        cluster.kill_all()
+def test_shared_secret_cluster_migrates_to_certificates(one_host):
+    cluster, host = one_host, one_host.first
+    cluster.init_shared_secret()
+    cluster.start_with_secret()
+    assert "the cluster uses a shared secret" in host.log("om")
+    objects, with_secret = Objects.create(cluster.s3(), ServerSideEncryption="AES256"), cluster.credentials
+    cluster.kill_all()
 
-        init = host.ozone("init", "--config", host.config)
-        fails([*init, "--migrate"], "set `cluster.certificates`")
-        cluster.configure(f"{CERTIFICATES}\n{SHARED_SECRET}")
-        fails(init, "use --migrate")
-        fails(host.role("om"), "has no certificate")
-        cluster.init("--migrate")
-        cluster.credentials = {"OZONE_CERTIFICATES": str(host.certificates / "admin")}
-        cluster.start_group("scm")
-        for role in ("om", "datanode", "s3g"):
-            host.start(role, OZONE_JOIN_TOKEN=cluster.token(role))
-        cluster.wait_until_ready()
+    host.fails("init --migrate", "set `cluster.certificates`")
+    cluster.configure(f"{CERTIFICATES}\n{SHARED_SECRET}")
+    host.fails("init", "use --migrate")
+    host.fails("om", "has no certificate")
+    cluster.init("--migrate")
+    cluster.log_in(OZONE_CERTIFICATES=str(host.certificates / "admin"))
+    cluster.start_group("scm")
+    for role in ("om", "datanode", "s3g"):
+        host.start(role, OZONE_JOIN_TOKEN=cluster.token(role))
+    cluster.wait_until_ready()
 
-        response = cluster.s3(keys).get_object(Bucket="old", Key="key")
-        assert (response["ServerSideEncryption"], response["Body"].read()) == ("AES256", body)
-        for line in ("sh volume list", "admin datanode list"):
-            command = host.ozone(*line.split(), "--config", host.config, "--timeout", "300ms")
-            fails(command, host.address, **with_secret)
-            run(command[:-2], **cluster.credentials)
+    objects.check()
+    (key,) = objects.stored
+    assert objects.s3.get_object(Bucket=objects.bucket, Key=key)["ServerSideEncryption"] == "AES256"
+    for line in ("sh volume list", "admin datanode list"):
+        host.fails(f"{line} --timeout 300ms", host.address, **with_secret)
+        cluster.run(line)
 
-    # A new cluster gets certificates, unless the settings are those of a shared secret or the flag is given.
-    for index, (text, flags, created) in enumerate([
-        ("", [], "cluster.certificates"),
-        ("security.enabled = true", [], "cluster.secret"),
-        ("security.enabled = true", ["--admin", "ada"], "cluster.certificates"),
-        ("security.enabled = false", [], "cluster.secret"),
-        ("", ["--shared-secret"], "cluster.secret"),
-    ]):
-        config = root / str(index) / "ozone.toml"
-        config.parent.mkdir()
-        config.write_text(text)
-        run(host.ozone("init", "--config", config, *flags))
-        assert {path.name for path in config.parent.iterdir()} == {"ozone.toml", created}
-        fails(host.ozone("init", "--config", config), "was not changed")
+
+@pytest.mark.parametrize(
+    ("settings", "flags", "created"),
+    [
+        ("", "", "cluster.certificates"),
+        ("security.enabled = true", "", "cluster.secret"),
+        ("security.enabled = true", "--admin ada", "cluster.certificates"),
+        ("security.enabled = false", "", "cluster.secret"),
+        ("", "--shared-secret", "cluster.secret"),
+    ],
+)
+def test_init_creates_certificates_unless_a_shared_secret_is_chosen(one_host, settings, flags, created):
+    host = one_host.first
+    host.config.write_text(settings)
+    host.run(f"init {flags}")
+    assert {path.name for path in host.directory.iterdir()} == {"ozone.toml", created}
+    host.fails("init", "was not changed")

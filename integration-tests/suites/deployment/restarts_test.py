@@ -2,71 +2,45 @@
 
 import http.client
 import os
-import sys
-import time
-from collections.abc import Callable, Iterator
+import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from pathlib import Path
-from threading import Event
+from functools import partial
 from urllib.parse import urlsplit
 
-from hosts import STATUS_PORTS, Deployment, Host, deploy, loopback_hosts, wait_for
+import pytest
 
-IS_LONG = bool(os.environ.get("OZONE_TEST_LONG"))
+from harness import IS_LONG
+from harness.host import STATUS_PORTS, Host
+from harness.load import Load
+from harness.objects import Objects
+from harness.roles import RoleCluster
+from harness.wait import wait_for
+
 BODY = os.urandom(2_500_000)
 # Writers avoid a failed datanode for longer than any request may take, unless they notice that it is back.
-EXCLUDE = ("--set", "s3.client.exclude_for=10min")
+EXCLUDE = "--set s3.client.exclude_for=10min"
 
 
-@contextmanager
-def load(request: Callable[[int], None]) -> Iterator[Callable[[], None]]:
-    """Repeats `request` in two threads. Yields a function that waits for some more requests."""
-    stop, durations = Event(), list[float]()
-
-    def repeat(thread: int) -> None:
-        while not stop.is_set():
-            started = time.monotonic()
-            request(thread)
-            durations.append(time.monotonic() - started)
-
-    with ThreadPoolExecutor() as pool:
-        threads = [pool.submit(repeat, thread) for thread in range(2)]
-
-        def progress() -> None:
-            goal = len(durations) + 6
-            wait_for("requests complete", lambda: len(durations) >= goal or any(thread.done() for thread in threads))
-
-        try:
-            yield progress
-        finally:
-            stop.set()
-        for thread in threads:
-            thread.result()
-    if IS_LONG:
-        print(f"{len(durations)} requests, the slowest in {max(durations):.1f} s", file=sys.stderr)
-
-
-def restart_datanodes(cluster: Deployment, keys: dict[str, str], is_hasty: bool) -> None:
+def restart_datanodes(cluster: RoleCluster, objects: Objects, is_hasty: bool) -> None:
     """A hasty admin waits only for readiness. An upload of several chunks can then lose two of its replicas."""
-    s3, body = cluster.s3(keys), BODY[:50_000] if is_hasty else BODY
-    s3.put_object(Bucket="restarts", Key="large", Body=BODY)
+    objects.put("large", len(BODY))
 
-    def put_and_get(thread: int) -> None:
-        s3.put_object(Bucket="restarts", Key=str(thread), Body=body)
-        key, expected = ("large", BODY) if thread else ("0", body)
-        assert s3.get_object(Bucket="restarts", Key=key)["Body"].read() == expected
+    def put_and_get(written: str, read: str) -> None:
+        with load.timed():
+            objects.put(written, 50_000 if is_hasty else len(BODY))
+            objects.check(read)
 
-    with load(put_and_get) as progress:
+    load = Load(partial(put_and_get, "0", "0"), partial(put_and_get, "1", "large"), pause=0)
+    with load:
         for host in cluster.hosts * (2 if IS_LONG else 1):
-            progress()
+            load.advance(3)
             if not is_hasty:
-                cluster.admin(f"admin datanode ok-to-stop --wait {host.address}:9859")
-            host.processes["datanode"].terminate()
-            assert host.processes["datanode"].wait() == 0
+                cluster.run(f"admin datanode ok-to-stop --wait {host.address}:9859")
+            host.stop("datanode")
             host.start("datanode")
             cluster.wait_until_ready()
-        progress()
+        load.advance(3)
+    print(load.take_summary())
 
 
 def send(connection: http.client.HTTPConnection, path: str) -> http.client.HTTPResponse:
@@ -84,7 +58,7 @@ def drain(host: Host, role: str, port: int, put: str, get: str) -> None:
     upload.putheader("Content-Length", str(len(BODY)))
     upload.endheaders(BODY[:1_500_000])
     assert not send(kept, get).will_close and not send(idle, get).will_close
-    host.processes[role].terminate()
+    host.signal(role, signal.SIGTERM)
     wait_for("the gateway is not ready", lambda: send(status, "/health/ready").status == 503)
     response = send(kept, get)
     assert response.status == 404 and response.will_close, response.status
@@ -92,36 +66,30 @@ def drain(host: Host, role: str, port: int, put: str, get: str) -> None:
     assert send(status, "/health/live").status == 200
     upload.send(BODY[1_500_000:])
     assert upload.getresponse().status in (200, 201)
-    assert host.processes.pop(role).wait() == 0
+    assert host.wait(role) == 0
 
 
-def restarts(root: Path) -> None:
-    with deploy(loopback_hosts(root, 3), managers=1) as cluster:
-        host = cluster.first
-        cluster.init_shared_secret()
-        cluster.found("scm")
-        cluster.found("om")
-        for other in cluster.hosts:
-            other.start("datanode")
-        host.start("s3g", *EXCLUDE, "--set", "s3.drain_delay=2s")
-        host.start("httpfs", "--set", "fs.simple_auth_networks=127.0.0.0/8", "--set", "fs.drain_delay=2s")
-        cluster.wait_until_ready()
-        keys = cluster.access_key("ozone")
-        s3 = cluster.s3(keys)
-        s3.create_bucket(Bucket="restarts")
-        restart_datanodes(cluster, keys, is_hasty=True)
-        if IS_LONG:
-            restart_datanodes(cluster, keys, is_hasty=False)
+@pytest.mark.soak
+def test_no_request_fails_while_datanodes_restart_and_gateways_drain(hosts, directory):
+    cluster = RoleCluster(hosts(3), managers=1)
+    cluster.init_shared_secret()
+    httpfs = "httpfs --set fs.simple_auth_networks=127.0.0.0/8 --set fs.drain_delay=2s"
+    cluster.start_with_secret(f"s3g {EXCLUDE} --set s3.drain_delay=2s", httpfs)
+    host, s3 = cluster.first, cluster.s3(cluster.operator.access_key("ozone"))
+    objects = Objects.create(s3, "restarts")
+    restart_datanodes(cluster, objects, is_hasty=True)
+    if IS_LONG:
+        restart_datanodes(cluster, objects, is_hasty=False)
 
-        def presign(operation: str, key: str) -> str:
-            url = urlsplit(s3.generate_presigned_url(operation, {"Bucket": "restarts", "Key": key}))
-            return f"{url.path}?{url.query}"
+    def presign(operation: str, key: str) -> str:
+        url = urlsplit(s3.generate_presigned_url(operation, {"Bucket": "restarts", "Key": key}))
+        return f"{url.path}?{url.query}"
 
-        web = "/webhdfs/v1/{}?user.name=ozone&data=true&op={}"
-        with ThreadPoolExecutor() as pool:
-            s3g = pool.submit(drain, host, "s3g", 9878, presign("put_object", "last"), presign("get_object", "none"))
-            drain(host, "httpfs", 14000, web.format("last", "CREATE"), web.format("none", "GETFILESTATUS"))
-            s3g.result()
-        for key in ("/s3v/restarts/last", "/s3v/hdfs/last"):
-            cluster.admin(f"sh key get --force {key}", root / "last")
-            assert (root / "last").read_bytes() == BODY
+    web = "/webhdfs/v1/{}?user.name=ozone&data=true&op={}"
+    with ThreadPoolExecutor() as pool:
+        s3g = pool.submit(drain, host, "s3g", 9878, presign("put_object", "last"), presign("get_object", "none"))
+        drain(host, "httpfs", 14000, web.format("last", "CREATE"), web.format("none", "GETFILESTATUS"))
+        s3g.result()
+    for key in ("/s3v/restarts/last", "/s3v/hdfs/last"):
+        cluster.run(f"sh key get --force {key} {directory}/last")
+        assert (directory / "last").read_bytes() == BODY

@@ -1,9 +1,9 @@
 """Calls the typed gRPC services with grpcurl, which learns their messages by reflection alone."""
 
 import base64
-import functools
 import json
 import re
+import signal
 import subprocess
 import time
 import uuid
@@ -11,27 +11,23 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from hosts import (
-    CERTIFICATES,
-    ENVIRONMENT,
-    SHARED_SECRET,
-    Deployment,
-    Host,
-    aws_client,
-    deploy,
-    loopback_hosts,
-    run,
-    wait_for,
-)
+import pytest
+
+from harness.host import RPC_PORTS, Host
+from harness.program import ENVIRONMENT, attempt, output, run
+from harness.roles import SHARED_SECRET, RoleCluster
+from harness.s3 import key_pair, temporary_keys
+from harness.tools import tool
+from harness.wait import wait_for
 
 SERVICES = {"om": "ozone.om.v1.OzoneManager", "scm": "ozone.scm.v1.StorageContainerManager"}
-PORTS = {"om": 9862, "scm": 9860}
 BUCKET = {"volume": "s3v", "bucket": "photos"}
 
 
-@functools.cache
-def program() -> str:
-    return run([Path(__file__).parents[3] / "scripts/program.sh", "grpcurl"]).strip()
+@pytest.fixture(autouse=True)
+def grpcurl():
+    """Skips a test without grpcurl before it starts a cluster."""
+    tool("grpcurl")
 
 
 @dataclass(frozen=True)
@@ -52,23 +48,21 @@ class Caller:
         return replace(self, flags=(*self.flags, f"-cert={directory}/identity.pem", f"-key={directory}/identity.pem"))
 
     def command(self, *words: str, flags: tuple[str, ...] = ()) -> list[str]:
-        return [program(), "-max-time=60", *self.flags, *flags, f"{self.host.address}:{PORTS[self.role]}", *words]
+        address = f"{self.host.address}:{RPC_PORTS[self.role]}"
+        return [str(tool("grpcurl")), "-max-time=60", *self.flags, *flags, address, *words]
 
     def attempt(self, method: str, request: Any, *flags: str) -> subprocess.CompletedProcess[str]:
         name = method if "/" in method else f"{SERVICES[self.role]}/{method}"
-        command = self.command(name, flags=("-d=@", *flags))
-        return subprocess.run(command, env=ENVIRONMENT, input=json.dumps(request), capture_output=True, text=True)
+        return attempt(self.command(name, flags=("-d=@", *flags)), stdin=json.dumps(request))
 
     def call(self, method: str, **request: Any) -> Any:
-        done = self.attempt(method, request)
-        assert done.returncode == 0, f"{method}: {done.stderr}"
-        return json.loads(done.stdout)
+        return json.loads(output(self.attempt(method, request)))
 
     def fails(self, method: str, *expected: str, **request: Any) -> None:
         """Makes a call that must fail, with all of `expected` in its status or its trailers."""
         done = self.attempt(method, request, "-v")
-        output = done.stdout + done.stderr
-        assert done.returncode != 0 and all(text in output for text in expected), f"{expected}: {output}"
+        printed = done.stdout + done.stderr
+        assert done.returncode != 0 and all(text in printed for text in expected), f"{expected}: {printed}"
 
     def is_serving(self, service: str) -> bool:
         return bool(self.call("grpc.health.v1.Health/Check", service=service)["status"] == "SERVING")
@@ -78,7 +72,7 @@ def encode(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def stranger(cluster: Deployment, host: Host, role: str) -> Caller:
+def stranger(cluster: RoleCluster, host: Host, role: str) -> Caller:
     """Returns a caller without credentials, which verifies the server's certificate."""
     roots = cluster.first.certificates / "admin/ca.pem"
     return Caller(host, role, (f"-cacert={roots}", f"-authority={role}.ozone.internal"))
@@ -92,19 +86,18 @@ def assert_audited(caller: Caller, *fields: str) -> None:
     )
 
 
-def typed_services(root: Path) -> None:
-    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
-        cluster.configure(CERTIFICATES)
-        cluster.init()
-        cluster.start_with_tokens()
-        om, scm = (stranger(cluster, cluster.first, role) for role in SERVICES)
-        check_discovery(om)
-        check_discovery(scm)
-        admin = om.with_certificate(cluster.first.certificates / "admin")
-        check_namespace(cluster, admin)
-        check_users(cluster, om, admin)
-        check_retries(admin)
-        check_scm(cluster, scm)
+def test_grpcurl_manages_a_cluster_by_reflection_alone(one_host):
+    cluster = one_host
+    cluster.init_certificates()
+    cluster.start_with_tokens()
+    om, scm = (stranger(cluster, cluster.first, role) for role in SERVICES)
+    check_discovery(om)
+    check_discovery(scm)
+    admin = om.with_certificate(cluster.first.certificates / "admin")
+    check_namespace(cluster, admin)
+    check_users(cluster, om, admin)
+    check_retries(admin)
+    check_scm(cluster, scm)
 
 
 def check_discovery(caller: Caller) -> None:
@@ -122,11 +115,11 @@ def check_discovery(caller: Caller) -> None:
     replace(caller, flags=(caller.flags[0], f"-authority={other}.ozone.internal")).fails("Status", "is valid for")
 
 
-def check_namespace(cluster: Deployment, admin: Caller) -> None:
+def check_namespace(cluster: RoleCluster, admin: Caller) -> None:
     assert admin.sending("ozone-request-id: chosen-1").call("CreateVolume", volume="typed")["owner"] == "ozone"
     assert_audited(admin, "user=ozone op=CREATE_VOLUME resource=/typed result=SUCCESS request_id=chosen-1 ")
     admin.call("CreateBucket", address={"volume": "typed", "bucket": "first"}, quotaNames=7)
-    assert "first" in cluster.admin("sh bucket list /typed")
+    assert "first" in cluster.run("sh bucket list /typed")
     admin.fails("InfoVolume", "Code: NotFound", "code: VOLUME_NOT_FOUND", "ozone-retry: never", volume="no1")
     admin.fails("CreateBucket", "Code: InvalidArgument")
     admin.fails("InfoVolume", "Code: InvalidArgument", volume="\n€" * 100_000)
@@ -134,10 +127,10 @@ def check_namespace(cluster: Deployment, admin: Caller) -> None:
     assert admin.sending("ozone-user: carol").call("GetCaller")["user"] == "carol"
 
 
-def check_users(cluster: Deployment, om: Caller, admin: Caller) -> None:
+def check_users(cluster: RoleCluster, om: Caller, admin: Caller) -> None:
     secret = admin.call("GetSecret", user="alice", create=True)["secretKey"]
     alice = om.with_key("alice", secret)
-    keys = {"AWS_ACCESS_KEY_ID": "alice", "AWS_SECRET_ACCESS_KEY": secret}
+    keys = key_pair("alice", secret)
     s3 = cluster.s3(keys)
     s3.create_bucket(Bucket="photos")
     s3.put_object(Bucket="photos", Key="cat", Body=bytes(100_000))
@@ -156,10 +149,9 @@ def check_users(cluster: Deployment, om: Caller, admin: Caller) -> None:
     alice.sending("ozone-user: ozone").fails("AddShard", "Code: PermissionDenied", "on behalf of another user")
     om.with_certificate(cluster.first.certificates / "s3g").fails("Status", "needs an admin's certificate")
 
-    sts = aws_client("sts", f"http://{cluster.first.address}:9878", keys)
-    issued = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="typed")["Credentials"]
-    session = om.with_key(issued["AccessKeyId"], issued["SecretAccessKey"])
-    session = session.sending(f"ozone-session-token: {issued['SessionToken']}")
+    issued = temporary_keys(cluster.first.s3(keys, "sts"))
+    session = om.with_key(issued["AWS_ACCESS_KEY_ID"], issued["AWS_SECRET_ACCESS_KEY"])
+    session = session.sending(f"ozone-session-token: {issued['AWS_SESSION_TOKEN']}")
     assert session.call("GetCaller")["user"] == "alice"
     session.fails("GetSecret", "Code: PermissionDenied", user="alice")
 
@@ -172,7 +164,7 @@ def check_users(cluster: Deployment, om: Caller, admin: Caller) -> None:
     assert alice.call("GetCaller")["user"] == "alice"
     admin.call("RevokeSecret", user="alice")
     alice.fails("GetCaller", "Code: Unauthenticated", "revoked")
-    assert not any(secret in path.read_text() for path in cluster.logs())
+    assert secret not in cluster.logs("log", "audit")
 
 
 def check_retries(admin: Caller) -> None:
@@ -194,7 +186,7 @@ def client_id() -> uuid.UUID:
     return uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}")
 
 
-def check_scm(cluster: Deployment, scm: Caller) -> None:
+def check_scm(cluster: RoleCluster, scm: Caller) -> None:
     admin = scm.with_certificate(cluster.first.certificates / "admin")
     assert [node["address"]["host"] for node in admin.call("ListNodes")["nodes"]] == [cluster.first.address]
     admin.call("SetReplicationManager", running=True)
@@ -203,28 +195,27 @@ def check_scm(cluster: Deployment, scm: Caller) -> None:
     scm.with_key("bob", "any").fails("ListNodes", "Code: Unauthenticated", "accepts no access keys")
 
 
-def typed_followers(root: Path) -> None:
-    with deploy(loopback_hosts(root, 3), managers=3) as cluster:
-        cluster.configure(CERTIFICATES)
-        cluster.init()
-        cluster.found("scm")
-        cluster.found("om", OZONE_JOIN_TOKEN=cluster.token("om", "--uses 3"))
-        admin = cluster.first.certificates / "admin"
-        scms = [stranger(cluster, host, "scm").with_certificate(admin) for host in cluster.managers]
-        wait_for("the SCMs name their leader", lambda: call_all(scms, "ListNodes"))
+def test_followers_name_the_leader_and_a_retry_survives_its_failure(three_hosts):
+    cluster = three_hosts
+    cluster.init_certificates()
+    cluster.found("scm")
+    cluster.found("om", OZONE_JOIN_TOKEN=cluster.token("om", uses=3))
+    admin = cluster.first.certificates / "admin"
+    scms = [stranger(cluster, host, "scm").with_certificate(admin) for host in cluster.managers]
+    wait_for("the SCMs name their leader", lambda: call_all(scms, "ListNodes"))
 
-        oms = [stranger(cluster, host, "om").with_certificate(admin) for host in cluster.managers]
-        wait_for("all OMs are serving", lambda: all(om.is_serving("") for om in oms))
-        call = f"ozone-client-id: {client_id()}", "ozone-sequence: 1"
-        numbered = [om.sending(*call) for om in oms]
-        leader, created = wait_for("an OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
-        wait_for("all OMs serve reads", lambda: all(om.attempt("InfoVolume", {"volume": "one"}).stdout for om in oms))
-        leader.host.kill("om")
-        numbered.remove(leader)
-        last, retried = wait_for("another OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
-        assert retried == created
-        numbered.remove(last)
-        check_shutdown(last, numbered[0].host)
+    oms = [stranger(cluster, host, "om").with_certificate(admin) for host in cluster.managers]
+    wait_for("all OMs are serving", lambda: all(om.is_serving("") for om in oms))
+    call = f"ozone-client-id: {client_id()}", "ozone-sequence: 1"
+    numbered = [om.sending(*call) for om in oms]
+    leader, created = wait_for("an OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
+    wait_for("all OMs serve reads", lambda: all(om.attempt("InfoVolume", {"volume": "one"}).stdout for om in oms))
+    leader.host.kill("om")
+    numbered.remove(leader)
+    last, retried = wait_for("another OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
+    assert retried == created
+    numbered.remove(last)
+    check_shutdown(last, numbered[0].host)
 
 
 def call_all(members: list[Caller], method: str, **request: Any) -> tuple[Caller, Any] | None:
@@ -233,44 +224,45 @@ def call_all(members: list[Caller], method: str, **request: Any) -> tuple[Caller
     if not leader:
         return None
     done = leader.attempt(method, request)
-    address = f"ozone-leader: {leader.host.address}:{PORTS[leader.role]}"
+    address = f"ozone-leader: {leader.host.address}:{RPC_PORTS[leader.role]}"
     for follower in (member for member in members if member != leader):
         refused = follower.attempt(method, request, "-v")
-        output = refused.stdout + refused.stderr
-        if not all(text in output for text in ("Code: Unavailable", "ozone-error-code: NOT_LEADER", address)):
+        printed = refused.stdout + refused.stderr
+        if not all(text in printed for text in ("Code: Unavailable", "ozone-error-code: NOT_LEADER", address)):
             return None
     return (leader, json.loads(done.stdout)) if done.returncode == 0 else None
 
 
 def check_shutdown(last: Caller, other: Host) -> None:
     """A member without a quorum is not serving, and a watcher does not keep it from stopping."""
-    with subprocess.Popen(last.command("grpc.health.v1.Health/Watch"), stdout=subprocess.PIPE, text=True) as watcher:
+    watch = last.command("grpc.health.v1.Health/Watch")
+    with subprocess.Popen(watch, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as watcher:
         assert watcher.stdout and any('"SERVING"' in line for line in watcher.stdout)
         other.kill("om")
         assert any('"NOT_SERVING"' in line for line in watcher.stdout)
-        last.host.processes["om"].terminate()
-        assert (watcher.wait(60), last.host.processes["om"].wait(60)) == (0, 0)
+        last.host.signal("om", signal.SIGTERM)
+        assert (watcher.wait(60), last.host.wait("om")) == (0, 0)
     assert "have not ended their requests" not in last.host.log("om")
 
 
-def typed_services_without_certificates(root: Path) -> None:
-    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
-        cluster.init_shared_secret()
-        cluster.found("scm")
-        cluster.found("om")
-        om = Caller(cluster.first, "om", ("-plaintext",))
-        wait_for("the OM is serving", lambda: om.is_serving(""))
-        om.sending("ozone-user: ozone").fails("Status", "Code: Unauthenticated", "migrate the cluster to certificates")
+def test_typed_calls_without_certificates_work_only_in_insecure_mode(one_host):
+    cluster = one_host
+    cluster.init_shared_secret()
+    cluster.found("scm")
+    cluster.found("om")
+    om = Caller(cluster.first, "om", ("-plaintext",))
+    wait_for("the OM is serving", lambda: om.is_serving(""))
+    om.sending("ozone-user: ozone").fails("Status", "Code: Unauthenticated", "migrate the cluster to certificates")
 
-        cluster.first.kill("om")
-        cluster.configure(SHARED_SECRET.replace("true", "false"))
-        cluster.start_group("om")
-        wait_for("the OM is serving", lambda: om.is_serving(""))
-        assert om.sending("ozone-user: ozone").call("CreateVolume", volume="open")["owner"] == "ozone"
-        om.sending("ozone-user: alice").fails("AddShard", "Code: PermissionDenied")
-        om.fails("ListVolumes", "Code: Unauthenticated")
-        om.with_key("alice", "any").fails("Status", "requires TLS")
-        check_malformed_requests(om)
+    cluster.first.kill("om")
+    cluster.configure(SHARED_SECRET.replace("true", "false"))
+    cluster.start_group("om")
+    wait_for("the OM is serving", lambda: om.is_serving(""))
+    assert om.sending("ozone-user: ozone").call("CreateVolume", volume="open")["owner"] == "ozone"
+    om.sending("ozone-user: alice").fails("AddShard", "Code: PermissionDenied")
+    om.fails("ListVolumes", "Code: Unauthenticated")
+    om.with_key("alice", "any").fails("Status", "requires TLS")
+    check_malformed_requests(om)
 
 
 def check_malformed_requests(om: Caller) -> None:

@@ -3,18 +3,16 @@
 import http.client
 import json
 import random
-import threading
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from cluster import wait_for
+from harness import SEED
+from harness.load import Load
+from harness.wait import wait_for
 
 NAMES = [f"file{n}" for n in range(6)]
 SNAPSHOTS_MAX = 3
-PAUSE = 0.05
 # Inline, small and chunked writes.
 SIZES = [100, 20_000, 20_000, 100_000, 100_000, 1_200_000]
 
@@ -29,55 +27,31 @@ class State:
     snapshots: dict[str, Files] = field(default_factory=dict)
 
 
-class FileLoad:
+class FileLoad(Load):
     """Creates, appends to, renames, deletes and reads files, and creates, reads and deletes snapshots."""
 
-    def __init__(self, address: str, seed: int) -> None:
-        self.acknowledged, self.slowest = 0, 0.0
-        self._connection = http.client.HTTPConnection(address, 14000, timeout=60)
-        self._rng, self._state, self._is_outage = random.Random(seed), State(), False
-        self._error: Exception | None = None
-        self._stop, self._thread = threading.Event(), threading.Thread(target=self._run, daemon=True)
+    # An outage may only interrupt the connection. The interrupted operation must still leave a valid state.
+    REQUEST_ERRORS = (OSError, http.client.HTTPException)
 
-    def start(self) -> None:
+    def __init__(self, address: str) -> None:
+        super().__init__(self._step)
+        self._connection = http.client.HTTPConnection(address, 14000, timeout=60)
+        self._rng, self._state = random.Random(SEED), State()
         self._request("PUT", "", "MKDIRS")
         self._request("PUT", "", "ALLOWSNAPSHOT")
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stop.set()
-        self._thread.join()
-        if self._error:
-            raise self._error
-
-    def advance(self, operations: int = 10) -> None:
-        """Waits until that many more operations have succeeded."""
-        goal = self.acknowledged + operations
-        wait_for("the file load makes progress", lambda: self.acknowledged >= goal or self._error)
-        if self._error:
-            raise self._error
-
-    @contextmanager
-    def outage(self) -> Iterator[None]:
-        """Allows the connection to fail. The interrupted operation must still leave a valid state."""
-        self._is_outage = True
-        yield
-        self.advance()
-        self._is_outage = False
 
     def verify(self) -> None:
         """Compares all files and snapshots with the model. The load must be stopped."""
         assert self._read_state() == self._state, "the files or snapshots differ from the model"
 
     def _request(self, method: str, path: str, operation: str, body: bytes | None = None) -> bytes:
-        started = time.monotonic()
         url = f"/webhdfs/v1/checked{path}?user.name=root&op={operation}"
-        self._connection.request(method, url, body, {"Content-Type": "application/octet-stream"})
-        response = self._connection.getresponse()
-        data = response.read()
-        assert response.status in (200, 201), f"{time.strftime('%T')} {url}: {response.status} {data!r}"
+        with self.timed():
+            self._connection.request(method, url, body, {"Content-Type": "application/octet-stream"})
+            response = self._connection.getresponse()
+            data = response.read()
+        assert response.status in (200, 201), f"{url}: {response.status} {data!r}"
         assert operation == "OPEN&data=true" or b"false}" not in data[:20], f"{url} changed nothing"
-        self.slowest = max(self.slowest, time.monotonic() - started)
         return data
 
     def _list(self, directory: str) -> list[str]:
@@ -126,32 +100,24 @@ class FileLoad:
         files[name] = data
         return partial(self._request, "PUT", f"/{name}", "CREATE&overwrite=true&data=true", data), name
 
-    def _run(self) -> None:
-        try:
-            while not self._stop.wait(PAUSE):
-                after = State(dict(self._state.files), dict(self._state.snapshots))
-                request, written = self._choose(after)
-                try:
-                    request()
-                    self._state, self.acknowledged = after, self.acknowledged + 1
-                except (OSError, http.client.HTTPException):
-                    if not self._is_outage:
-                        raise
-                    self._recover(after, written)
-        except Exception as error:
-            self._error = error
+    def _step(self) -> None:
+        self._after = State(dict(self._state.files), dict(self._state.snapshots))
+        request, self._written = self._choose(self._after)
+        request()
+        self._state = self._after
 
-    def _recover(self, after: State, written: str | None) -> None:
+    def recover(self) -> None:
         """Checks that an interrupted operation happened completely or not at all. A write may have stored a prefix."""
 
         def reconnect() -> State | None:
             self._connection.close()
             try:
                 return self._read_state()
-            except (OSError, http.client.HTTPException):
+            except self.REQUEST_ERRORS:
                 return None
 
-        before, found = self._state, wait_for("the gateway is back", reconnect)
+        before, after, written = self._state, self._after, self._written
+        found = wait_for("the gateway is back", reconnect)
         if written and written in found.files:
             data, old, new = found.files.pop(written), before.files.pop(written, b""), after.files.pop(written)
             shortest = len(old) if new.startswith(old) else 0

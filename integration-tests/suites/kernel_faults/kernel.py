@@ -1,10 +1,13 @@
 """Resource limits that the kernel enforces: cgroups of version 1, and disks with a limited bandwidth."""
 
 import os
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
+
+from harness.program import attempt, run
 
 DISK_BYTES = 8 << 30
 
@@ -12,6 +15,8 @@ DISK_BYTES = 8 << 30
 @contextmanager
 def cgroup(controller: str, name: str) -> Iterator[Path]:
     """Yields a new cgroup below that of this process, so that the test's own limits still apply."""
+    if not os.access(f"/sys/fs/cgroup/{controller}", os.W_OK):
+        pytest.skip(f"this test needs the `{controller}` controller of cgroup version 1")
     lines = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
     parent = next(path for _, controllers, path in lines if controller in controllers.split(","))
     path = Path(f"/sys/fs/cgroup/{controller}{parent}") / f"ozone-test-{os.getpid()}-{name}"
@@ -51,10 +56,11 @@ def disk(path: Path) -> Iterator[Disk]:
     with image.open("wb") as file:
         file.truncate(DISK_BYTES)
     path.mkdir()
-    subprocess.run(["mkfs.ext4", "-q", "-F", image], check=True)
-    subprocess.run(["mount", "-o", "loop,noinit_itable", image, path], check=True)
+    run(["mkfs.ext4", "-q", "-F", image])
+    if (mounted := attempt(["mount", "-o", "loop,noinit_itable", image, path])).returncode != 0:
+        pytest.skip(f"this test needs a loop device: {mounted.stderr.strip()}")
     try:
         with cgroup("blkio", path.name) as group:
             yield Disk(path, group)
     finally:
-        subprocess.run(["umount", "--lazy", path], check=True)
+        run(["umount", "--lazy", path])

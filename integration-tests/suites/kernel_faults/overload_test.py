@@ -5,11 +5,16 @@ import itertools
 import os
 import time
 from dataclasses import dataclass
+from typing import Any
 from urllib.parse import urlsplit
 
-from load import BUCKET
-from slow_disk import HOSTS
-from testbed import Testbed
+import pytest
+
+from harness.load import BUCKET
+from harness.objects import read
+from suites.kernel_faults.testbed import WITH_DISKS, Testbed
+
+pytestmark = pytest.mark.soak
 
 BODY = os.urandom(64 << 10)
 DISK_BYTES_PER_SECOND = 768 << 10
@@ -34,9 +39,9 @@ class Result:
 class Client:
     """Sends each PUT once, on its own connection. boto3 only signs, because it would need a thread for each request."""
 
-    def __init__(self, bed: Testbed) -> None:
+    def __init__(self, s3: Any) -> None:
         self.results: list[Result] = []
-        self._s3, self._numbers = bed.s3(), itertools.count()
+        self._s3, self._numbers = s3, itertools.count()
 
     async def put(self) -> Result:
         key, started = str(next(self._numbers)), time.monotonic()
@@ -115,9 +120,9 @@ async def run(bed: Testbed, client: Client) -> None:
     assert recovery <= RECOVERY_SECONDS_MAX
 
 
-def overload(bed: Testbed) -> None:
-    bed.deploy(HOSTS)
-    client, s3 = Client(bed), bed.s3()
+def test_overload_keeps_the_goodput_and_is_followed_by_recovery(bed):
+    s3 = bed.deploy(WITH_DISKS).s3()
+    client = Client(s3)
     asyncio.run(run(bed, client))
     stored = {result.key for result in client.results if result.outcome == "stored"}
     refused = {result.key for result in client.results if result.outcome == "refused"}
@@ -125,4 +130,4 @@ def overload(bed: Testbed) -> None:
     listed = {entry["Key"] for page in pages for entry in page["Contents"]}
     assert stored <= listed and not refused & listed
     for key in sorted(stored)[::20]:
-        assert s3.get_object(Bucket=BUCKET, Key=key)["Body"].read() == BODY
+        assert read(s3, BUCKET, key) == BODY

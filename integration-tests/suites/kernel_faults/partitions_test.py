@@ -1,14 +1,20 @@
-"""Partitions between test hosts. Packets are dropped silently, so no connection is closed or refused."""
+"""Partitions between test machines. Packets are dropped silently, so no connection is closed or refused."""
 
-import os
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import product
 
-from addresses import OZONE
-from cluster import MANAGERS, wait_for
-from testbed import IS_LONG, VARIABLES, Spec, Testbed, loads
+import pytest
+
+from harness import IS_LONG
+from harness.cluster import Cluster
+from harness.host import Host
+from harness.objects import Objects
+from harness.wait import wait_for
+from suites.kernel_faults.testbed import MANAGERS, RECOVERY_SECONDS, Spec, Testbed, loads
+
+pytestmark = pytest.mark.soak
 
 WORKERS = ["h4", "h5", "h6"]
 GATEWAY = "h7"
@@ -33,7 +39,7 @@ def cut(bed: Testbed, links: Links) -> Iterator[None]:
     def change(command: str) -> None:
         for source in dict(links):
             targets = [bed.hosts[target].address for sender, target in links if sender == source]
-            bed.hosts[source].run("\n".join(command.format(target) for target in targets))
+            bed.hosts[source].machine.run("\n".join(command.format(target) for target in targets))
 
     change(f"ip neighbour replace {{}} dev eth0 lladdr {NOWHERE} nud permanent")
     yield
@@ -41,64 +47,62 @@ def cut(bed: Testbed, links: Links) -> Iterator[None]:
     change("ip neighbour delete {} dev eth0")
 
 
-def wait_for_new_leader(bed: Testbed, role: str, old: str) -> float:
+def wait_for_new_leader(cluster: Cluster, role: str, old: Host) -> float:
     """Returns the seconds until another host leads the group."""
     started = time.monotonic()
-    wait_for(f"the {role} on {old} is replaced", lambda: bed.leader(role) != old, 60)
+    wait_for(f"the {role} on {old.name} is replaced", lambda: cluster.leader(role) != old, 60)
     return time.monotonic() - started
 
 
-def partitions(bed: Testbed) -> None:
+def test_no_request_fails_during_partitions(bed):
     """No request fails while a leader or a datanode is cut off, and a minority serves no read."""
-    bed.deploy(HOSTS)
-    with loads(bed) as load:
-        leader = bed.leader("om")
-        with load.phase("isolated OM leader", 6), cut(bed, both_ways([leader], HOSTS)):
-            wait_for_new_leader(bed, "om", leader)
+    cluster = bed.deploy(HOSTS)
+    with loads(cluster) as load:
+        leader = cluster.leader("om")
+        with load.phase("isolated OM leader", 6), cut(bed, both_ways([leader.name], HOSTS)):
+            wait_for_new_leader(cluster, "om", leader)
             load.advance()
-            read = bed.hosts[leader].attempt(f"{OZONE} sh bucket list /s3v --timeout 2s", **VARIABLES)
-            assert read.returncode != 0 and "timeout" in read.stderr, f"the minority served a read: {read}"
-        bed.wait_until_healthy()
+            leader.fails("sh bucket list /s3v --timeout 2s", "timeout")
+        cluster.wait_until_healthy(RECOVERY_SECONDS)
 
         for role in ("om", "scm"):
-            leader = bed.leader(role)
-            deaf = [(name, leader) for name in MANAGERS if name != leader]
+            leader = cluster.leader(role)
+            deaf = [(name, leader.name) for name in MANAGERS if name != leader.name]
             with load.phase(f"{role} leader that sends but does not receive", 6), cut(bed, deaf):
-                wait_for_new_leader(bed, role, leader)
+                wait_for_new_leader(cluster, role, leader)
                 load.advance()
-            bed.wait_until_healthy()
+            cluster.wait_until_healthy(RECOVERY_SECONDS)
 
         with load.phase("isolated datanode", 13), cut(bed, both_ways(WORKERS[:1], HOSTS)):
             load.advance()
-        bed.wait_until_healthy()
+        cluster.wait_until_healthy(RECOVERY_SECONDS)
 
 
-def handover(bed: Testbed) -> None:
+def test_scm_leader_hands_over_when_it_is_cut_off(bed):
     """An SCM leader with a quorum is replaced if it cannot reach the datanodes, or if the OM cannot reach it."""
-    bed.deploy(HOSTS)
-    s3 = bed.s3()
+    cluster = bed.deploy(HOSTS)
+    s3 = cluster.s3()
 
     def write_to_new_container(bucket: str, replication: str) -> None:
         """The OM has no block IDs for a replication that it has not used yet, so this needs the SCM."""
-        bed.ozone(f"sh bucket create /s3v/{bucket} --user alice --replication {replication}", bed.leader("om"))
-        body = os.urandom(1_500_000)
-        s3.put_object(Bucket=bucket, Key="key", Body=body)
-        assert s3.get_object(Bucket=bucket, Key="key")["Body"].read() == body
+        cluster.leader("om").run(f"sh bucket create /s3v/{bucket} --user alice --replication {replication}")
+        objects = Objects(s3, bucket)
+        objects.check(objects.put(size=1_500_000))
 
-    with loads(bed) as load:
-        leader = bed.leader("scm")
-        with load.phase("SCM leader without datanodes", 6), cut(bed, both_ways([leader], WORKERS)):
-            seconds = wait_for_new_leader(bed, "scm", leader)
+    with loads(cluster) as load:
+        leader = cluster.leader("scm")
+        with load.phase("SCM leader without datanodes", 6), cut(bed, both_ways([leader.name], WORKERS)):
+            seconds = wait_for_new_leader(cluster, "scm", leader)
             print(f"handover after {seconds:.1f} s")
             assert seconds < 15 or not IS_LONG, "the datanodes became STALE first"
             write_to_new_container("after-datanodes", "RATIS/ONE")
-        bed.wait_until_healthy()
+        cluster.wait_until_healthy(RECOVERY_SECONDS)
 
-        leader = bed.leader("scm")
-        if bed.leader("om") == leader:
-            bed.ozone(f"admin om transfer -n {next(name for name in MANAGERS if name != leader)}:9862")
-            wait_for_new_leader(bed, "om", leader)
-        om_leader = bed.leader("om")
-        with load.phase("SCM leader without the OM leader", 13), cut(bed, both_ways([leader], [om_leader])):
+        leader = cluster.leader("scm")
+        if cluster.leader("om") == leader:
+            cluster.run(f"admin om transfer -n {next(name for name in MANAGERS if name != leader.name)}:9862")
+            wait_for_new_leader(cluster, "om", leader)
+        links = both_ways([leader.name], [cluster.leader("om").name])
+        with load.phase("SCM leader without the OM leader", 13), cut(bed, links):
             write_to_new_container("after-om", "RATIS/ONE@SSD")
-            assert bed.leader("scm") != leader
+            assert cluster.leader("scm") != leader

@@ -9,9 +9,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from cluster import MANAGERS, wait_for
-from load import BUCKET
-from testbed import IS_LONG, Spec, Testbed, loads
+import pytest
+
+from harness import IS_LONG
+from harness.cluster import Cluster
+from harness.load import BUCKET
+from harness.objects import Objects, read
+from harness.server import Server
+from harness.wait import wait_for
+from suites.kernel_faults.testbed import MANAGERS, RECOVERY_SECONDS, Spec, Testbed, loads
+
+pytestmark = pytest.mark.soak
 
 DESCRIPTORS = 256
 PORTS = {"scm": 9860, "om": 9862, "datanode": 9859, "s3g": 9878, "httpfs": 14000}
@@ -20,98 +28,98 @@ RESTART = "a role has ended"
 
 
 @contextmanager
-def flood(bed: Testbed, name: str, role: str) -> Iterator[None]:
+def flood(host: Server, role: str) -> Iterator[None]:
     """Holds more idle connections to a role than it has descriptors."""
     with ExitStack() as stack:
         for _ in range(DESCRIPTORS):
-            stack.enter_context(socket.create_connection((bed.hosts[name].address, PORTS[role]), timeout=30))
+            stack.enter_context(socket.create_connection((host.address, PORTS[role]), timeout=30))
         refusals = "ozone_rpc_descriptor_refusals_total"
-        wait_for(f"{role} on {name} refuses connections", lambda: bed.metric(name, role, refusals), 30)
+        wait_for(f"{role} on {host.name} refuses connections", lambda: host.metric(role, refusals), 30)
         yield
 
 
-def descriptors(bed: Testbed) -> None:
+def test_idle_connections_do_not_exhaust_the_file_descriptors(bed):
     """Established clients are served, and each role can still open files and connect to the others."""
     specs = {name: Spec("scm,om,datanode", descriptors=DESCRIPTORS) for name in MANAGERS}
-    bed.deploy(specs | {"h4": Spec("s3g,httpfs", descriptors=DESCRIPTORS)})
+    cluster = bed.deploy(specs | {"h4": Spec("s3g,httpfs", descriptors=DESCRIPTORS)})
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    s3, body = bed.s3(), os.urandom(1_500_000)
+    s3, gateway = cluster.s3(), bed.hosts["h4"]
 
     def round_trip(bucket: str) -> None:
-        s3.put_object(Bucket=bucket, Key="key", Body=body)
-        assert s3.get_object(Bucket=bucket, Key="key")["Body"].read() == body
+        objects = Objects(s3, bucket)
+        objects.check(objects.put(size=1_500_000))
 
     # The gateway has a client's connection, but none to a datanode yet.
     s3.head_bucket(Bucket=BUCKET)
-    with flood(bed, "h4", "s3g"):
+    with flood(gateway, "s3g"):
         round_trip(BUCKET)
 
     # The first write with this replication makes the datanodes create files.
-    bed.ozone("sh bucket create /s3v/fresh --user alice --replication RATIS/THREE@SSD")
-    with loads(bed) as load, load.phase("connection flood", 6), ExitStack() as floods:
-        for name, role in [(bed.leader("om"), "om"), (bed.leader("scm"), "scm"), ("h1", "datanode"), ("h4", "httpfs")]:
-            floods.enter_context(flood(bed, name, role))
+    cluster.run("sh bucket create /s3v/fresh --user alice --replication RATIS/THREE@SSD")
+    with loads(cluster) as load, load.phase("connection flood", 6), ExitStack() as floods:
+        targets = {"om": cluster.leader("om"), "scm": cluster.leader("scm"), "datanode": cluster.first}
+        for role, host in (targets | {"httpfs": gateway}).items():
+            floods.enter_context(flood(host, role))
         round_trip("fresh")
         load.advance()
-    bed.wait_until_healthy()
-    for name in bed.hosts:
-        assert "Too many open files" not in bed.log(name) and RESTART not in bed.log(name), name
+    cluster.wait_until_healthy(RECOVERY_SECONDS)
+    for host in cluster.hosts:
+        assert "Too many open files" not in host.log() and RESTART not in host.log(), host.name
 
 
 def oom_kills(bed: Testbed, name: str) -> int:
     return int((bed.memory_cgroups[name] / "memory.oom_control").read_text().split("oom_kill ")[1].split()[0])
 
 
-def transfer_more_than_fits(bed: Testbed) -> None:
+def transfer_more_than_fits(cluster: Cluster) -> None:
     """Unlimited, the buffers of these transfers would take twice the gateway's memory."""
     body, count = os.urandom(8 << 20), 64
-    bed.s3().put_object(Bucket=BUCKET, Key="large", Body=body)
-    s3 = bed.s3()
+    cluster.s3().put_object(Bucket=BUCKET, Key="large", Body=body)
+    s3 = cluster.s3()
 
     def transfer(number: int) -> None:
         if number % (2 if IS_LONG else 16) == 0:
             s3.put_object(Bucket=BUCKET, Key=f"large{number}", Body=body)
         else:
-            assert s3.get_object(Bucket=BUCKET, Key="large")["Body"].read() == body
+            assert read(s3, BUCKET, "large") == body
 
     with ThreadPoolExecutor(count) as pool:
         list(pool.map(transfer, range(count)))
-    assert not any(oom_kills(bed, name) for name in bed.hosts)
 
 
-def exhaust_memory(bed: Testbed, name: str) -> None:
+def exhaust_memory(bed: Testbed, host: Server) -> None:
     """Another program takes all memory of a host, and the kernel kills the roles first."""
-    roles = bed.specs[name].roles.split(",")
+    roles, pids = host.roles(), host.children()
     for role in roles:
-        Path(f"/proc/{bed.pid(name, role)}/oom_score_adj").write_text("1000")
+        Path(f"/proc/{pids[role]}/oom_score_adj").write_text("1000")
     hog = f"exec dd if=/dev/zero of=/dev/null bs={MANAGER_MEMORY} count=1 iflag=fullblock"
-    bed.hosts[name].attempt("\n".join([*bed.enter_cgroups(name), hog]))
-    wait_for("all roles were killed", lambda: bed.log(name).count(RESTART) >= len(roles), 60)
-    assert oom_kills(bed, name) >= len(roles)
+    host.machine.attempt("\n".join([*host.limits, hog]))
+    wait_for("all roles were killed", lambda: host.log().count(RESTART) >= len(roles), 60)
+    assert oom_kills(bed, host.name) >= len(roles)
 
 
-def abort(bed: Testbed, name: str, role: str) -> None:
+def abort(cluster: Cluster, host: Server, role: str) -> None:
     """Ends a role as its panic hook does, and waits until it has been restarted."""
-    pid = bed.pid(name, role)
-    assert pid
+    pid = host.children()[role]
     os.kill(pid, signal.SIGABRT)
-    wait_for(f"{role} runs again", lambda: bed.pid(name, role) not in (None, pid), 60)
-    bed.wait_until_healthy()
+    wait_for(f"{role} runs again", lambda: host.children().get(role, pid) != pid, 60)
+    cluster.wait_until_healthy(RECOVERY_SECONDS)
 
 
-def memory(bed: Testbed) -> None:
+def test_roles_fit_their_memory_and_restart_after_oom_kills_and_aborts(bed):
     """Roles derive their budgets from their cgroup. If they die anyway, only a gateway's own clients see an error."""
     specs = {name: Spec("scm,om,datanode", memory=MANAGER_MEMORY) for name in MANAGERS}
-    bed.deploy(specs | {"h4": Spec("s3g,httpfs", memory=GATEWAY_MEMORY)})
-    transfer_more_than_fits(bed)
-    with loads(bed) as load:
+    cluster = bed.deploy(specs | {"h4": Spec("s3g,httpfs", memory=GATEWAY_MEMORY)})
+    transfer_more_than_fits(cluster)
+    assert not any(oom_kills(bed, name) for name in bed.hosts)
+    with loads(cluster) as load:
         with load.phase("OOM kills on the OM leader's host", 13):
-            exhaust_memory(bed, bed.leader("om"))
-            bed.wait_until_healthy()
+            exhaust_memory(bed, cluster.leader("om"))
+            cluster.wait_until_healthy(RECOVERY_SECONDS)
         with load.phase("abort of the OM leader", 6):
-            abort(bed, bed.leader("om"), "om")
+            abort(cluster, cluster.leader("om"), "om")
         for _ in range(5 if IS_LONG else 1):
             with load.objects.outage(), load.files.outage():
-                abort(bed, "h4", "s3g")
-                abort(bed, "h4", "httpfs")
+                abort(cluster, bed.hosts["h4"], "s3g")
+                abort(cluster, bed.hosts["h4"], "httpfs")

@@ -1,23 +1,32 @@
 """One datanode's disk becomes so slow that a request which waits for it takes 16 seconds."""
 
-import os
 import statistics
+import time
 from collections.abc import Callable
 from functools import partial
 
-from load import BUCKET
-from testbed import IS_LONG, Spec, Testbed, timed
+import pytest
 
-DATANODES = ["h2", "h3", "h4"]
-HOSTS = {"h1": Spec("scm,om,s3g")} | {name: Spec("datanode", has_disk=True) for name in DATANODES}
+from harness import IS_LONG
+from harness.load import BUCKET
+from harness.objects import Objects
+from suites.kernel_faults.testbed import WITH_DISKS
+
+pytestmark = pytest.mark.soak
+
 OBJECT_BYTES = 256 << 10
 DISK_SECONDS = 16
 KEYS = [str(n) for n in range(200 if IS_LONG else 30)]
 
 
-def measure(request: Callable[[str], None]) -> list[float]:
+def measure(request: Callable[[str], object]) -> list[float]:
     """Returns the sorted latencies of one request for each key."""
-    return sorted(timed(partial(request, key)) for key in KEYS)
+    latencies = []
+    for key in KEYS:
+        started = time.monotonic()
+        request(key)
+        latencies.append(time.monotonic() - started)
+    return sorted(latencies)
 
 
 def compare(name: str, latencies: list[float], normal: list[float]) -> None:
@@ -30,15 +39,10 @@ def compare(name: str, latencies: list[float], normal: list[float]) -> None:
     assert latencies[-1] <= normal[-1] + (2 if IS_LONG else DISK_SECONDS / 2), f"{name}: a request was too slow"
 
 
-def throttled_disk(bed: Testbed) -> None:
-    bed.deploy(HOSTS)
-    s3, bodies = bed.s3(), {key: os.urandom(OBJECT_BYTES) for key in KEYS}
-
-    def put(key: str) -> None:
-        s3.put_object(Bucket=BUCKET, Key=key, Body=bodies[key])
-
-    def get(key: str) -> None:
-        assert s3.get_object(Bucket=BUCKET, Key=key)["Body"].read() == bodies[key]
+def test_throttled_disk_delays_few_requests(bed):
+    cluster = bed.deploy(WITH_DISKS)
+    objects = Objects(cluster.s3(), BUCKET)
+    put, get = partial(objects.put, size=OBJECT_BYTES), objects.check
 
     def measure_uncached_reads() -> list[float]:
         for disk in bed.disks.values():
@@ -51,11 +55,10 @@ def throttled_disk(bed: Testbed) -> None:
         disk.throttle("read", OBJECT_BYTES // DISK_SECONDS)
         compare(f"GET with {name} throttled", measure_uncached_reads(), normal_reads)
         disk.heal()
-    assert bed.metric("h1", "s3g", "ozone_client_hedged_reads_total"), "no read met a throttled disk"
+    assert cluster.metric("s3g", "ozone_client_hedged_reads_total"), "no read met a throttled disk"
 
-    bodies |= {key: os.urandom(OBJECT_BYTES) for key in KEYS}
     bed.disks["h2"].throttle("write", OBJECT_BYTES // DISK_SECONDS)
     compare("PUT with h2 throttled", measure(put), normal_writes)
-    assert "excluding it temporarily" in bed.log("h1"), "no write met the throttled disk"
+    assert "excluding it temporarily" in cluster.first.log(), "no write met the throttled disk"
     bed.disks["h2"].heal()
     measure(get)

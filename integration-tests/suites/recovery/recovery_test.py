@@ -2,19 +2,17 @@
 
 import itertools
 import json
-import random
-import re
 import shutil
-import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 from botocore.exceptions import ClientError
-from hosts import ENVIRONMENT, HTTP, STATUS_PORTS, wait_for
-from servers import OZONE, Server, join_command, servers
+
+from harness.objects import Objects, read
+from harness.server import Server, form_cluster
+from harness.wait import wait_for
 
 GRANT_TTL = 60
 SETTINGS = {
@@ -36,29 +34,31 @@ class Model:
     """The objects whose writes were acknowledged, and the cluster that must have them."""
 
     def __init__(self, hosts: list[Server]) -> None:
+        """Starts a cluster with three managers among its hosts."""
+        for host, roles in zip(hosts, ROLES, strict=False):
+            host.variables |= SETTINGS | {"OZONE__CLUSTER__ROLES": roles}
+        form_cluster(hosts, managers=3).wait_until_healthy()
         self.hosts, self.first, self.s3 = hosts, hosts[0], hosts[0].s3()
-        self.objects: dict[tuple[str, str], bytes] = {}
+        self.buckets = {bucket: Objects(self.s3, bucket) for bucket in KINDS}
         for bucket, (replication, _, _) in KINDS.items():
             self.first.run(f"sh bucket create /s3v/{bucket} --replication {replication} --user alice")
 
     def write(self, name: str, limit: int | None = None, **options: str) -> None:
         for bucket, (_, size, count) in KINDS.items():
-            for key in (f"{name}/{number}" for number in range(limit or count)):
-                body = random.Random(bucket + key).randbytes(size)
-                self.s3.put_object(Bucket=bucket, Key=key, Body=body, **options)
-                self.objects[bucket, key] = body
+            for number in range(limit or count):
+                self.buckets[bucket].put(f"{name}/{number}", size, **options)
 
-    def delete(self, name: str) -> None:
-        for bucket, key in [address for address in self.objects if address[1].startswith(f"{name}/")]:
-            self.s3.delete_object(Bucket=bucket, Key=key)
-            del self.objects[bucket, key]
+    def keys(self, prefix: str) -> list[tuple[str, str]]:
+        return [(it.bucket, key) for it in self.buckets.values() for key in it.stored if key.startswith(prefix)]
+
+    def delete(self, prefix: str) -> None:
+        for bucket, key in self.keys(prefix):
+            self.buckets[bucket].delete(key)
 
     def verify(self) -> None:
-        for bucket in KINDS:
-            listed = [entry["Key"] for entry in self.s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
-            assert listed == sorted(key for owner, key in self.objects if owner == bucket), bucket
-        for (bucket, key), body in self.objects.items():
-            assert self.s3.get_object(Bucket=bucket, Key=key)["Body"].read() == body, (bucket, key)
+        for objects in self.buckets.values():
+            objects.check_listing()
+            objects.check()
 
     def containers(self, replication: str = "") -> list[Any]:
         """Returns the containers that have a replica with blocks."""
@@ -103,28 +103,10 @@ class Model:
 
     def check_freed(self) -> None:
         """Deletes all objects, and waits until no datanode stores any of their blocks."""
-        for name in {key.split("/")[0] for _, key in self.objects}:
-            self.delete(name)
+        self.delete("")
         self.close()
         wait_for("the blocks are freed", lambda: not self.containers())
         assert self.first.json("admin rollback status")["unrecordedContainers"] == 0
-
-
-@contextmanager
-def cluster(root: Path, count: int) -> Iterator[Model]:
-    """Yields a running cluster with three managers among its hosts."""
-    with servers(root, count) as hosts:
-        for host, roles in zip(hosts, ROLES, strict=False):
-            host.variables |= SETTINGS | {"OZONE__CLUSTER__ROLES": roles}
-        join = join_command(hosts[0].run(f"init --managers {','.join(host.address for host in hosts[:3])}"))
-        hosts[0].start()
-        for host in hosts[1:]:
-            host.run(join if host in hosts[:3] else hosts[0].run("admin token create --role host"))
-            host.start()
-        hosts[0].wait_for_voters(3)
-        wait_for("all datanodes have registered", lambda: len(hosts[0].json("admin datanode list")) == count)
-        hosts[0].wait_until_ready()
-        yield Model(hosts)
 
 
 def lose(hosts: list[Server], *directories: str) -> None:
@@ -152,113 +134,115 @@ def wait_for_marks(host: Server) -> None:
     wait_for("the datanode has stored its marks", has_saved_twice)
 
 
-def lost_quorum(root: Path) -> None:
+def test_lost_quorum_is_recovered_from_one_member(servers):
     """One member survives with an older state, one has lost its disk, and one returns with the abandoned state."""
-    with cluster(root, 3) as model:
-        first, wiped, returning = model.hosts
-        model.write("early", 1)
-        first.fails("recover om --yes", "`ozone server` is running")
-        first.kill()
-        returning.run("sh volume create /given-up")
-        wait_for_marks(returning)
-        assert "already belongs" in first.run("recover rejoin --yes")
-        first.fails("recover om --yes", "needs no recovery")
-        lose([wiped], "om", "scm")
-        first.fails("recover om --yes", "is running")
-        returning.kill()
-        wiped.fails("recover om --yes", "the directory is empty")
-        wiped.start()
+    model = Model(servers(3))
+    first, wiped, returning = model.hosts
+    model.write("early", 1)
+    first.fails("recover om --yes", "`ozone server` is running")
+    first.kill()
+    returning.run("sh volume create /given-up")
+    wait_for_marks(returning)
+    assert "already belongs" in first.run("recover rejoin --yes")
+    first.fails("recover om --yes", "needs no recovery")
+    lose([wiped], "om", "scm")
+    first.fails("recover om --yes", "is running")
+    returning.kill()
+    wiped.fails("recover om --yes", "the directory is empty")
+    wiped.start()
 
-        before = names_in(first.data)
-        first.fails("recover om", "Pass --yes")
-        assert "nothing was changed" in first.run("recover om --dry-run")
-        assert names_in(first.data) == before
-        first.run("recover om --yes")
-        first.run("recover scm --yes")
-        first.start()
-        returning.start()
-        wait_for("the abandoned members stop", lambda: "Run `ozone recover rejoin om`" in returning.log.read_text())
-        wait_for("the OM is behind", lambda: first.json("admin rollback status")["omBehind"])
-        first.run("admin rollback accept om --yes")
-        returning.kill()
-        returning.run("recover rejoin --yes")
-        assert all(list((returning.data / role).glob("before-recovery-*/log")) for role in ("om", "scm"))
-        returning.start()
-        first.wait_for_voters(3)
-        model.wait_until_current()
-        first.fails("sh volume info /given-up", "VOLUME_NOT_FOUND")
-        model.write("late", 1)
-        model.verify()
+    before = names_in(first.data)
+    first.fails("recover om", "Pass --yes")
+    assert "nothing was changed" in first.run("recover om --dry-run")
+    assert names_in(first.data) == before
+    first.run("recover om --yes")
+    first.run("recover scm --yes")
+    first.start()
+    returning.start()
+    wait_for("the abandoned members stop", lambda: "Run `ozone recover rejoin om`" in returning.log())
+    wait_for("the OM is behind", lambda: first.json("admin rollback status")["omBehind"])
+    first.run("admin rollback accept om --yes")
+    returning.kill()
+    returning.run("recover rejoin --yes")
+    assert all(list((returning.data / role).glob("before-recovery-*/log")) for role in ("om", "scm"))
+    returning.start()
+    first.wait_for_voters(3)
+    model.wait_until_current()
+    first.fails("sh volume info /given-up", "VOLUME_NOT_FOUND")
+    model.write("late", 1)
+    model.verify()
 
 
-def rebuild_with_new_root(root: Path) -> None:
+@pytest.mark.soak
+def test_scm_is_rebuilt_with_a_new_root(servers):
     """All SCMs lose their data and their certificates, so the other hosts must join again."""
-    with cluster(root, 3) as model:
-        first, *others = model.hosts
-        model.write("plain", 2)
-        first.run("admin cert revoke stolen --role datanode --yes")
-        # The wait also ensures that every role has stored the revocation.
-        first.run("admin key rotate object-encryption --wait")
-        model.write("encrypted", 2, ServerSideEncryption="AES256")
-        lose([first], "scm", "certificates/scm", "certificates/admin")
-        first.fails("recover scm --rebuild --yes", "the cluster's keys are not lost")
-        lose(others, "scm", "certificates/scm", "certificates/admin")
-        assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
-        first.run("recover scm --rebuild --yes")
-        first.start()
-        wait_for("the SCM has started", lambda: "SCM started" in first.log.read_text())
-        for host in others:
-            host.run(first.run("admin token create --role manager"))
-            host.start()
-        model.wait_until_current()
-        first.wait_for_voters(3)
-        first.wait_until_ready()
-        # Without --role, this succeeds only for an ID that the SCM knows, and it knows this one only as revoked.
-        first.run("admin cert revoke stolen --yes")
-        first.fails("admin cert revoke unknown --yes", "has no record")
-        model.verify()
-        model.write("new", 2)
-        model.verify()
+    model = Model(servers(3))
+    first, *others = model.hosts
+    model.write("plain", 2)
+    first.run("admin cert revoke stolen --role datanode --yes")
+    # The wait also ensures that every role has stored the revocation.
+    first.run("admin key rotate object-encryption --wait")
+    model.write("encrypted", 2, ServerSideEncryption="AES256")
+    lose([first], "scm", "certificates/scm", "certificates/admin")
+    first.fails("recover scm --rebuild --yes", "the cluster's keys are not lost")
+    lose(others, "scm", "certificates/scm", "certificates/admin")
+    assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
+    first.run("recover scm --rebuild --yes")
+    first.start()
+    wait_for("the SCM has started", lambda: "SCM started" in first.log())
+    for host in others:
+        host.run(first.run("admin token create --role manager"))
+        host.start()
+    model.wait_until_current()
+    first.wait_for_voters(3)
+    first.wait_until_ready()
+    # Without --role, this succeeds only for an ID that the SCM knows, and it knows this one only as revoked.
+    first.run("admin cert revoke stolen --yes")
+    first.fails("admin cert revoke unknown --yes", "has no record")
+    model.verify()
+    model.write("new", 2)
+    model.verify()
 
 
-def rebuild_scm(root: Path) -> None:
+@pytest.mark.soak
+def test_scm_is_rebuilt_from_the_datanodes(servers):
     """All SCMs lose their data after deletes, packings and repairs, and while a datanode is offline."""
-    with cluster(root, 4) as model:
-        first, managers, late = model.first, model.hosts[:3], model.hosts[3]
-        model.write("early")
-        model.write("deleted")
-        model.pack()
-        model.write("closed", 2)
-        late.kill()
-        model.delete("deleted")
-        model.wait_until_repaired(without=late)
-        late.start()
-        late.wait_until_ready()
-        model.write("open", 2)
-        lose([late])
-        lose(managers, "scm")
-        # The datanodes of release 0.1.0 stored no labels. The SCM can then identify all but packed containers.
-        for label in (path for host in model.hosts for path in host.data.rglob("label")):
-            if is_unpacked(label):
-                label.unlink()
+    model = Model(servers(4))
+    first, managers, late = model.first, model.hosts[:3], model.hosts[3]
+    model.write("early")
+    model.write("deleted")
+    model.pack()
+    model.write("closed", 2)
+    late.kill()
+    model.delete("deleted/")
+    model.wait_until_repaired(without=late)
+    late.start()
+    late.wait_until_ready()
+    model.write("open", 2)
+    lose([late])
+    lose(managers, "scm")
+    # The datanodes of release 0.1.0 stored no labels. The SCM can then identify all but packed containers.
+    for label in (path for host in model.hosts for path in host.data.rglob("label")):
+        if is_unpacked(label):
+            label.unlink()
 
-        for _ in range(2):
-            first.run("recover scm --rebuild --yes")
-        for host in managers:
-            host.start()
-        model.wait_until_current()
-        model.verify()
-        model.write("new", 2)
-        late.start()
-        first.wait_for_voters(3)
-        model.wait_until_repaired()
-        model.verify()
-        managers[2].kill()
-        model.wait_until_repaired(without=managers[2])
-        model.verify()
-        managers[2].start()
-        first.run("admin fsck --repair --yes")
-        model.check_freed()
+    for _ in range(2):
+        first.run("recover scm --rebuild --yes")
+    for host in managers:
+        host.start()
+    model.wait_until_current()
+    model.verify()
+    model.write("new", 2)
+    late.start()
+    first.wait_for_voters(3)
+    model.wait_until_repaired()
+    model.verify()
+    managers[2].kill()
+    model.wait_until_repaired(without=managers[2])
+    model.verify()
+    managers[2].start()
+    first.run("admin fsck --repair --yes")
+    model.check_freed()
 
 
 def is_unpacked(label: Path) -> bool:
@@ -266,10 +250,10 @@ def is_unpacked(label: Path) -> bool:
     return label.read_bytes()[22] < 48
 
 
-def back_up(model: Model, root: Path) -> str:
+def back_up(model: Model, directory: Path) -> str:
     """Makes a backup that pins no blocks, and returns its target."""
     target = model.first.data / "backups"
-    model.first.variables["OZONE__BACKUP__KEY_FILE"] = str(root / "backup.key")
+    model.first.variables["OZONE__BACKUP__KEY_FILE"] = str(directory / "backup.key")
     model.first.run("admin backup keygen")
     model.first.run(f"admin backup create {target} --no-pin")
     return str(target)
@@ -287,81 +271,72 @@ def restore(model: Model, command: str) -> None:
     first.wait_for_voters(3)
 
 
-def restore_older_scm(root: Path) -> None:
+@pytest.mark.soak
+def test_older_scm_is_restored(servers, directory):
     """The SCM alone goes back to a backup from before writes, deletes, packings and repairs."""
-    with cluster(root, 4) as model:
-        model.write("early")
-        model.write("deleted")
-        model.pack()
-        model.write("open", 2)
-        target = back_up(model, root)
-        model.write("late")
-        model.delete("deleted")
-        model.pack()
-        model.hosts[3].kill()
-        model.wait_until_repaired(without=model.hosts[3])
-        model.write("last", 2)
-        restore(model, f"restore {target} --only scm --yes")
-        model.verify()
-        assert not model.first.json("admin restore status")["held"]
-        model.write("new", 2)
-        model.wait_until_repaired()
-        model.verify()
-        model.first.run("admin fsck --repair --yes")
-        model.check_freed()
+    model = Model(servers(4))
+    model.write("early")
+    model.write("deleted")
+    model.pack()
+    model.write("open", 2)
+    target = back_up(model, directory)
+    model.write("late")
+    model.delete("deleted/")
+    model.pack()
+    model.hosts[3].kill()
+    model.wait_until_repaired(without=model.hosts[3])
+    model.write("last", 2)
+    restore(model, f"restore {target} --only scm --yes")
+    model.verify()
+    assert not model.first.json("admin restore status")["held"]
+    model.write("new", 2)
+    model.wait_until_repaired()
+    model.verify()
+    model.first.run("admin fsck --repair --yes")
+    model.check_freed()
 
 
-def restore_and_release(root: Path) -> None:
+@pytest.mark.soak
+def test_restore_reports_freed_keys_and_holds_later_blocks(servers, directory):
     """Both managers go back to a backup. The keys that were freed since are reported, and the later blocks are held."""
-    with cluster(root, 3) as model:
-        first = model.first
-        model.write("deleted")
-        model.pack()
-        model.write("early")
-        target, backed_up = back_up(model, root), dict(model.objects)
-        model.write("late")
-        # The gateway uses grants that the backup knows. A new client does not, so its block becomes an orphan.
-        (root / "orphan").write_bytes(bytes(100_000))
-        first.run(f"sh key put /s3v/replicated/orphan {root / 'orphan'}")
-        first.fails("admin restore release --yes", "nothing to release")
-        before = {container["containerID"] for container in model.containers("EC-PACKED")}
-        model.delete("deleted")
-        model.pack()
-        wait_for("the deleted keys are freed", lambda: not before & {it["containerID"] for it in model.containers()})
-        restore(model, f"restore {target} --yes")
-        held, grants_expire = model.count_blocks(), time.monotonic() + GRANT_TTL + 5
+    model = Model(servers(3))
+    first = model.first
+    model.write("deleted")
+    model.pack()
+    model.write("early")
+    target = back_up(model, directory)
+    backed_up = {bucket: dict(objects.stored) for bucket, objects in model.buckets.items()}
+    model.write("late")
+    # The gateway uses grants that the backup knows. A new client does not, so its block becomes an orphan.
+    (directory / "orphan").write_bytes(bytes(100_000))
+    first.run(f"sh key put /s3v/replicated/orphan {directory / 'orphan'}")
+    first.fails("admin restore release --yes", "nothing to release")
+    before = {container["containerID"] for container in model.containers("EC-PACKED")}
+    model.delete("deleted/")
+    model.pack()
+    wait_for("the deleted keys are freed", lambda: not before & {it["containerID"] for it in model.containers()})
+    restore(model, f"restore {target} --yes")
+    held, grants_expire = model.count_blocks(), time.monotonic() + GRANT_TTL + 5
 
-        command = [OZONE, "admin", "restore", "report", "--json"]
-        report = subprocess.run(command, env=ENVIRONMENT | first.variables, capture_output=True, timeout=120)
-        assert report.returncode == 0, report
-        reported = {(key["bucket"], key["key"]) for key in json.loads(report.stdout)["affectedKeys"]}
-        assert reported == {address for address in backed_up if address[1].startswith("deleted/")}, reported
-        assert not is_readable(model, "replicated", "deleted/0")
-        model.objects = backed_up
-        model.delete("deleted")
-        model.write("new", 2)
-        time.sleep(max(0, grants_expire - time.monotonic()))
-        model.verify()
-        assert all(model.count_blocks().get(container, 0) >= count for container, count in held.items()), held
-        # That count omits containers that packing replaces. Their blocks too are freed only at the OM's request.
-        for host in model.hosts:
-            with HTTP.open(f"http://{host.address}:{STATUS_PORTS['om']}/metrics", timeout=30) as metrics:
-                assert not re.search(rb"^ozone_om_purged_blocks_total [1-9]", metrics.read(), re.MULTILINE)
-        assert first.json("admin restore status")["held"]
-        with HTTP.open(f"http://{first.address}:{STATUS_PORTS['om']}/health/ready", timeout=30) as health:
-            assert b"ozone admin restore status" in health.read()
-        first.fails("admin restore release", "Pass --yes")
-        orphans = first.json("admin restore release --dry-run")["orphanBlocks"]
-        assert orphans > 0 and first.json("admin restore release --dry-run")["orphanBlocks"] == orphans
-        assert first.json("admin restore release --yes")["freedBlocks"] == orphans
-        assert not first.json("admin restore status")["held"]
-        model.verify()
-        model.check_freed()
-
-
-def is_readable(model: Model, bucket: str, key: str) -> bool:
-    try:
-        model.s3.get_object(Bucket=bucket, Key=key)["Body"].read()
-    except ClientError:
-        return False
-    return True
+    for bucket, stored in backed_up.items():
+        model.buckets[bucket].stored = stored
+    reported = {(key["bucket"], key["key"]) for key in first.json("admin restore report")["affectedKeys"]}
+    assert reported == set(model.keys("deleted/"))
+    with pytest.raises(ClientError):
+        read(model.s3, "replicated", "deleted/0")
+    model.delete("deleted/")
+    model.write("new", 2)
+    time.sleep(max(0, grants_expire - time.monotonic()))
+    model.verify()
+    assert all(model.count_blocks().get(container, 0) >= count for container, count in held.items()), held
+    # That count omits containers that packing replaces. Their blocks too are freed only at the OM's request.
+    assert not any(host.metric("om", "ozone_om_purged_blocks_total") for host in model.hosts)
+    assert first.json("admin restore status")["held"]
+    assert "ozone admin restore status" in first.status("om", "/health/ready")
+    first.fails("admin restore release", "Pass --yes")
+    orphans = first.json("admin restore release --dry-run")["orphanBlocks"]
+    assert orphans > 0 and first.json("admin restore release --dry-run")["orphanBlocks"] == orphans
+    assert first.json("admin restore release --yes")["freedBlocks"] == orphans
+    assert not first.json("admin restore status")["held"]
+    model.verify()
+    model.check_freed()

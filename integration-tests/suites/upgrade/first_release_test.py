@@ -1,8 +1,18 @@
 """Upgrades three hosts from release 0.1.0, which cannot take part in a rolling upgrade, under a checked load."""
 
-from cluster import MANAGERS, SETTINGS, Cluster, wait_for
-from load import Load
-from testhost import Host
+import os
+import shutil
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from harness import ROOT
+from harness.load import BUCKET, CheckedLoad, Gateways
+from harness.package import MANAGERS, SETTINGS, PackagedHost, Site
+from harness.program import attempt, output
+from harness.s3 import exported
+from harness.wait import wait_for
 
 ROLES = ["scm", "om", "datanode", "s3g", "httpfs"]
 AS_OZONE = "setpriv --reuid ozone --regid ozone --clear-groups"
@@ -46,67 +56,76 @@ scm_addresses = {scms}
 """
 
 
-def start_old(host: Host, role: str) -> None:
+@pytest.fixture(scope="session")
+def first_release(privileges) -> Path:
+    """The directory with bin/ozone of the release: $OZONE_FIRST_RELEASE, or else a build from the Git history."""
+    if given := os.environ.get("OZONE_FIRST_RELEASE"):
+        return Path(given)
+    script = Path(__file__).with_name("build-first-release.sh")
+    return Path(output(attempt([script], timeout=None, cwd=ROOT, base=os.environ)).strip())
+
+
+def start_old(host: PackagedHost, role: str) -> None:
     flags = f"--config {SETTINGS} {'--bootstrap' if role in ('om', 'scm') else ''}"
-    host.run(f"setsid {OLD} {role} {flags} >>/var/log/ozone-old-{role}.log 2>&1 </dev/null & echo $! >>/run/old.pids")
+    host.shell(f"setsid {OLD} {role} {flags} >>/var/log/ozone-old-{role}.log 2>&1 </dev/null & echo $! >>/run/old.pids")
 
 
-def stop_old(host: Host) -> None:
-    host.run("kill $(cat /run/old.pids)")
-    wait_for("the roles have stopped", lambda: host.attempt("ps -p $(paste -sd, /run/old.pids)").returncode != 0)
+def stop_old(host: PackagedHost) -> None:
+    host.shell("kill $(cat /run/old.pids)")
+    wait_for("the roles have stopped", lambda: host.machine.attempt("ps -p $(paste -sd, /run/old.pids)").returncode)
 
 
-def deploy_old(cluster: Cluster) -> str:
+def deploy_old(hosts: list[PackagedHost]) -> str:
     """Starts release 0.1.0 with the user and the directories of the package. Returns an access key."""
-    hosts = [cluster.boot(name) for name in MANAGERS]
     scms, oms = ([f"{host.address}:{port}" for host in hosts] for port in (9860, 9862))
     for host in hosts:
-        cluster.install(host, "current.deb")
-        host.path(SETTINGS).write_text(OLD_SETTINGS.format(address=host.address, scms=scms, oms=oms))
-        host.run("install -d -o ozone -g ozone /data1/ozone /data2/ozone")
+        host.config.write_text(OLD_SETTINGS.format(address=host.address, scms=scms, oms=oms))
     for command in ("init", "scm --init", "om --init"):
-        hosts[0].run(f"{OLD} {command} --config {SETTINGS}")
-    hosts[0].run("cp /var/lib/ozone/cluster.secret /backup")
+        hosts[0].shell(f"{OLD} {command} --config {SETTINGS}")
+    hosts[0].shell("cp /var/lib/ozone/cluster.secret /backup")
     for host in hosts[1:]:
-        host.run("install -o ozone -m 600 /backup/cluster.secret /var/lib/ozone")
+        host.shell("install -o ozone -m 600 /backup/cluster.secret /var/lib/ozone")
     for role in ROLES:
         for host in hosts:
             start_old(host, role)
     for role in ("om", "scm"):
-        command = f"{VARIABLES}; {OLD} admin {role} roles"
-        wait_for(f"the {role} group is complete", lambda c=command: hosts[0].attempt(c).stdout.count("FOLLOWER") == 2)
-    return hosts[0].run(f"{VARIABLES}; {OLD} admin safemode wait >&2; {OLD} s3 getsecret -u alice -e")
+        roles = partial(hosts[0].machine.attempt, f"{VARIABLES}; {OLD} admin {role} roles")
+        wait_for(f"the {role} group is complete", lambda roles=roles: roles().stdout.count("FOLLOWER") == 2)
+    return hosts[0].shell(f"{VARIABLES}; {OLD} admin safemode wait >&2; {OLD} s3 getsecret -u alice -e")
 
 
-def upgrade_from_first_release(cluster: Cluster, seed: int) -> None:
-    load = Load(cluster.gateways(deploy_old(cluster)), "upgraded/", seed)
-    h1, h2, h3 = cluster.hosts.values()
-    ozone = f"{VARIABLES}; {AS_OZONE} ozone"
-    load.start()
-    load.advance(200)
+@pytest.mark.soak
+def test_cluster_of_the_first_release_is_upgraded(first_release, site: Site, cleanup):
+    shutil.copytree(first_release, site.packages / "0.1.0")
+    h1, h2, h3 = hosts = [site.add_host(name, "current.deb", "", {}) for name in MANAGERS]
+    keys, ozone = exported(deploy_old(hosts)), f"{VARIABLES}; {AS_OZONE} ozone"
+    s3 = Gateways([host.s3(keys) for host in hosts])
+    s3.create_bucket(Bucket=BUCKET)
+    load = cleanup.enter_context(CheckedLoad(s3, "upgraded/"))
+    load.advance(100)
 
     with load.outage():
         # A host that is upgraded alone is kept out of the groups, which continue without it.
         stop_old(h3)
-        h3.run("ozone config check && systemctl start ozone")
-        log = h3.path("/var/log/ozone.log")
+        h3.shell("ozone config check && systemctl start ozone")
+        log = h3.machine.path("/var/log/ozone.log")
         wait_for("h3 refuses the old members", lambda: "upgrade all members together" in log.read_text())
-        h3.run("systemctl stop ozone")
+        h3.shell("systemctl stop ozone")
         for host in (h1, h2):
             stop_old(host)
-        for host in (h1, h2, h3):
-            host.run("ozone config check && systemctl start ozone")
-        for host in (h1, h2, h3):
-            host.run("ozone health --wait 3min")
+        for host in hosts:
+            host.shell("ozone config check && systemctl start ozone")
+        for host in hosts:
+            host.wait_until_ready()
 
-    assert "To finish" in h1.run(f"{ozone} admin upgrade status")
-    for name, host in cluster.hosts.items():
-        h1.run(f"{ozone} admin datanode ok-to-stop --wait {host.address}")
-        host.run("systemctl restart ozone && ozone health --wait 3min")
-        print(f"restarted {name} before finalizing")
-    assert "om group uses layout version 2" in h1.run(f"{ozone} admin upgrade finalize --yes")
-    load.advance(200)
-    h1.run(f"{ozone} admin fsck")
+    assert "To finish" in h1.shell(f"{ozone} admin upgrade status")
+    for host in hosts:
+        h1.shell(f"{ozone} admin datanode ok-to-stop --wait {host.address}")
+        host.shell("systemctl restart ozone && ozone health --wait 3min")
+        print(f"restarted {host.name} before finalizing")
+    assert "om group uses layout version 2" in h1.shell(f"{ozone} admin upgrade finalize --yes")
+    load.advance(100)
+    h1.shell(f"{ozone} admin fsck")
     load.stop()
     assert not load.verify()
     print(load.take_summary())

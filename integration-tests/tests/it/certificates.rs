@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Group, Options, eventually, run};
+use ozone_integration_tests::{Cluster, Group, Options, eventually, python, root, run};
 use serde_json::Value;
 
 /// Returns an `ozone admin` command. The words of `line` are separated by spaces.
@@ -106,4 +106,23 @@ fn rotation_and_revocation_survive_the_loss_of_the_leader() {
 
     run(&mut admin(&cluster, "cert revoke scm3 --yes --wait"));
     assert_fails(&mut admin(&cluster, "cert revoke scm2 --yes"), "would leave 1 running SCMs");
+}
+
+#[test]
+fn secure_start_migrates_cluster_of_release_d36e603() {
+    // The open upload and the open file must not expire, however old the fixture is.
+    let set = ["om.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];
+    let mut cluster =
+        Cluster::unstarted(Options { datanodes: 5, set: set.map(String::from).into(), ..Options::default() });
+    let step = |cluster: &Cluster, verb: &str| {
+        let mut script = python(cluster, "release_fixture.py");
+        script.arg(verb).arg(root().join("integration-tests/fixtures/d36e603")).arg(cluster.data());
+        run(script.env("AWS_EC2_METADATA_DISABLED", "true"));
+    };
+    step(&cluster, "unpack");
+    cluster.set(format!("s3.kms=file:{}", cluster.data().join("kms.keys").display()));
+    cluster.launch();
+    run(&mut cluster.ozone(&["admin", "safemode", "wait"]));
+    step(&cluster, "check");
+    assert!(!cluster.data().join("cluster.secret").exists());
 }

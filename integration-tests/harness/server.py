@@ -1,0 +1,107 @@
+"""Hosts that `ozone init` and `ozone join` set up, and that `ozone server` runs."""
+
+import os
+import random
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+from .cluster import Cluster
+from .host import Host
+from .machine import children
+from .program import IS_ROOT, NOBODY
+from .wait import wait_for
+
+SETTINGS = """# The settings of a package.
+[cluster]
+# managers = ["h1", "h2", "h3"]
+data = "data"
+"""
+
+
+class Server(Host):
+    """If the test runs as root, the commands run as root too, and the data directory belongs to another user."""
+
+    def __init__(self, directory: Path, address: str = "") -> None:
+        super().__init__(directory, address)
+        self.data, self.certificates = directory / "data", directory / "data/certificates"
+        if address:
+            self.variables["OZONE__CLUSTER__BIND"] = address
+        self.variables |= {"OZONE__S3__DRAIN_DELAY": "0s", "OZONE__FS__DRAIN_DELAY": "0s"}
+        self.install()
+
+    def install(self) -> None:
+        """Leaves the host as a package does."""
+        if self.data.exists():
+            self.data.rename(self.directory / f"lost-{random.getrandbits(32)}")
+        self.config.write_text(SETTINGS)
+        self.data.mkdir(0o750)
+        if IS_ROOT:
+            os.chown(self.data, NOBODY, NOBODY)
+
+    def start(self, line: str = "server", **variables: str) -> None:
+        """Starts `ozone server`, and waits for its notification as systemd does."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            path = self.directory / f"notify-{random.getrandbits(32)}"
+            manager.bind(str(path))
+            manager.settimeout(180)
+            path.chmod(0o666)
+            self.spawn(line, NOTIFY_SOCKET=str(path), **variables)
+            assert manager.recv(64) == b"READY=1\n"
+
+    def children(self) -> dict[str, int]:
+        """Returns the process ID of each running role."""
+        found = {}
+        for pid in children(self.pid("server")):
+            try:
+                found[Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1]] = pid
+            except (OSError, IndexError):
+                continue  # The process has ended.
+        return found
+
+    def roles(self) -> list[str]:
+        configured = self.variables.get("OZONE__CLUSTER__ROLES")
+        return configured.split(",") if configured else list(self.children())
+
+    def kill(self, *names: str) -> None:
+        """Kills `ozone server`, and waits until its roles have ended with it."""
+        process = self.processes.get("server")
+        roles = children(process.pid) if process and process.poll() is None else []
+        super().kill(*names)
+        wait_for("the roles have ended", lambda: not any(map(is_running, roles)))
+
+    def log(self, name: str = "server") -> str:
+        return super().log(name)
+
+    def has_logged(self, role: str, text: str) -> bool:
+        return any(line.startswith(f"[{role}]") and text in line for line in self.log().splitlines())
+
+
+def is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+def join_command(output: str) -> str:
+    """Returns the command that `ozone init` or `ozone admin token create` printed."""
+    return next(line.strip() for line in output.splitlines() if "ozone join" in line)
+
+
+def form_cluster(hosts: Sequence[Server], managers: int) -> Cluster:
+    """Starts a new cluster whose first hosts are the managers. Does not wait until it is ready."""
+    first, others = hosts[0], hosts[managers:]
+    names = ",".join(host.name if host.machine else host.address for host in hosts[:managers])
+    join = join_command(first.run(f"init --managers {names}"))
+    first.start()
+    for host in hosts[1:managers]:
+        host.run(join)
+        host.start()
+    if others:
+        first.wait_until_live("scm")
+        join = join_command(first.run(f"admin token create --role host --uses {len(others)}"))
+    for host in others:
+        host.run(join)
+        host.start()
+    return Cluster(hosts, managers)
