@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
+import { tmpdir, userInfo } from "node:os";
 import { join } from "node:path";
 import Provider from "oidc-provider";
 import { test as base, expect, type Page } from "./harness";
@@ -50,7 +50,7 @@ const test = base.extend<object, { server: Server }>({
       const set = [
         ...client.flatMap((setting) => [`s3.${setting}`, `console.${setting}`]),
         `console.oidc.client_secret_file=${join(directory, "secret")}`,
-        ...["om", "scm"].map((role) => `${role}.admins=root,oidc:ops`),
+        ...["om", "scm"].map((role) => `${role}.admins=${userInfo().username},oidc:ops`),
       ];
       await use({ datanodes: 3, set });
       rmSync(directory, { recursive: true });

@@ -27,8 +27,8 @@ test("the console says when the cluster or the console itself is down, and recov
   });
 
   await test.step("the managers are back", async () => {
-    cluster.restart("scm");
-    cluster.restart("om");
+    await cluster.restart("scm");
+    await cluster.restart("om");
     await expect(page.getByRole("link", { name: "outage", exact: true })).toBeVisible();
     await expect(banner).toBeHidden();
     await page.getByRole("link", { name: "Overview" }).click();

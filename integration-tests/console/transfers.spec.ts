@@ -81,10 +81,10 @@ test("an object with a customer key is described, but not read or shared", async
 
 if (process.env.OZONE_TEST_LONG !== undefined) {
   test("stalled clients use little memory and delay nobody, and a broken read fails its download", async () => {
-    const cluster = new Cluster();
+    const cluster = new Cluster({ datanodes: 3 });
     const stalled: Socket[] = [];
     try {
-      await cluster.start({ datanodes: 3 });
+      await cluster.ready();
       const data = new Uint8Array(randomBytes(48 * MIB));
       await cluster.s3("PUT", "busy");
       await cluster.s3("PUT", "busy/large", { body: data });

@@ -1,22 +1,17 @@
 // A development cluster with certificates and one process for each role, and its interfaces other than the console.
+// integration-tests/harness/__main__.py runs the cluster, and describes the requests that this client sends.
 
 import { AwsClient } from "aws4fetch";
-import { execFile, spawn } from "node:child_process";
-import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
-import { promisify } from "node:util";
+import { createInterface } from "node:readline";
 
 export interface ClusterOptions {
   /** The default is 5, which leaves three after one has died and one is drained. */
   datanodes?: number;
   /** Settings such as `scm.dead_after=5s`, which override those of the harness. */
   set?: string[];
-  /** Further arguments of `ozone dev`, such as `--oms=3`. */
-  args?: string[];
-  /** Variables for the servers. */
-  env?: Record<string, string>;
 }
 
 export interface User {
@@ -41,57 +36,57 @@ export interface S3Request {
   user?: User;
 }
 
-const LISTENERS = "s3 s3-tls s3-http hdfs webhdfs webhdfs-tls om om-http scm scm-http datanode datanode-http console";
 const TIMERS = ["heartbeat=500ms", "stale_after=4s", "dead_after=7s", "replication_interval=500ms"];
-
-function program(): string {
-  const path = process.env.OZONE_PROGRAM;
-  if (path === undefined) throw new Error("set OZONE_PROGRAM to the absolute path of the ozone program");
-  return path;
-}
-
-function isRunning(pid: number): boolean {
-  try {
-    return !readFileSync(`/proc/${pid}/stat`, "utf8").includes(") Z ");
-  } catch {
-    return false;
-  }
-}
 
 export class Cluster {
   /** A directory for the test's own files. */
-  readonly scratch = mkdtempSync(join(tmpdir(), "ozone-console-"));
-  readonly data = join(this.scratch, "data");
+  scratch = "";
   roles: Role[] = [];
-  #env: NodeJS.ProcessEnv = {
-    PATH: process.env.PATH,
-    LD_LIBRARY_PATH: process.env.LD_LIBRARY_PATH,
-    HOME: this.scratch,
-  };
-  readonly #commandLines = new Map<string, string[]>();
+  #env: Record<string, string> = {};
+  readonly #harness;
+  readonly #exit;
+  readonly #responses;
 
-  async start({ datanodes = 5, set = [], args = [], env = {} }: ClusterOptions) {
-    Object.assign(this.#env, env);
-    await this.ozone(
-      ...["dev", "--detach", "--secure", "--processes", `--data=${this.data}`, `--datanodes=${datanodes}`],
-      ...LISTENERS.split(" ").map((listener) => `--${listener}-port=0`),
-      ...[...TIMERS.map((timer) => `scm.${timer}`), ...set].map((setting) => `--set=${setting}`),
-      ...args,
-    );
-    const file = readFileSync(join(this.data, "cluster.env"), "utf8");
-    for (const [, name = "", value] of file.matchAll(/^(\w+)=["']?(.*?)["']?$/gm)) this.#env[name] = value;
-    // `freon` measures these processes, and a test may have killed some.
-    delete this.#env.OZONE_PIDS;
-    this.roles = await this.json<Role[]>("dev", "status", `--data=${this.data}`);
-    await this.ozone("admin", "safemode", "wait");
+  /** Starts the cluster. The caller must await `ready`, and finally `stop`. */
+  constructor({ datanodes = 5, set = [] }: ClusterOptions) {
+    const settings = [...TIMERS.map((timer) => `scm.${timer}`), ...set].map((setting) => `--set=${setting}`);
+    const flags = ["--secure", "--processes", `--datanodes=${datanodes}`, ...settings];
+    this.#harness = spawn("python3", ["-B", "-m", "harness", ...flags], {
+      cwd: join(__dirname, "../.."),
+      stdio: ["pipe", "pipe", "inherit"],
+    });
+    this.#exit = once(this.#harness, "exit");
+    this.#responses = createInterface(this.#harness.stdout)[Symbol.asyncIterator]();
+  }
+
+  async ready() {
+    const { directory, environment } = await this.#receive<{
+      directory: string;
+      environment: Record<string, string>;
+    }>();
+    [this.scratch, this.#env] = [directory, environment];
   }
 
   /** Kills the processes and removes the data. With OZONE_KEEP_LOGS, the logs are copied there first. */
   async stop() {
-    for (const { role } of this.roles) await this.kill(role);
-    const [logs, keep] = [join(this.data, "log"), process.env.OZONE_KEEP_LOGS];
-    if (keep !== undefined && existsSync(logs)) cpSync(logs, join(keep, `console-${process.pid}`), { recursive: true });
-    rmSync(this.scratch, { recursive: true, maxRetries: 5 });
+    this.#harness.kill();
+    const [code] = (await this.#exit) as [number | null];
+    if (code !== 0) throw new Error(`the cluster's harness exited with ${code}; its error is on stderr`);
+  }
+
+  /** Responses arrive in the order of the requests, so calls may overlap. */
+  #call<T>(...request: string[]): Promise<T> {
+    this.#harness.stdin.write(`${JSON.stringify(request)}\n`);
+    return this.#receive();
+  }
+
+  async #receive<T>(): Promise<T> {
+    const line = await this.#responses.next();
+    if (line.done === true) throw new Error("the cluster's harness has exited");
+    const { roles, result, error } = JSON.parse(line.value) as { roles: Role[]; result: T; error?: string };
+    this.roles = roles;
+    if (error !== undefined) throw new Error(error);
+    return result;
   }
 
   /** A variable of cluster.env. */
@@ -111,10 +106,8 @@ export class Cluster {
   }
 
   /** Runs an `ozone` command as the admin and returns its output. It rejects if the command fails. */
-  async ozone(...args: string[]): Promise<string> {
-    const running = promisify(execFile)(program(), args, { env: this.#env, cwd: this.scratch, maxBuffer: 64 << 20 });
-    running.child.stdin?.end();
-    return (await running).stdout;
+  ozone(...args: string[]): Promise<string> {
+    return this.#call("ozone", ...args);
   }
 
   async json<T>(...args: string[]): Promise<T> {
@@ -123,7 +116,8 @@ export class Cluster {
 
   /** Creates an ordinary user with an access key. */
   async createUser(name: string): Promise<User> {
-    return { name, ...(await this.json<Omit<User, "name">>("s3", "getsecret", `--user=${name}`)) };
+    const user = await this.#call<{ access_key: string; secret_key: string }>("create_user", name);
+    return { name, accessKey: user.access_key, secretKey: user.secret_key };
   }
 
   /** Sends a signed S3 request for `path`, which is `BUCKET` or `BUCKET/KEY` without any escaping. */
@@ -154,23 +148,11 @@ export class Cluster {
 
   /** Sends SIGKILL to a role, unless it is down already, and waits for it to exit. */
   async kill(name: string) {
-    const { pid } = this.role(name);
-    if (!isRunning(pid)) return;
-    const commandLine = readFileSync(`/proc/${pid}/cmdline`, "utf8");
-    // The ID of a role that exited long ago may belong to another process by now.
-    if (!commandLine.includes(this.data)) return;
-    this.#commandLines.set(name, commandLine.split("\0").slice(0, -1));
-    process.kill(pid, "SIGKILL");
-    while (isRunning(pid)) await sleep(20);
+    await this.#call("kill", name);
   }
 
   /** Starts a role that `kill` ended. It does not wait for the role to be ready. */
-  restart(name: string) {
-    const [command, ...args] = this.#commandLines.get(name) ?? [];
-    if (command === undefined) throw new Error(`${name} was not killed`);
-    const inherited = Object.entries(this.#env).filter(([variable]) => !/^(AWS_|OZONE_(?!_))/.test(variable));
-    const { pid } = spawn(command, args, { env: Object.fromEntries(inherited), stdio: "ignore" });
-    if (pid === undefined) throw new Error(`${name} did not start`);
-    this.role(name).pid = pid;
+  async restart(name: string) {
+    await this.#call("restart", name);
   }
 }

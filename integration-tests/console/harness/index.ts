@@ -39,9 +39,9 @@ export const test = base.extend<TestFixtures, WorkerFixtures>({
   clusterOptions: [{}, { scope: "worker", option: true }],
   cluster: [
     async ({ clusterOptions }, use) => {
-      const cluster = new Cluster();
+      const cluster = new Cluster(clusterOptions);
       try {
-        await cluster.start(clusterOptions);
+        await cluster.ready();
         await use(cluster);
       } finally {
         await cluster.stop();
