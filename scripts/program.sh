@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
 # Usage: scripts/program.sh NAME
-# Names: cargo-nextest registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
+# Names: cargo-nextest aws registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
 # Names for the benchmark: minio garage weed
 # Names for release builds: llvm-profdata
 #
@@ -67,6 +67,7 @@ case $name in
     nginx) path=usr/sbin/nginx install=(unpack_debian nginx) ;;
     krb5kdc) path=usr/sbin/krb5kdc install=(unpack_debian --libraries krb5-kdc krb5-admin-server krb5-user) ;;
     prometheus) path=usr/bin/prometheus install=(unpack_prometheus) ;;
+    aws) path=bin/aws install=(install_conda awscli=2) ;;
     mc) path=bin/mc install=(install_conda minio-client) ;;
     grpcurl) path=bin/grpcurl install=(install_conda grpcurl) ;;
     tofu) path=bin/tofu install=(install_conda opentofu terraform-provider-aws) ;;

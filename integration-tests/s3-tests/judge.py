@@ -1,8 +1,10 @@
-"""What pytest does differently for scripts/s3-tests.sh: cases that say nothing about this server do not run, and results are shown by group."""
+"""What pytest does differently for suites/s3_conformance: cases that say nothing about this server do not run, and results are shown by group."""
 
 import collections
 import pathlib
 import re
+
+import pytest
 
 ASIDE = pathlib.Path(__file__).with_name("aside.tsv")
 
@@ -81,6 +83,13 @@ class Judge:
             # What goes wrong around a case is its failure too, but does not hide its own.
             if self.verdicts.get(name, ("passed",))[0] == "passed":
                 self.verdicts[name] = (report.outcome, why if report.when == "call" else f"{report.when}: {why}".rstrip(": "))
+
+    def pytest_sessionfinish(self, session, exitstatus):
+        """Lets the run succeed if every case ran and only contested ones failed."""
+        failed = [name for name, (outcome, _) in self.verdicts.items() if outcome == "failed"]
+        is_complete = exitstatus == pytest.ExitCode.TESTS_FAILED and not session.shouldfail
+        if is_complete and all(self.rule(name) == "contested" for name in failed):
+            session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter):
         write = terminalreporter.write_line

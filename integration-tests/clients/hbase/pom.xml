@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The class path of HBase and of Workload.java; see scripts/hdfs-clients.sh. -->
+<!-- The class path of HBase and of Workload.java; see suites/hdfs_clients. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>o3</groupId>

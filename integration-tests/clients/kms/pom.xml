@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The libraries of Hadoop's key management server, for scripts/kms-kerberos.sh. -->
+<!-- The libraries of Hadoop's key management server, for suites/kerberos. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.o3</groupId>

@@ -5,9 +5,6 @@
   <artifactId>day-of-java</artifactId>
   <version>0</version>
   <properties>
-    <maven.compiler.source>17</maven.compiler.source>
-    <maven.compiler.target>17</maven.compiler.target>
-    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <hadoop.version>3.4.3</hadoop.version>
   </properties>
   <dependencyManagement>
@@ -62,16 +59,4 @@
       <version>3.20.0</version>
     </dependency>
   </dependencies>
-  <build>
-    <plugins>
-      <plugin>
-        <groupId>org.codehaus.mojo</groupId>
-        <artifactId>exec-maven-plugin</artifactId>
-        <version>3.5.0</version>
-        <configuration>
-          <mainClass>Day</mainClass>
-        </configuration>
-      </plugin>
-    </plugins>
-  </build>
 </project>

@@ -3,20 +3,14 @@
 import hashlib
 import json
 
-from support import (
-    ACCESS_KEY,
-    ENDPOINT,
-    REGION,
-    SECRET_KEY,
-    content,
-    free_port,
-    keys_in,
-    program,
-    request,
-    run,
-    s3_client,
-    server,
-)
+import pytest
+
+from harness.daemon import daemon, free_ports, is_listening
+from harness.program import run
+from harness.tools import tool
+from suites.s3_clients.support import content, keys_in, request
+
+pytestmark = pytest.mark.soak
 
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 CONFIG = "application/vnd.docker.container.image.v1+json"
@@ -37,37 +31,34 @@ def push_blob(repository, blob, media_type):
     return {"mediaType": media_type, "size": len(blob), "digest": digest(blob)}
 
 
-def workload(bucket, directory):
-    registry, port, settings = program("registry"), free_port(), directory / "config.yml"
-    driver = {"regionendpoint": ENDPOINT, "region": REGION, "bucket": bucket}
-    driver |= {"accesskey": ACCESS_KEY, "secretkey": SECRET_KEY}
+def test_registry(directory, environment, endpoint, s3):
+    bucket = "app-registry"
+    registry, [port], settings = tool("registry"), free_ports(1), directory / "config.yml"
+    driver = {"regionendpoint": endpoint, "region": environment["AWS_REGION"], "bucket": bucket}
+    driver |= {"accesskey": environment["AWS_ACCESS_KEY_ID"], "secretkey": environment["AWS_SECRET_ACCESS_KEY"]}
     storage = {"s3": driver, "delete": {"enabled": True}}
     settings.write_text(json.dumps({"version": 0.1, "storage": storage, "http": {"addr": f"127.0.0.1:{port}"}}))
     api = f"http://127.0.0.1:{port}/v2"
     repository = f"{api}/team/app"
     # The driver moves a blob of more than 32 MiB into place with a multipart copy.
     layers = [content("small", 1000), content("large", 33 << 20)]
-    yield run(registry, "--version").split()[-1]
+    print(run([registry, "--version"]))
 
-    s3_client().create_bucket(Bucket=bucket)
-    with server([registry, "serve", settings], port, directory / "log"):
+    s3.create_bucket(Bucket=bucket)
+    with daemon([registry, "serve", settings], directory / "registry.log", lambda: is_listening(port)):
         manifest = {"schemaVersion": 2, "mediaType": MANIFEST, "config": push_blob(repository, b"{}", CONFIG)}
         manifest["layers"] = [push_blob(repository, layer, LAYER) for layer in layers]
         manifest = json.dumps(manifest).encode()
         request("PUT", f"{repository}/manifests/v1", 201, manifest, {"Content-Type": MANIFEST})
-        yield "push"
 
         assert request("GET", f"{repository}/manifests/v1", 200, headers={"Accept": MANIFEST})[1] == manifest
         for layer in layers:
             # The registry redirects to a presigned URL.
             assert request("GET", f"{repository}/blobs/{digest(layer)}", 200)[1] == layer
-        yield "pull"
 
         assert json.loads(request("GET", f"{api}/_catalog", 200)[1]) == {"repositories": ["team/app"]}
         assert json.loads(request("GET", f"{repository}/tags/list", 200)[1])["tags"] == ["v1"]
-        yield "list"
 
         request("DELETE", f"{repository}/manifests/{digest(manifest)}", 202)
-    run(registry, "garbage-collect", settings)
-    assert [key for key in keys_in(bucket) if key.endswith("/data")] == []
-    yield "collect garbage"
+    run([registry, "garbage-collect", settings])
+    assert [key for key in keys_in(s3, bucket) if key.endswith("/data")] == []

@@ -6,9 +6,16 @@ nginx connects from 127.0.0.9, which the cluster must list in `s3.trusted_proxie
 import io
 import json
 import ssl
-import subprocess
 
-from support import ENDPOINT, content, free_port, program, request, run, s3_client, server
+import pytest
+
+from harness.daemon import daemon, free_ports, is_listening
+from harness.program import attempt, run
+from harness.s3 import client
+from harness.tools import tool
+from suites.s3_clients.support import content, request
+
+pytestmark = pytest.mark.soak
 
 SETTINGS = """
 daemon off;
@@ -35,15 +42,12 @@ http {{
 """
 
 
-def write_settings(directory, port):
-    run(
-        *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=localhost".split(),
-        *"-addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem".split(),
-        cwd=directory,
-    )
+def write_settings(directory, port, endpoint):
+    openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=localhost"
+    run(f"{openssl} -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem".split(), cwd=directory)
     modules = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = " ".join(f"{module}_temp_path {directory}/{module};" for module in modules)
-    text = SETTINGS.format(directory=directory, port=port, endpoint=ENDPOINT, temporary_directories=temporary)
+    text = SETTINGS.format(directory=directory, port=port, endpoint=endpoint, temporary_directories=temporary)
     (directory / "nginx.conf").write_text(text)
 
 
@@ -54,39 +58,36 @@ def allow_reads(s3, bucket, source):
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
 
 
-def workload(bucket, directory):
-    nginx, port = program("nginx"), free_port()
+def test_nginx(directory, environment, endpoint):
+    nginx, [port], bucket = tool("nginx"), free_ports(1), "app-nginx"
     front = f"https://127.0.0.1:{port}"
-    write_settings(directory, port)
-    s3 = s3_client(front, verify=str(directory / "certificate.pem"))
+    write_settings(directory, port, endpoint)
+    s3 = client(front, environment, ca_file=directory / "certificate.pem")
     tls = ssl.create_default_context(cafile=directory / "certificate.pem")
     key, large = "a b+c//ü%2F.txt", content("large", 12 << 20)
-    yield subprocess.check_output([nginx, "-v"], stderr=subprocess.STDOUT, text=True).split("/")[1].split()[0]
+    print(attempt([nginx, "-v"]).stderr)
 
-    with server([nginx, "-e", "stderr", "-c", directory / "nginx.conf"], port, directory / "log"):
+    command = [nginx, "-e", "stderr", "-c", directory / "nginx.conf"]
+    with daemon(command, directory / "nginx.log", lambda: is_listening(port)):
         s3.create_bucket(Bucket=bucket)
         for name, data in ((key, b"text"), ("empty", b""), ("large", large)):
             s3.upload_fileobj(io.BytesIO(data), bucket, name)
             assert s3.get_object(Bucket=bucket, Key=name)["Body"].read() == data
         assert [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [key, "empty", "large"]
-        yield "put, get, multipart, list"
 
         url = s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key})
         assert request("GET", url, 200, context=tls)[1] == b"text"
-        yield "presign"
 
         upload = {"Bucket": bucket, "Key": "parts"}
         upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
         part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"part")["ETag"]}
         location = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})["Location"]
         assert location == f"{front}/{bucket}/parts", location
-        yield "location"
 
         s3.delete_public_access_block(Bucket=bucket)
         allow_reads(s3, bucket, "127.0.0.1/32")
         request("GET", f"{front}/{bucket}/empty", 200, context=tls)
-        request("GET", f"{ENDPOINT}/{bucket}/empty", 403, headers={"X-Forwarded-Proto": "https"})
+        request("GET", f"{endpoint}/{bucket}/empty", 403, headers={"X-Forwarded-Proto": "https"})
         for source in ("127.0.0.9", "127.0.0.77"):
             allow_reads(s3, bucket, f"{source}/32")
             request("GET", f"{front}/{bucket}/empty", 403, headers={"X-Forwarded-For": source}, context=tls)
-        yield "policy conditions"
