@@ -9,6 +9,8 @@ pub(super) const PAGE: &str = "docs/internals/faults.md";
 const FAULTS: u32 = 35;
 /// The simulator's scenarios, whose names are string literals in this directory.
 const SCENARIOS: &str = "testing/cluster-sim/src/scenarios/";
+/// The pytest suites.
+const SUITES: &str = "integration-tests/suites/";
 
 /// The names of all tests and scenarios.
 #[derive(Default)]
@@ -17,6 +19,10 @@ pub(super) struct Names(BTreeSet<String>);
 impl Names {
     /// Adds the names that a file defines.
     pub(super) fn add_file(&mut self, path: &str, text: &str) {
+        if path.starts_with(SUITES) && path.ends_with("_test.py") {
+            let functions = text.lines().filter_map(|line| Some(line.strip_prefix("def ")?.split_once('(')?.0));
+            self.0.extend(functions.filter(|name| name.starts_with("test_")).map(str::to_owned));
+        }
         if !path.ends_with(".rs") {
             return;
         }
@@ -57,16 +63,21 @@ mod tests {
         names.add_file("om/a.rs", "#[test]\nfn plain() {}\nfn helper() {}\n// #[test]\n// fn removed() {}");
         names.add_file("om/b.rs", "#[tokio::test(start_paused = true)]\nasync fn paused() { run(\"not-a-scenario\") }");
         names.add_file(&format!("{SCENARIOS}mod.rs"), "Scenario { name: \"kill-all\" }");
+        names.add_file(&format!("{SUITES}a/b_test.py"), "def test_python(bed):\n# def test_removed():\ndef step():");
+        names.add_file(&format!("{SUITES}a/uncollected.py"), "def test_uncollected():");
         let page = |first: &str| {
             let rows = (2..=FAULTS).map(|fault| format!("| F{fault} | `EIO` | `plain`, `paused`, `kill-all` |\n"));
             rows.collect::<String>() + first
         };
-        assert_eq!(check(&page("| F1 | a crash | `plain` |"), &names), Vec::<String>::new());
+        assert_eq!(check(&page("| F1 | a crash | `test_python` |"), &names), Vec::<String>::new());
         for (row, expected) in [
             ("", "F1 needs a row"),
             ("| F1 | `plain` | none |", "F1 needs a row"),
             ("| F1 | a crash | `plain`, `helper` |", "`helper`"),
             ("| F1 | a crash | `removed` |", "`removed`"),
+            ("| F1 | a crash | `step` |", "`step`"),
+            ("| F1 | a crash | `test_removed` |", "`test_removed`"),
+            ("| F1 | a crash | `test_uncollected` |", "`test_uncollected`"),
             ("| F1 | a crash | `not-a-scenario` |", "`not-a-scenario`"),
         ] {
             let findings = check(&page(row), &names);
