@@ -2,16 +2,13 @@
 //! API Reference, "Error responses"). The OM's errors carry only a code and a message, so the values come from the
 //! request.
 
-use bytes::Bytes;
 use http::HeaderMap;
 use ozone_common::ErrorCode;
 use ozone_common::limits::PART_LENGTH_MIN;
-use tokio::task::spawn_blocking;
 
 use super::Request;
 use crate::error::{S3Code, S3Error};
 use crate::route::{Op, Target};
-use crate::xml::parse;
 
 /// The headers that make a write conditional, as the `Condition` element spells them.
 const WRITE_CONDITIONS: [&str; 4] =
@@ -27,37 +24,6 @@ pub(super) fn name_missing(error: S3Error, bucket: &str, key: &[u8], version: &[
         S3Code::NoSuchVersion => error.default_detail("Key", text(key)).default_detail("VersionId", text(version)),
         _ => error,
     }
-}
-
-/// Names the part that the OM rejected in a CompleteMultipartUpload request with the body `list`. The OM's message for
-/// such an error starts with `part NUMBER`.
-pub(super) async fn name_rejected_part(error: S3Error, list: Bytes) -> S3Error {
-    if !matches!(error.code, S3Code::InvalidPart | S3Code::EntityTooSmall) {
-        return error;
-    }
-    let Some(number) = part_in_message(&error.message) else { return error };
-    let error = error.detail("PartNumber", number.to_string());
-    // Parsing 10,000 parts takes too long for a runtime thread.
-    match spawn_blocking(move || listed_etag(&list, number)).await {
-        Ok(Some(etag)) => error.detail("ETag", etag),
-        Ok(None) | Err(_) => error,
-    }
-}
-
-fn part_in_message(message: &str) -> Option<u32> {
-    message.strip_prefix("part ")?.split(' ').next()?.parse().ok()
-}
-
-/// Returns the last ETag that a part list gives for a part, without its quotes.
-fn listed_etag(list: &[u8], number: u32) -> Option<String> {
-    let root = parse(list, "CompleteMultipartUpload").ok()?;
-    let mut etag = None;
-    for part in root.all("Part") {
-        if part.require("PartNumber").ok()?.trim().parse::<u32>() == Ok(number) {
-            etag = Some(part.require("ETag").ok()?.trim().trim_matches('"').to_owned());
-        }
-    }
-    etag
 }
 
 /// The parts of a request that its error document may name. They outlive the request, which its operation consumes.

@@ -55,6 +55,7 @@ mod post;
 mod post_test;
 mod put;
 mod rate_limit;
+mod rejected_part;
 mod rename;
 mod settings;
 #[cfg(test)]

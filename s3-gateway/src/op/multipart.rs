@@ -16,7 +16,6 @@ use tokio::task::spawn_blocking;
 
 use super::backend::Backend;
 use super::copy::requested_algorithm;
-use super::error_details::name_rejected_part;
 use super::lifecycle::{put_abort_date, put_expiration};
 use super::object::{self, CHECKSUM_TYPE, put_checksum, put_etag};
 use super::put::{StoredBody, too_large};
@@ -396,9 +395,12 @@ impl<B: Backend> Gateway<B> {
             conditions,
         };
         let ctx = object.ctx.renewed(self.timeout());
-        let committed = match self.client.complete_upload(&ctx, complete).await {
+        let committed = match self.client.complete_upload(&ctx, complete.clone()).await {
             Ok(committed) => committed,
-            Err(error) => return Err(name_rejected_part(S3Error::from_conditional_write(error), list).await),
+            Err(error) => {
+                let error = S3Error::from_conditional_write(error);
+                return Err(self.name_rejected_part(error, &object, &complete, list).await);
+            }
         };
         let om::KeyInfo { meta, length, .. } = self.lookup_committed(&object, &committed).await.unwrap_or_default();
         let meta = meta.unwrap_or_default();

@@ -231,7 +231,6 @@ fn select_parts(
     bucket: BucketId,
     complete: &CompleteUpload,
 ) -> Result<(Vec<PartRow>, Vec<(u16, PartRow)>), CoreError> {
-    // The S3 gateway reads the part number from the start of this message, and of the one for `EntityTooSmall`.
     let invalid_part = |number: u32, reason: &str| {
         CoreError::Rejected(Error::new(ErrorCode::InvalidPart, format!("part {number} {reason}")))
     };
