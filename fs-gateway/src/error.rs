@@ -196,12 +196,8 @@ impl HdfsError {
             (_, Exception::NotEmpty) => {
                 Self::new(Exception::NotEmpty, format!("{path} is non empty: Directory is not empty"))
             }
-            // The denials of POSIX permissions already have HDFS's form.
-            (ErrorCode::PermissionDenied, _)
-                if error.message.starts_with("Permission denied") || error.message.starts_with("User ") =>
-            {
-                error.into()
-            }
+            // A denial names its subject, and those of POSIX permissions already have HDFS's form.
+            (ErrorCode::PermissionDenied, _) => error.into(),
             (_, exception) => Self::new(exception, format!("{path}: {}", error.message)),
         }
     }

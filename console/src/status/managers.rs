@@ -157,8 +157,7 @@ fn without_response(kind: &GroupKind, views: &Views, failure: Option<&Error>, pr
             format!("the members of the {name} did not respond in time")
         }
         None => {
-            let last_failure = errors().find_map(|error| error.message.split_once("; last failure: "));
-            let cause = last_failure.map_or("timeout", |(_, cause)| cause);
+            let cause = errors().chain(failure).next().map_or("timeout", |error| &error.message);
             problems.push(kind.unreachable.with(format!("No {name} responds at {} ({cause}).", names(&addresses))));
             format!("no {name} responds")
         }
