@@ -1,6 +1,6 @@
 //! A clock that makes tests independent of the machine's speed. It needs a single-threaded runtime.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The real time after which a test counts as hung.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,4 +17,14 @@ pub async fn with_frozen_clock(test: impl Future<Output = ()>) {
         _ = watchdog => panic!("the test hung while the clock was frozen"),
         () = test => tokio::time::resume(),
     }
+}
+
+/// Runs `operation`. In the soak, where these tests run alone, it must finish within `seconds` of real time.
+pub async fn promptly<T>(seconds: u64, operation: impl Future<Output = T>) -> T {
+    let started = Instant::now();
+    let output = operation.await;
+    if std::env::var_os("OZONE_TEST_LONG").is_some() {
+        assert!(started.elapsed() < Duration::from_secs(seconds), "the operation took {:?}", started.elapsed());
+    }
+    output
 }

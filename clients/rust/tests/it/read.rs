@@ -6,7 +6,7 @@ use ozone_common::config::ByteSize;
 use ozone_proto::om::v1::{BucketAddress, LookupKey};
 use proptest::prelude::*;
 
-use crate::clock::with_frozen_clock;
+use crate::clock::{promptly, with_frozen_clock};
 use crate::cluster::{Cluster, ctx, pattern, tuning, tuning_without_timeouts, wait_until};
 use crate::fake_datanode::{Fault, On};
 
@@ -64,7 +64,7 @@ async fn one_good_replica_is_enough() {
         cluster.nodes[0].inject_fault(On::Read, 0, fault);
         cluster.nodes[1].inject_fault(On::Read, 0, fault);
         for range in [0..data.len() as u64, 100_000..1_500_001, 2_000_000..2_097_153] {
-            let outcome = cluster.read(range.clone()).await;
+            let outcome = promptly(8, cluster.read(range.clone())).await;
             if fault == Fault::WrongData && range.end - range.start > 65_536 {
                 // Wrong data with matching checksums is detected only if the whole block is read, before its last bytes
                 // are returned.
@@ -177,7 +177,7 @@ async fn fails_promptly_if_all_replicas_are_down() {
     for node in &cluster.nodes {
         node.kill();
     }
-    let error = cluster.read(0..50_000).await.unwrap_err();
+    let error = promptly(5, cluster.read(0..50_000)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
     assert!(error.message.contains("datanode "), "{error}");
     for node in &cluster.nodes {

@@ -5,7 +5,7 @@ use ozone_common::ErrorCode;
 use ozone_common::config::TimeSpan;
 use proptest::prelude::*;
 
-use crate::clock::with_frozen_clock;
+use crate::clock::{promptly, with_frozen_clock};
 use crate::cluster::{Cluster, NEVER, lag_tuning, pattern, tuning};
 use crate::fake_datanode::{Fault, On};
 
@@ -85,7 +85,7 @@ async fn slow_shard_costs_one_hedge() {
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
     cluster.nodes[1].inject_fault(On::Read, 0, Fault::Hang);
-    assert!(cluster.read(0..data.len() as u64).await.unwrap() == data);
+    assert!(promptly(3, cluster.read(0..data.len() as u64)).await.unwrap() == data);
 }
 
 /// Early hedges are rationed so that they do not overload a slow cluster. Fast reads must not use up that credit.
@@ -104,7 +104,7 @@ async fn fast_reads_spend_no_hedge_credit() {
     .await;
     // Without credit for an early hedge, this read would hang.
     cluster.nodes[0].inject_fault(On::Read, 0, Fault::Hang);
-    assert!(cluster.read(0..1000).await.unwrap() == data[..1000]);
+    assert!(promptly(4, cluster.read(0..1000)).await.unwrap() == data[..1000]);
 }
 
 /// However two of seven datanodes fail, a key is committed with all its shards or not at all.

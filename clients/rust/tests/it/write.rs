@@ -9,7 +9,7 @@ use ozone_common::config::TimeSpan;
 use ozone_common::env::step_clock_when_idle;
 use ozone_common::{ErrorCode, RetryClass};
 
-use crate::clock::{HANG_TIMEOUT, with_frozen_clock};
+use crate::clock::{HANG_TIMEOUT, promptly, with_frozen_clock};
 use crate::cluster::{Cluster, LAG_MAX, bucket, ctx, lag_tuning, pattern, tuning, wait_until};
 use crate::fake_datanode::{Fault, On};
 
@@ -102,7 +102,7 @@ async fn hold_keeps_grant_alive_until_commit_returns() {
 async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl Fn(&Cluster), expects_report: bool) {
     let cluster = Cluster::start(4, tuning).await;
     inject_failure(&cluster);
-    let written = cluster.write(data, 100_000).await.unwrap();
+    let written = promptly(4, cluster.write(data, 100_000)).await.unwrap();
     assert_eq!(!cluster.om.state.lock().reports.is_empty(), expects_report);
     assert!(!written.blocks.is_empty());
     let next = cluster.write(data, 100_000).await.unwrap();
@@ -159,7 +159,7 @@ async fn fails_promptly_if_all_datanodes_are_full() {
             node.inject_fault(on, 0, Fault::Reject(ErrorCode::DiskFull));
         }
         for _ in 0..2 {
-            let error = cluster.write(&data, 100_000).await.unwrap_err();
+            let error = promptly(4, cluster.write(&data, 100_000)).await.unwrap_err();
             assert_eq!((error.code, error.retry), (ErrorCode::DiskFull, RetryClass::Never), "{error}");
         }
         cluster.nodes.iter().for_each(|node| node.clear_faults());
