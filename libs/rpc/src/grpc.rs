@@ -586,8 +586,9 @@ mod tests {
         assert_eq!(exchange(&address, &[], Duration::ZERO, 1).await, Err(Code::DeadlineExceeded));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn closes_only_connections_without_requests() {
+        ozone_common::env::step_clock_when_idle();
         let idle_timeout = Duration::from_secs(1);
         let address = start(Limits { idle_timeout, ..Limits::default() }).await;
         let mut idle = TcpStream::connect(&address).await.unwrap();

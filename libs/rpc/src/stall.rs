@@ -124,25 +124,25 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for StallLimit<W> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-
-    use tokio::io::AsyncWriteExt;
-    use tokio::net::TcpListener;
+    use ozone_common::env::step_clock_when_idle;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn disconnects_client_only_after_it_stops_reading() {
+        step_clock_when_idle();
         const STALL_TIMEOUT: Duration = Duration::from_secs(2);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         rustix::net::sockopt::set_socket_recv_buffer_size(&client, 64 << 10).unwrap();
         let (_read, write) = listener.accept().await.unwrap().0.into_split();
         // A blocked write resumes when a third of the send buffer is free, which takes this client over 4 s.
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = tokio::spawn(async move {
             for _ in 0..20 {
-                client.read_exact(&mut [0; 64 << 10]).unwrap();
-                std::thread::sleep(Duration::from_millis(250));
+                client.read_exact(&mut [0; 64 << 10]).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(250)).await;
             }
             client
         });
