@@ -1,7 +1,7 @@
-// Times how long pages take to show their data. scripts/bench_console.py runs it against a cluster of its own.
+// Times how long pages take to show their data. `scripts/benchmark.sh --only console` runs it.
 
 import { expect, test } from "@playwright/test";
-import { readFileSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 
 interface Job {
   endpoint: string;
@@ -14,7 +14,7 @@ interface Job {
   output: string;
 }
 
-const job = JSON.parse(readFileSync(process.env.OZONE_BENCH_JOB ?? "", "utf8")) as Job;
+const job = JSON.parse(process.env.OZONE_BENCH_JOB ?? "") as Job;
 test.use({ baseURL: job.endpoint });
 
 /** Runs in the page. Sets `shownAt` at the first frame in which the page has a heading and nothing is loading. */
@@ -37,16 +37,12 @@ test("the time until each page shows its data", async ({ page }) => {
   const { csrfToken } = (await login.json()) as { csrfToken: string };
   await page.evaluate((token) => localStorage.setItem("csrfToken", token), csrfToken);
   await page.addInitScript(watchPage);
-  const assets = process.env.OZONE_CONSOLE_ASSETS;
-  for (const name of assets === undefined ? [] : ["app.js", "vendor.js", "app.css"]) {
-    await page.route(`${endpoint}/${name}`, (route) => route.fulfill({ path: `${assets}/${name}` }));
-  }
 
   await page.goto("/");
   const links = page.getByRole("navigation", { name: "Main" }).getByRole("link");
   await expect(links.first()).toBeVisible();
   const sidebar = await links.evaluateAll((all) => all.map((link) => link.getAttribute("href") ?? ""));
-  const results = [];
+  const results: Record<string, number[]> = {};
   for (const path of new Set([...sidebar, ...job.pages])) {
     const milliseconds = [];
     for (let run = 0; run < job.repeats; run++) {
@@ -55,9 +51,7 @@ test("the time until each page shows its data", async ({ page }) => {
       await expect(page.getByRole("alert"), path).toHaveCount(0);
       await expect(page.getByRole("heading", { name: "Page not found" }), path).toHaveCount(0);
     }
-    const urls = await page.evaluate(() => performance.getEntriesByType("resource").map(({ name }) => name));
-    const calls = urls.filter((url) => url.startsWith(`${endpoint}/api/`)).map((url) => url.slice(endpoint.length));
-    results.push({ path, milliseconds, calls: [...new Set(calls)] });
+    results[path] = milliseconds;
   }
   writeFileSync(job.output, JSON.stringify(results));
 });

@@ -14,7 +14,7 @@ from pathlib import Path
 from . import counts, machine, network, programs, training, valgrind
 from .catalog import GIB, product
 from .errors import BenchmarkError
-from .loads import keys
+from .loads import console, keys
 from .options import FULL_ROUNDS_MIN, is_full, parse, plan
 from .processes import STOP_SIGNALS
 from .recorder import Recorder
@@ -26,6 +26,7 @@ from .testbed import Installation, Testbed
 
 # TestDFSIO and TeraSort store 4.2 GiB, and the stores refuse writes to a disk that is almost full.
 DATA_BYTES, RESERVE_BYTES = 5 * GIB, 3 * GIB
+BLOCKS_DATA_BYTES = 16 * GIB  # The optional parts `datanode` and `repair` store this much.
 
 
 def _install(options: Namespace, products: set[str], needs_hadoop: bool) -> Installation:
@@ -70,12 +71,15 @@ def _measure(options: Namespace, installation: Installation, work: Callable[[Tes
 
 def _run(options: Namespace) -> int:
     load_prices(options.prices)  # A mistake should show before the builds.
-    machine.check_space(options.data, DATA_BYTES * options.scale + RESERVE_BYTES)
+    data_bytes = BLOCKS_DATA_BYTES if {"datanode", "repair"} & set(options.only) else DATA_BYTES
+    machine.check_space(options.data, data_bytes * options.scale + RESERVE_BYTES)
     parts = plan(options.only, options.systems, has_hosts=True)
     if not parts:
         raise BenchmarkError("none of the parts in --only runs one of the systems in --systems")
     products = {product(system) for systems in parts.values() for system in systems}
     installation = _install(options, products, needs_hadoop="filesystem" in parts or "jobs" in parts)
+    if "console" in parts:
+        console.prepare()
     obstacle = network.isolate()  # This comes after the downloads, because the namespace has no route.
 
     def work(testbed: Testbed, results: Results, file: Path) -> None:

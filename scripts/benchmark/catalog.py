@@ -85,3 +85,8 @@ PARTS = {
     "filesystem": Part(("o3", "baseline", "hdfs"), (*FILESYSTEM, *map(one_client, FILESYSTEM))),
     "jobs": Part(("o3", "o3-remote", "o3-ec", "hdfs"), JOBS),
 }
+# Only `--only` selects these. Each names its workloads `PART: WORK` as it runs, and fails as a whole.
+OPTIONAL_PARTS = {
+    name: Part(("o3",), (name,)) for name in ("requests", "om", "datanode", "repair", "backup", "console", "profile")
+}
+ALL_PARTS = PARTS | OPTIONAL_PARTS

@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
-from .catalog import PARTS, SYSTEMS, product
+from .catalog import ALL_PARTS, OPTIONAL_PARTS, PARTS, SYSTEMS, product
 from .programs import DEFAULT_BASELINE
 from .report.cost import DEFAULT_PRICES
 
@@ -76,7 +76,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         add("--scale", type=_positive(float), default=1.0, metavar="FACTOR", help="Multiply sizes and durations")
 
     add = run.add_argument
-    add("--only", type=_names(PARTS), default=list(PARTS), metavar="PARTS", help=f"Run some of {','.join(PARTS)}")
+    only = f"Run some of {','.join(PARTS)}, or of the optional {','.join(OPTIONAL_PARTS)}"
+    add("--only", type=_names(ALL_PARTS), default=list(PARTS), metavar="PARTS", help=only)
     add("--systems", type=_names(PRODUCTS), default=PRODUCTS, metavar="NAMES", help=f"Run some of {','.join(PRODUCTS)}")
     add("--rounds", type=_positive(int), default=ROUNDS, metavar="COUNT", help="Run this many rounds [%(default)s]")
     time_limit = "Leave out parts of later rounds that would end after this time [%(default)s]"
@@ -101,7 +102,7 @@ def plan(parts: Collection[str], products: Collection[str], has_hosts: bool) -> 
     """Returns the systems of each part that the options select. Remote datanodes need test hosts."""
     selected = {
         name: [s for s in part.systems if product(s) in products and (has_hosts or not s.endswith("-remote"))]
-        for name, part in PARTS.items()
+        for name, part in ALL_PARTS.items()
         if name in parts
     }
     return {name: systems for name, systems in selected.items() if systems}

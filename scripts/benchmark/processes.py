@@ -27,12 +27,18 @@ def last_line(text: str) -> str:
     return (text.strip() or "no output").splitlines()[-1][:300]
 
 
-def run(command: Command, variables: Mapping[str, str] | None = None, stdin: str = "", timeout: float = 60) -> str:
+def run(
+    command: Command,
+    variables: Mapping[str, str] | None = None,
+    stdin: str = "",
+    timeout: float = 60,
+    cwd: Path | None = None,
+) -> str:
     """Runs a command and returns its output."""
     name = " ".join([Path(command[0]).name, *map(str, command[1:2])])
     try:
         done = subprocess.run(
-            command, env=environment(variables), input=stdin, capture_output=True, text=True, timeout=timeout
+            command, cwd=cwd, env=environment(variables), input=stdin, capture_output=True, text=True, timeout=timeout
         )
     except subprocess.TimeoutExpired as error:
         raise BenchmarkError(f"`{name}` did not finish within {timeout:.0f} s") from error

@@ -3,12 +3,15 @@
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
-from .catalog import PARTS, S3_LARGE, S3_SMALL, one_client
+from .catalog import ALL_PARTS, OPTIONAL_PARTS, S3_LARGE, S3_SMALL, one_client
+from .loads import console, datanode, om, profile, requests
 from .loads.s3 import Load, S3Client
 from .loads.security import side_by_side
+from .loads.turn import Turn
+from .machine import scratch
 from .processes import resident_bytes
 from .recorder import Recorder
 from .results import Results, Sample
@@ -79,6 +82,21 @@ TURNS: dict[str, Callable[[Testbed, Recorder, str], None]] = {
     "filesystem": _filesystem,
     "jobs": _jobs,
 }
+OPTIONAL_LOADS = {
+    "requests": requests.run,
+    "om": om.operations,
+    "datanode": datanode.blocks,
+    "repair": datanode.repair,
+    "backup": om.backup,
+    "console": console.run,
+    "profile": profile.run,
+}
+
+
+def _optional(testbed: Testbed, recorder: Recorder, system: str, part: str) -> None:
+    with scratch(testbed.directory, part) as directory:
+        with closing(Turn(testbed.installation.programs[system], directory, testbed.scale)) as turn:
+            recorder.add(system, ((f"{part}: {work}", sample) for work, sample in OPTIONAL_LOADS[part](turn)))
 
 
 def turn_order(systems: Sequence[str], number: int) -> list[str]:
@@ -88,14 +106,17 @@ def turn_order(systems: Sequence[str], number: int) -> list[str]:
 
 
 def _run_part(testbed: Testbed, recorder: Recorder, part: str, systems: Sequence[str]) -> None:
-    workloads = PARTS[part].workloads
+    workloads = ALL_PARTS[part].workloads
     if part == "secure":
         with recorder.expecting(systems, workloads):
             _secure(testbed, recorder, systems)
         return
     for system in turn_order(systems, recorder.round):
         with recorder.expecting([system], workloads):
-            TURNS[part](testbed, recorder, system)
+            if part in OPTIONAL_PARTS:
+                _optional(testbed, recorder, system, part)
+            else:
+                TURNS[part](testbed, recorder, system)
 
 
 def run_rounds(

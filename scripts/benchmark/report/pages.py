@@ -7,7 +7,7 @@ from ..errors import BenchmarkError
 from ..results import Results
 from .charts import charts, draw
 from .cost import Prices
-from .tables import regions
+from .tables import optional_loads, regions
 
 SAVED_RESULTS = {"run": "docs/benchmarks.json", "tpcds": "docs/benchmarks-tpcds.json"}
 SUMMARY = ("benchmark-summary.svg", "O3's speed and CPU efficiency as multiples of the best peer's")
@@ -58,7 +58,7 @@ def publish(results: Results, prices: Prices, root: Path) -> None:
 def standalone(results: Results, prices: Prices) -> str:
     """Returns the regions as one text, without the rows and tables for which nothing was measured."""
     sections = []
-    for name, contents in regions(results, prices).items():
+    for name, contents in (regions(results, prices) | {"optional": optional_loads(results)}).items():
         blocks = [block for block in map(_measured_rows, contents.split("\n\n")) if block]
         if name == "run" or name != "headlines" and any(block.startswith("|") for block in blocks):
             sections += [f"## {name}", *blocks]

@@ -34,9 +34,11 @@ def _program(results: Results, name: str) -> str:
     if name not in results.builds:
         return f"{system_name(results, name)} {results.versions[name]}"
     # The docs name versions only. The saved results have the commits.
-    commit = "" if results.full else f" at commit {results.versions[name]}"
+    words = [results.releases[name]] if name in results.releases else []
+    if not (words and results.full):
+        words.append(f"at commit {results.versions[name]}")
     role = " as the baseline" * (name == "baseline")
-    return f"a {results.builds[name]} of O3 {results.releases[name]}{commit}{role}"
+    return f"a {results.builds[name]} of O3 {' '.join(words)}{role}"
 
 
 def _run(results: Results) -> str:
@@ -114,6 +116,25 @@ def _secure(results: Results) -> str:
         overhead = results.paired_ratio(workload, "o3-secure", "o3-tcp", cpu)
         rows.append([WORKLOADS[workload].label, *cells, number(overhead)])
     return table(["Server CPU", "Insecure", "Secure", "Secure ÷ insecure"], rows)
+
+
+def optional_loads(results: Results) -> str:
+    """Returns the table of the optional parts. A cell is empty if its load does not measure that quantity."""
+    columns: dict[str, Metric] = {
+        "Time (s)": lambda sample: sample.seconds,
+        "Rate (1/s)": lambda sample: rate(sample) * (sample.operations > 1),
+        "MiB/s": lambda sample: sample.bytes / MIB / sample.seconds,
+        "CPU each (ms)": lambda sample: cpu(sample) * 1000,
+        "p50 (ms)": lambda sample: sample.p50_ms,
+        "p99 (ms)": lambda sample: sample.p99_ms,
+        "Memory (MiB)": lambda sample: memory(sample) / MIB,
+        "Disk (MiB)": lambda sample: sample.disk_bytes / MIB,
+        "Disk per byte": lambda sample: sample.bytes and sample.disk_bytes / sample.bytes,
+    }
+    names = dict.fromkeys(record.workload for record in results.records if ": " in record.workload)
+    figures = {name: [results.median(name, "o3", metric) for metric in columns.values()] for name in names}
+    rows = [[name, *(number(figure) if figure else "" for figure in row)] for name, row in figures.items()]
+    return table(["Work", *columns], rows)
 
 
 def _headlines(results: Results) -> str:

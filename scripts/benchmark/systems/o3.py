@@ -26,7 +26,7 @@ def start(
     file = directory / "data/cluster.env"
     wait_for("O3 to start", file.exists, [server], timeout=180 if wrapper else 60)
     variables = dict(word.split("=", 1) for word in shlex.split(file.read_text()) if "=" in word)
-    return Cluster(directory, sorted(set(_roles(variables).values())), variables)
+    return Cluster(directory, sorted(set(roles(variables).values())), variables)
 
 
 def stop(program: Path, cluster: Cluster) -> None:
@@ -35,7 +35,8 @@ def stop(program: Path, cluster: Cluster) -> None:
     wait_for("O3 to stop", lambda: all(session_of(pid) is None for pid in cluster.pids))
 
 
-def _roles(variables: dict[str, str]) -> dict[str, int]:
+def roles(variables: dict[str, str]) -> dict[str, int]:
+    """Returns the process of each role."""
     return {role: int(pid) for role, pid in (entry.split("=") for entry in variables["OZONE_PIDS"].split())}
 
 
@@ -54,17 +55,17 @@ def start_remote(stack: ExitStack, directory: Path, program: Path, flags: Sequen
     # O3 listens on addresses other than loopback only if its connections authenticate.
     reachable = ["--set=security.enabled=true", f"--set=scm.rpc_bind={LOCAL_ADDRESS}:0"]
     cluster = start(stack, directory, program, ["--processes", *reachable, *flags])
-    roles, datanodes = _roles(cluster.variables), []
-    for role in [role for role in roles if role.startswith("dn")]:
-        words = Path(f"/proc/{roles[role]}/cmdline").read_text().split("\0")[:-1]
+    pids, datanodes = roles(cluster.variables), []
+    for role in [role for role in pids if role.startswith("dn")]:
+        words = Path(f"/proc/{pids[role]}/cmdline").read_text().split("\0")[:-1]
         words = [word.replace("bind=127.0.0.1:", f"bind={REMOTE_ADDRESS}:") for word in words]
         # The datanode keeps the variables that `ozone dev` gave it, such as its number of threads.
-        entries = (entry.partition("=") for entry in Path(f"/proc/{roles[role]}/environ").read_text().split("\0")[:-1])
+        entries = (entry.partition("=") for entry in Path(f"/proc/{pids[role]}/environ").read_text().split("\0")[:-1])
         variables = {name: value for name, _, value in entries}
-        _terminate(roles[role])
+        _terminate(pids[role])
         command = [*host.prefix, *words, "--set", f"datanode.host={REMOTE_ADDRESS}"]
         datanodes.append(stack.enter_context(Server(command, directory / f"{role}.log", variables)))
-        roles[role] = datanodes[-1].pid
+        pids[role] = datanodes[-1].pid
 
     def have_registered() -> bool:
         variables = cluster.variables | {"OZONE_SECRET_FILE": f"{directory}/data/cluster.secret"}
@@ -72,7 +73,7 @@ def start_remote(stack: ExitStack, directory: Path, program: Path, flags: Sequen
         return [node["hostName"] for node in json.loads(listing)] == [REMOTE_ADDRESS] * len(datanodes)
 
     wait_for("the datanodes on the other host", have_registered, datanodes, timeout=20)
-    return Cluster(directory, list(roles.values()), cluster.variables)
+    return Cluster(directory, list(pids.values()), cluster.variables)
 
 
 def _terminate(pid: int) -> None:

@@ -106,6 +106,11 @@ class RenderingTest(unittest.TestCase):
         self.assertNotRegex(pages.standalone(results, Prices()), "1111111|2222222")
         self.assertIn("O3 0.2.0 at commit 1111111", pages.standalone(replace(results, full=False), Prices()))
 
+    def test_an_optional_load_prints_the_medians_of_its_quantities(self) -> None:
+        records = [record("om: stat", "o3", per_second, round=n) for n, per_second in enumerate((100, 500, 900), 1)]
+        row = "| om: stat | 2.00 | 500 | 512 | 0.100 | 1.00 | 9.00 |  |  |  |"
+        self.assertIn(row, pages.standalone(results_of(*records), Prices()))
+
     def test_the_published_tables_follow_from_the_published_results(self) -> None:
         for file in sorted(ROOT.glob("docs/benchmarks*.json")):
             for path, text in pages.updated_pages(load(file), load_prices(DEFAULT_PRICES), ROOT).items():

@@ -12,12 +12,14 @@ from pathlib import Path
 
 from .. import counts, programs, valgrind
 from ..answers import difference
+from ..catalog import OPTIONAL_PARTS, PARTS
 from ..errors import BenchmarkError
 from ..loads.keys import memory_limit
+from ..loads.profile import owner
 from ..machine import check_space, file_sizes, growth
 from ..options import is_full, parse, plan
 from ..processes import Server, run, session_of, wait_for
-from ..rounds import turn_order
+from ..rounds import OPTIONAL_LOADS, turn_order
 
 
 class SelectionTest(unittest.TestCase):
@@ -27,6 +29,12 @@ class SelectionTest(unittest.TestCase):
         for words in ("--only s3", "--systems o3", "--rounds 1", "--scale 0.5", "tpcds --queries 3", "tpcds --scale 2"):
             self.assertFalse(is_full(parse(words.split())), words)
         self.assertFalse(is_full(parse(["keys", "--cgroup=x"])))
+
+    def test_optional_parts_run_only_on_request_and_never_change_the_docs(self) -> None:
+        self.assertEqual(set(OPTIONAL_LOADS), set(OPTIONAL_PARTS))
+        self.assertEqual(set(plan(parse([]).only, ["o3"], has_hosts=True)), set(PARTS))
+        self.assertEqual(plan(parse(["--only=om"]).only, ["o3", "minio"], has_hosts=True), {"om": ["o3"]})
+        self.assertFalse(is_full(parse([f"--only={','.join(PARTS)},om"])))
 
     def test_a_cgroup_must_limit_memory(self) -> None:
         with tempfile.TemporaryDirectory() as name:
@@ -119,6 +127,17 @@ class ChecksTest(unittest.TestCase):
         others = "fn=write\n0 30 3 1\nfn=clock_gettime@@GLIBC_2.17\n0 70 7\ntotals: 600 10 1\n"
         profile = f"events: Ir sysCount sysTime\n{main}{others}"
         self.assertEqual(valgrind.parse_dump(profile), {"instructions": 600, "system calls": 3})
+
+    def test_a_stack_belongs_to_telemetry_or_else_to_its_innermost_own_code(self) -> None:
+        library = "alloc /rustc/1/library/alloc/src/vec.rs\nget /cargo/registry/src/x/http-1.0/src/map.rs\n"
+        own = "check /o3/libs/iam/src/acl.rs\nput /o3/s3-gateway/src/op/put.rs\n"
+        cases = {
+            library: "runtime and libraries",
+            library + own: "`iam/src/acl.rs`",
+            own + "write /o3/om/src/audit.rs\n": "audit",
+            "memcpy \n<ozone_om::core::View>::get \n": "`ozone_om::core`",
+        }
+        self.assertEqual({stack: owner(stack) for stack in cases}, cases)
 
     def test_background_work_does_not_count_toward_requests(self) -> None:
         def period(count: float, seconds: float) -> tuple[dict[str, float], float]:
