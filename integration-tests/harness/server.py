@@ -93,15 +93,15 @@ def form_cluster(hosts: Sequence[Server], managers: int) -> Cluster:
     """Starts a new cluster whose first hosts are the managers. Does not wait until it is ready."""
     first, others = hosts[0], hosts[managers:]
     names = ",".join(host.name if host.machine else host.address for host in hosts[:managers])
-    join = join_command(first.run(f"init --managers {names}"))
+    founded = first.run(f"init --managers {names}")
     first.start()
     for host in hosts[1:managers]:
-        host.run(join)
+        host.run(join_command(founded))
         host.start()
     if others:
         first.wait_until_live("scm")
-        join = join_command(first.run(f"admin token create --role host --uses {len(others)}"))
-    for host in others:
-        host.run(join)
-        host.start()
+        join = first.run(f"admin token create --role host --uses {len(others)}")
+        for host in others:
+            host.run(join_command(join))
+            host.start()
     return Cluster(hosts, managers)

@@ -17,13 +17,13 @@ from harness.wait import wait_for
 GRANT_TTL = 60
 SETTINGS = {
     "OZONE__SCM__HEARTBEAT": "200ms",
-    "OZONE__SCM__STALE_AFTER": "3s",
-    "OZONE__SCM__DEAD_AFTER": "10s",
     "OZONE__SCM__PACK_AFTER": "0s",
     "OZONE__OM__GRANT_TTL": f"{GRANT_TTL}s",
     "OZONE__OM__READ_TOKEN_TTL": "1s",
     "OZONE__OM__LOCATION_CACHE_TTL": "1s",
 }
+# With these timers, a busy machine can make a running datanode look STALE, so only the soak uses them.
+FAILURE_TIMERS = {"OZONE__SCM__STALE_AFTER": "3s", "OZONE__SCM__DEAD_AFTER": "10s"}
 ROLES = ("scm,om,datanode,s3g", "scm,om,datanode", "scm,om,datanode", "datanode")
 CODE = "xor-2-1-1024k"
 # Each kind of object has a bucket, with this replication, object size and number of objects per set.
@@ -33,10 +33,10 @@ KINDS = {"replicated": ("THREE", 50_000, 4), "sharded": (CODE, 2_500_000, 1), "p
 class Model:
     """The objects whose writes were acknowledged, and the cluster that must have them."""
 
-    def __init__(self, hosts: list[Server]) -> None:
+    def __init__(self, hosts: list[Server], timers: dict[str, str] = FAILURE_TIMERS) -> None:
         """Starts a cluster with three managers among its hosts."""
         for host, roles in zip(hosts, ROLES, strict=False):
-            host.variables |= SETTINGS | {"OZONE__CLUSTER__ROLES": roles}
+            host.variables |= SETTINGS | timers | {"OZONE__CLUSTER__ROLES": roles}
         form_cluster(hosts, managers=3).wait_until_healthy()
         self.hosts, self.first, self.s3 = hosts, hosts[0], hosts[0].s3()
         self.buckets = {bucket: Objects(self.s3, bucket) for bucket in KINDS}
@@ -136,7 +136,7 @@ def wait_for_marks(host: Server) -> None:
 
 def test_lost_quorum_is_recovered_from_one_member(servers):
     """One member survives with an older state, one has lost its disk, and one returns with the abandoned state."""
-    model = Model(servers(3))
+    model = Model(servers(3), timers={})
     first, wiped, returning = model.hosts
     model.write("early", 1)
     first.fails("recover om --yes", "`ozone server` is running")
