@@ -1,58 +1,92 @@
-//! Checks that this build keeps the interfaces of release d36e603, which `testdata/d36e603` lists.
+//! Checks that this build keeps the interfaces of every release, which `testdata` lists.
+//!
+//! `scripts/record-release.sh` compiles this module with the source of a release, to write the lists of that release.
+
+mod lists;
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
-use std::path::Path;
-use std::process::ExitCode;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, CommandFactory};
 use ozone_common::config::{ALIASES, Alias, Sources, load, parse};
-use ozone_common::{Error, ErrorCode};
 use ozone_server::Settings;
 
-use crate::{Cli, ShellCli, exit, repository};
+use crate::{Cli, repository};
 
-/// Checks that `exists` returns true for every line of a list.
-fn check(list: &str, mut exists: impl FnMut(&str) -> bool) {
-    let text = repository::read(format!("cli/testdata/d36e603/{list}"));
-    assert!(!text.is_empty(), "{list} is empty");
-    let missing: Vec<&str> = text.lines().filter(|line| !exists(line)).collect();
-    assert!(missing.is_empty(), "this build breaks these entries of {list}:\n{}", missing.join("\n"));
+/// The lists that were not recorded for release 0.1.0.
+const UNRECORDED: [&str; 2] = ["cli/testdata/d36e603/flag-defaults.txt", "cli/testdata/d36e603/setting-defaults.txt"];
+
+/// Checks that `exists` returns true for every line of a list, in each release and in `current`, which is the list of
+/// this build. Writes `current` into the directory `OZONE_RECORD` if that variable is set.
+#[expect(clippy::disallowed_methods, reason = "the files belong to the repository")]
+fn check(list: &str, current: &[String], mut exists: impl FnMut(&str) -> bool) {
+    let current: String = current.iter().map(|line| format!("{line}\n")).collect();
+    if let Some(directory) = std::env::var_os("OZONE_RECORD") {
+        std::fs::write(Path::new(&directory).join(list), &current).unwrap();
+    }
+    let files = repository::files("cli/testdata", ".txt");
+    let paths: BTreeSet<PathBuf> = files.iter().map(|file| file.with_file_name(list)).collect();
+    assert!(!paths.is_empty(), "cli/testdata has no release");
+    let names = paths.iter().map(|path| path.to_str().unwrap()).filter(|name| !UNRECORDED.contains(name));
+    for (name, text) in names.map(|name| (name, repository::read(name))).chain([("its own list", current)]) {
+        assert!(!text.is_empty(), "{name} is empty");
+        let missing: Vec<&str> = text.lines().filter(|line| !exists(line)).collect();
+        assert!(missing.is_empty(), "this build breaks these entries of {name}:\n{}", missing.join("\n"));
+    }
+}
+
+/// Checks a list whose lines must stay exactly as they are.
+fn check_unchanged(list: &str, current: &[String]) {
+    let lines: BTreeSet<&str> = current.iter().map(String::as_str).collect();
+    check(list, current, |line| lines.contains(line));
 }
 
 #[test]
 fn commands_and_flags_still_exist() {
-    let mut programs = [Cli::command(), ShellCli::command()];
-    programs.iter_mut().for_each(Command::build);
-    check("commands.txt", |line| {
+    let programs = lists::programs();
+    check("commands.txt", &lists::commands(&programs), |line| {
         let (path, arguments) = line.split_once(':').unwrap();
-        let mut words = path.split(' ');
-        let program = words.next().unwrap();
-        let program = programs.iter().find(|command| command.get_name() == program).unwrap();
-        let command = words.try_fold(program, |parent, names| {
-            parent.get_subcommands().find(|command| {
-                let spellings: Vec<&str> = command.get_all_aliases().chain([command.get_name()]).collect();
-                names.split('|').all(|name| spellings.contains(&name))
-            })
-        });
-        command.is_some_and(|command| {
+        find_command(&programs, path).is_some_and(|command| {
             arguments.split_whitespace().all(|entry| command.get_arguments().any(|argument| accepts(argument, entry)))
         })
     });
 }
 
+#[test]
+fn flags_keep_their_defaults() {
+    let programs = lists::programs();
+    check("flag-defaults.txt", &lists::flag_defaults(&programs), |line| {
+        let (path, flag) = line.split_once(": ").unwrap();
+        let (name, default) = flag.split_once(" = ").unwrap();
+        let mut arguments = find_command(&programs, path).into_iter().flat_map(Command::get_arguments);
+        arguments.any(|argument| {
+            lists::spellings(argument).iter().any(|spelling| spelling == name)
+                && lists::flag_default(argument).is_some_and(|actual| actual == default)
+        })
+    });
+}
+
+/// Returns the command that has every spelling of each word of `path`.
+fn find_command<'a>(programs: &'a [Command], path: &str) -> Option<&'a Command> {
+    let mut words = path.split(' ');
+    let program = words.next().unwrap();
+    words.try_fold(programs.iter().find(|command| command.get_name() == program)?, |parent, names| {
+        parent.get_subcommands().find(|command| {
+            let spellings: Vec<&str> = command.get_all_aliases().chain([command.get_name()]).collect();
+            names.split('|').all(|name| spellings.contains(&name))
+        })
+    })
+}
+
 /// Returns whether `argument` accepts every spelling, value and variable of an entry of `commands.txt`.
 fn accepts(argument: &Arg, entry: &str) -> bool {
+    let (entry, is_global) = entry.strip_prefix('*').map_or((entry, false), |entry| (entry, true));
     let (entry, variable) = entry.split_once('@').map_or((entry, None), |(entry, name)| (entry, Some(name)));
     let (names, values) = entry.split_once('=').map_or((entry, None), |(names, values)| (names, Some(values)));
-    let longs = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
-    let shorts = argument.get_short().into_iter().chain(argument.get_all_short_aliases().unwrap_or_default());
-    let spellings: BTreeSet<String> = (longs.map(|long| format!("--{long}")))
-        .chain(shorts.map(|short| format!("-{short}")))
-        .chain(argument.get_index().map(|index| format!("#{index}")))
-        .collect();
-    let possible = argument.get_possible_values();
-    names.split('|').all(|name| spellings.contains(name))
+    let (spellings, possible) = (lists::spellings(argument), argument.get_possible_values());
+    names.split('|').all(|name| spellings.iter().any(|spelling| spelling == name))
+        && (argument.is_global_set() || !is_global)
         && argument.get_action().takes_values() == values.is_some()
         && values.unwrap_or("").split_terminator(',').all(|value| possible.iter().any(|one| one.matches(value, false)))
         && variable.is_none_or(|name| argument.get_env().is_some_and(|actual| actual == name))
@@ -60,13 +94,23 @@ fn accepts(argument: &Arg, entry: &str) -> bool {
 
 #[test]
 fn settings_are_still_accepted_in_files_variables_and_flags() {
-    check("settings.txt", |line| {
+    check("settings.txt", &lists::settings(), |line| {
         let (name, value) = line.split_once(" = ").unwrap();
         let value = value.trim_matches('"').to_owned();
         let variables = Sources { env: vec![(variable_name(name), value.clone())], ..Sources::default() };
         let flags = Sources { flags: vec![(name.to_owned(), value)], ..Sources::default() };
         let from_file: Settings = parse(Path::new(name), line).unwrap();
         [variables, flags].iter().all(|sources| load::<Settings>(sources).unwrap() == from_file)
+    });
+}
+
+#[test]
+fn settings_keep_their_defaults() {
+    let defaults = lists::default_values();
+    let is_unset = |name: &str| defaults.iter().all(|(other, value)| other != name || value.is_null());
+    check("setting-defaults.txt", &lists::setting_defaults(), |line| match line.strip_suffix(" is not set") {
+        Some(name) => is_unset(name),
+        None => parse::<Settings>(Path::new(line), line).unwrap() == Settings::default(),
     });
 }
 
@@ -121,129 +165,43 @@ fn errors_about_old_setting_names_give_the_line_and_the_new_name() {
 
 #[test]
 fn metrics_keep_their_names_types_and_labels() {
-    let metrics = repository::metrics();
+    let metrics = Vec::from_iter(repository::metrics());
     let current: Vec<BTreeSet<&str>> = metrics.iter().map(|metric| metric.split(' ').collect()).collect();
-    check("metrics.txt", |line| current.iter().any(|metric| line.split(' ').all(|word| metric.contains(word))));
+    check("metrics.txt", &metrics, |line| {
+        current.iter().any(|metric| line.split(' ').all(|word| metric.contains(word)))
+    });
 }
 
 /// The types may be renamed or moved, so this test looks for any type that has all fields of the old one.
 #[test]
 fn json_objects_keep_their_fields() {
-    let sources = ["cli/src", "tools/bench/src"].map(repository::production_sources).concat();
-    let objects: Vec<BTreeSet<String>> = sources.iter().flat_map(|source| serialized_fields(source)).collect();
-    check("json-fields.txt", |line| {
+    let (sources, current) = (lists::json_sources(), lists::json_fields());
+    let types =
+        current.iter().map(|line| line.split_once(": ").unwrap()).filter(|(name, _)| !name.ends_with(" literal"));
+    let objects: Vec<BTreeSet<&str>> = types.map(|(_, fields)| fields.split(' ').collect()).collect();
+    check("json-fields.txt", &current, |line| {
         let (origin, fields) = line.split_once(": ").unwrap();
         if origin.ends_with(" literal") {
             // These objects are built from string literals, without a type.
-            sources.iter().any(|source| fields.split(' ').all(|field| source.contains(&format!("\"{field}\""))))
+            sources.iter().any(|(_, source)| fields.split(' ').all(|field| source.contains(&format!("\"{field}\""))))
         } else {
             objects.iter().any(|object| fields.split(' ').all(|field| object.contains(field)))
         }
     });
 }
 
-/// Returns the JSON field names of each top-level type in `source` that derives `Serialize`. It relies on rustfmt's
-/// layout.
-fn serialized_fields(source: &str) -> Vec<BTreeSet<String>> {
-    let mut objects = Vec::new();
-    let mut lines = source.lines();
-    while lines.any(|line| line.starts_with("#[derive(") && line.contains("Serialize")) {
-        let (mut fields, mut is_camel_case, mut attributes) = (BTreeSet::new(), false, String::new());
-        for line in lines.by_ref().take_while(|line| *line != "}") {
-            let Some(line) = line.strip_prefix("    ") else {
-                is_camel_case |= line.contains("rename_all = \"camelCase\"");
-                continue;
-            };
-            if line.starts_with("#[") {
-                attributes.push_str(line);
-            } else if let Some((declaration, _)) = line.split_once(": ").filter(|_| !line.starts_with("//")) {
-                let name = declaration.rsplit([' ', '#']).next().unwrap();
-                let attributes = std::mem::take(&mut attributes);
-                if let Some((_, renamed)) = attributes.split_once("rename = \"") {
-                    fields.insert(renamed.split('"').next().unwrap().to_owned());
-                } else if !attributes.contains("flatten") && !attributes.contains("(skip)") {
-                    fields.insert(if is_camel_case { camel_case(name) } else { name.to_owned() });
-                }
-            }
-        }
-        objects.push(fields);
-    }
-    objects
-}
-
-fn camel_case(name: &str) -> String {
-    let mut words = name.split('_');
-    let first = words.next().unwrap().to_owned();
-    words.fold(first, |text, word| format!("{text}{}{}", word[..1].to_uppercase(), &word[1..]))
-}
-
 #[test]
 fn failures_keep_their_exit_codes() {
-    check("exit-codes.txt", |line| {
-        let (failure, expected) = line.split_once(' ').unwrap();
-        let error: anyhow::Error = match failure {
-            "other" => anyhow::anyhow!("example"),
-            "usage" => exit::Usage("example".into()).into(),
-            "interrupted" => exit::Interrupted.into(),
-            "broken-pipe" => io::Error::from(io::ErrorKind::BrokenPipe).into(),
-            name => match ErrorCode::ALL.iter().find(|code| code.name() == name) {
-                Some(code) => Error::new(*code, "example").into(),
-                None => return false,
-            },
-        };
-        exit::report("ozone", &error) == ExitCode::from(expected.parse::<u8>().unwrap())
-    });
+    check_unchanged("exit-codes.txt", &lists::exit_codes());
     assert_eq!(Cli::command().try_get_matches_from(["ozone", "--no-such-flag"]).unwrap_err().exit_code(), 2);
 }
 
 #[test]
 fn packages_and_programs_keep_their_names() {
-    let mut current = BTreeSet::new();
-    for manifest in repository::files("", "Cargo.toml") {
-        let mut section = "";
-        for line in repository::read(manifest).lines() {
-            if line.starts_with('[') {
-                section = line.trim_matches(['[', ']']);
-            } else if let Some(name) = line.strip_prefix("name = ") {
-                current.insert(format!("{section} {}", name.trim_matches('"')));
-            }
-        }
-    }
-    check("packages.txt", |line| current.contains(line));
+    check_unchanged("packages.txt", &lists::packages());
 }
 
 #[test]
 fn grpc_methods_and_messages_keep_their_names_and_numbers() {
-    let files = repository::files("proto", ".proto");
-    let mut compiler = protox::Compiler::new([repository::root().join("proto")]).unwrap();
-    compiler.open_files(files.iter().map(|file| file.strip_prefix("proto").unwrap())).unwrap();
-    let descriptors = compiler.descriptor_pool();
-    let mut current = BTreeSet::new();
-    let stream = |is_stream| if is_stream { "stream " } else { "" };
-    for service in descriptors.services() {
-        for method in service.methods() {
-            let input = format!("{}{}", stream(method.is_client_streaming()), method.input().full_name());
-            let output = format!("{}{}", stream(method.is_server_streaming()), method.output().full_name());
-            current.insert(format!("rpc {}/{}({input}) returns ({output})", service.full_name(), method.name()));
-        }
-    }
-    for message in descriptors.all_messages() {
-        let name = message.full_name();
-        current.insert(format!("message {name}"));
-        for field in message.fields() {
-            let label = match field.containing_oneof() {
-                _ if field.is_list() || field.is_map() => "repeated ".to_owned(),
-                _ if field.field_descriptor_proto().proto3_optional() => "optional ".to_owned(),
-                Some(oneof) => format!("oneof {} ", oneof.name()),
-                None => String::new(),
-            };
-            current.insert(format!("field {name} {label}{:?} {} = {}", field.kind(), field.name(), field.number()));
-        }
-    }
-    for enumeration in descriptors.all_enums() {
-        for value in enumeration.values() {
-            current.insert(format!("enum {} {} = {}", enumeration.full_name(), value.name(), value.number()));
-        }
-    }
-    check("protocol.txt", |line| current.contains(line));
+    check_unchanged("protocol.txt", &lists::protocol());
 }

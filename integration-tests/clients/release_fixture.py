@@ -1,24 +1,28 @@
 """Stores a small cluster with a released build, and checks that a later build serves it completely.
 
-    release_fixture.py make PROGRAM NAME   writes NAME.tar.xz and NAME.json; see integration-tests/fixtures/README.md
-    release_fixture.py unpack NAME DATA    unpacks it into the new directory DATA and writes its test keys
+    release_fixture.py make PROGRAM NAME   writes the files that integration-tests/fixtures/README.md lists
+    release_fixture.py unpack NAME DATA    unpacks NAME.tar.xz into the new directory DATA and writes its test keys
     release_fixture.py check NAME DATA     compares the running cluster with NAME.json
     release_fixture.py change NAME DATA    completes the open upload, writes and deletes
     release_fixture.py recheck NAME DATA   checks the results of `change`, and that nothing else changed
 
-All keys are throw-away test keys derived from the labels below. They protect nothing.
+All keys are throw-away test keys, derived from the labels below or generated for one fixture. They protect nothing.
 """
 
 import base64
 import datetime
 import hashlib
+import hmac
 import json
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -42,9 +46,13 @@ BUCKETS = {
 }
 SIZES = {"empty": 0, "tiny": 600, "small": 20_000, "medium": 300_000, "large": 3 * MIB + 17}
 SNAPSHOTS = {"plain": ["first", "second"], "tree": ["first"]}
+LAYOUT_2_SNAPSHOTS = {"posix": ["first"]}
 # The buckets that take new keys in `change`, and that lose the keys of SIZES under `data/`.
 WRITABLE = ["plain", "inline", "single", "coded", "tree"]
 OPEN_UPLOAD = {"Bucket": "plain", "Key": "upload/open"}
+# The lifetime of certificates and of the backup's pin. A node renews its certificate after a third of it.
+LIFETIME = "30000d"
+CERTIFICATES = "cluster.certificates"
 
 
 def test_key(label: str) -> bytes:
@@ -60,14 +68,21 @@ def content(name: str, size: int) -> bytes:
     return b"".join(blocks)[:size]
 
 
+def write_private(path: Path, text: str) -> None:
+    path.touch(0o600)
+    path.write_text(text)
+
+
 def write_keys(data: Path) -> None:
-    cluster, secret = test_key("cluster id")[:16].hex(), test_key("cluster secret").hex()
-    for name, text in {
-        "cluster.secret": f'version = 1\ncluster = "{cluster}"\nsecret = "{secret}"\n',
-        "kms.keys": f"fixture 1 {base64.b64encode(test_key('KMS')).decode()}\n",
-    }.items():
-        (data / name).touch(0o600)
-        (data / name).write_text(text)
+    write_private(data / "kms.keys", f"fixture 1 {base64.b64encode(test_key('KMS')).decode()}\n")
+    if (data / CERTIFICATES).exists():
+        # The ID is the start of an HKDF-SHA256; see docs/internals/formats/backup.md.
+        key = test_key("backup")
+        key_id = hmac.digest(hmac.digest(b"", key, "sha256"), b"ozone-backup 1 id\x01", "sha256")[:4]
+        write_private(data / "backup.key", f"o3backup-{key_id.hex()}-{key.hex()}\n")
+    else:
+        cluster, secret = test_key("cluster id")[:16].hex(), test_key("cluster secret").hex()
+        write_private(data / "cluster.secret", f'version = 1\ncluster = "{cluster}"\nsecret = "{secret}"\n')
 
 
 class Cluster:
@@ -77,25 +92,39 @@ class Cluster:
         lines = (data / "cluster.env").read_text().splitlines()
         self.environment = dict(shlex.split(line)[0].split("=", 1) for line in lines if "=" in line)
         # The harness passes its own copy of the admin's certificate, because the servers' user owns the original.
-        self.environment.pop("OZONE_CERTIFICATES", None)
-        self.program = program
+        if "OZONE_CERTIFICATES" in os.environ:
+            self.environment.pop("OZONE_CERTIFICATES", None)
+        self.program, self.data = program, data
         exports = self.ozone(f"s3 getsecret -u {USER} -e").splitlines()
         keys = dict(shlex.split(line)[-1].split("=", 1) for line in exports)
         self.secret_digest = hashlib.sha256(keys["AWS_SECRET_ACCESS_KEY"].encode()).hexdigest()
+        self.login = base64.b64encode(f"{keys['AWS_ACCESS_KEY_ID']}:{keys['AWS_SECRET_ACCESS_KEY']}".encode()).decode()
         self.s3 = boto3.client(
             "s3",
             endpoint_url=self.environment["OZONE_S3_ENDPOINT"],
             region_name="us-east-1",
             aws_access_key_id=keys["AWS_ACCESS_KEY_ID"],
             aws_secret_access_key=keys["AWS_SECRET_ACCESS_KEY"],
-            config=Config(s3={"addressing_style": "path"}),
+            config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
         )
 
-    def ozone(self, line: str) -> str:
+    def ozone(self, line: str, stdin: str = "") -> str:
         environment = os.environ | self.environment | {"OZONE_USER": USER}
-        done = subprocess.run([self.program, *line.split()], env=environment, capture_output=True, text=True)
-        assert done.returncode == 0, f"ozone {line}: {done.stderr}"
+        command = [self.program, *line.split()]
+        done = subprocess.run(command, env=environment, input=stdin, capture_output=True, text=True)
+        assert done.returncode == 0, f"ozone {line}: {done.stdout}{done.stderr}"
         return done.stdout
+
+    def json(self, line: str) -> Any:
+        return json.loads(self.ozone(f"{line} --json"))
+
+    def webhdfs(self, path: str, operation: str) -> Any:
+        endpoint = self.environment["OZONE_WEBHDFS_ENDPOINT"]
+        return get_json(f"{endpoint}/webhdfs/v1/.reserved/volumes{path}?op={operation}&user.name={USER}", {})
+
+    def admin_api(self, target: str) -> Any:
+        endpoint = self.environment["OZONE_CONSOLE_ENDPOINT"]
+        return get_json(f"{endpoint}/api/v1{target}", {"Authorization": f"Basic {self.login}"})
 
     def put(self, bucket: str, key: str, size: int, label: str = "", **arguments: Any) -> None:
         self.s3.put_object(Bucket=bucket, Key=key, Body=content(f"{bucket}/{key}{label}", size), **arguments)
@@ -115,7 +144,13 @@ class Cluster:
         return target | {"UploadId": self.s3.create_multipart_upload(**target)["UploadId"]}
 
     def containers(self) -> list[dict[str, Any]]:
-        return json.loads(self.ozone("admin container list -a --json"))
+        return self.json("admin container list -a")
+
+
+def get_json(url: str, headers: dict[str, str]) -> Any:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(urllib.request.Request(url, headers=headers)) as response:
+        return json.load(response)
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
@@ -126,10 +161,9 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 
 
 def fill(cluster: Cluster) -> None:
-    """Writes every kind of bucket and object."""
+    """Writes every kind of bucket and object that release 0.1.0 has."""
     s3 = cluster.s3
     s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
-    cluster.ozone("sh volume create /projects")
     for path, arguments in BUCKETS.items():
         cluster.ozone(f"sh bucket create /{path} {arguments}")
     cluster.ozone("sh bucket link /projects/tree /s3v/tree")
@@ -192,6 +226,67 @@ def fill(cluster: Cluster) -> None:
     cluster.upload_part(cluster.start_upload(**OPEN_UPLOAD), 1, 5 * MIB)
 
 
+def fill_layout_2(cluster: Cluster) -> None:
+    """Writes the data that needs the OM's layout version 2, or another feature of release 0.1.1."""
+
+    def append(path: str, size: int) -> None:
+        cluster.ozone(f"fs appendToFile - /projects/{path}", content(path, size).decode())
+
+    cluster.ozone("sh volume create /projects")
+    # The filesystem gateway creates its root bucket at the first request.
+    cluster.webhdfs("/projects", "GETFILESTATUS")
+    for bucket, arguments in {"posix": "", "secret": "--bucketkey fixture"}.items():
+        cluster.ozone(f"sh bucket create /projects/{bucket} -l FILE_SYSTEM_OPTIMIZED --inline never {arguments}")
+        cluster.ozone(f"sh bucket link /projects/{bucket} /s3v/{bucket}")
+    for line in (
+        "mkdir /projects/posix/shared",
+        "chown alice:staff /projects/posix/shared",
+        "chmod 1750 /projects/posix/shared",
+        "setfacl -m user:bob:r-x,default:group:audit:r-- /projects/posix/shared",
+        "setfattr -n user.color -v blue /projects/posix/shared",
+    ):
+        cluster.ozone(f"fs {line}")
+    # Each append to an encrypted file adds a segment.
+    for size in (200, 201):
+        append("posix/shared/log", size)
+        append("secret/log", size)
+    # The appends after the snapshot are merged with small blocks that the snapshot still needs.
+    cluster.ozone("sh snapshot create /projects/posix first")
+    for size in range(202, 210):
+        append("posix/shared/log", size)
+    assert len(cluster.json("sh key info /projects/posix/shared/log")["ozoneKeyLocations"]) < 8, "no blocks were merged"
+
+    cluster.ozone("sh bucket create /s3v/mixed -l OBJECT_STORE -r THREE --inline never")
+    rule = {
+        "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"},
+        "BlockedEncryptionTypes": {"EncryptionType": ["SSE-C"]},
+    }
+    cluster.ozone("sh key put -r ONE /s3v/mixed/single -", content("single", 5000).decode())
+    cluster.put("mixed", "rewritten", 20_000)
+    cluster.ozone("sh key rewrite -r rs-3-2-1024k /s3v/mixed/rewritten")
+    cluster.s3.put_bucket_encryption(Bucket="mixed", ServerSideEncryptionConfiguration={"Rules": [rule]})
+    cluster.ozone("sh key put /s3v/mixed/encrypted -", content("encrypted", 600).decode())
+
+
+def fill_certificates(cluster: Cluster) -> None:
+    """Adds an admin, a revoked ID and a join token, and rotates the keys that protect stored data."""
+    for name in (USER, "revoked"):
+        cluster.ozone(f"admin cert issue {name} {cluster.data}/{name}-admin")
+    cluster.ozone("admin cert revoke revoked --yes")
+    cluster.ozone("admin token create --role datanode")
+    cluster.ozone("admin key rotate object-encryption stored-secret --wait")
+    cluster.put("mixed", "rotated", 600)
+
+
+def back_up(cluster: Cluster, name: str) -> None:
+    """Makes a backup, and then deletes a key whose blocks only the backup's pin retains."""
+    cluster.put("mixed", "pinned", 600)
+    write_inventory(cluster, name)
+    Path(name).mkdir()
+    cluster.ozone(f"admin backup create {name} --key-file {cluster.data}/backup.key --pin-for {LIFETIME}")
+    cluster.s3.delete_object(Bucket="mixed", Key="pinned")
+
+
 def without_transport(response: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in response.items() if name not in ("ResponseMetadata", "Body")}
 
@@ -209,25 +304,55 @@ def inventory(cluster: Cluster) -> dict[str, Any]:
 
     found["buckets"] = [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
     for bucket in found["buckets"]:
-        info = json.loads(cluster.ozone(f"sh bucket info /s3v/{bucket} --json"))
-        found[f"usage {bucket}"] = info
-        prefixes = ["", *(f".snapshot/{name}/" for name in SNAPSHOTS.get(bucket, []))]
+        found[f"usage {bucket}"] = cluster.json(f"sh bucket info /s3v/{bucket}")
+        prefixes = ["", *(f".snapshot/{name}/" for name in (SNAPSHOTS | LAYOUT_2_SNAPSHOTS).get(bucket, []))]
         for prefix in prefixes:
             keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket, Prefix=prefix).get("Contents", [])]
             found[f"keys {bucket}/{prefix}"] = keys
             for key in keys:
                 describe(bucket, key)
-    for bucket in ("versions", "locked"):
-        listing = found[f"versions {bucket}"] = without_transport(s3.list_object_versions(Bucket=bucket))
-        for version in listing["Versions"]:
-            describe(bucket, version["Key"], VersionId=version["VersionId"])
-    for request in (s3.get_bucket_lifecycle_configuration, s3.get_bucket_tagging, s3.get_bucket_policy):
-        found[request.__name__] = without_transport(request(Bucket="plain"))
-    uploads = found["uploads"] = s3.list_multipart_uploads(Bucket="plain").get("Uploads", [])
-    found["uploads' parts"] = [s3.list_parts(**OPEN_UPLOAD, UploadId=one["UploadId"])["Parts"] for one in uploads]
-    found["snapshot diff"] = cluster.ozone("sh snapshot diff /s3v/plain first second")
-    found["open files"] = "open-file" in cluster.ozone("admin om list-open-files")
+    # The backup predates these buckets.
+    if "plain" in found["buckets"]:
+        for bucket in ("versions", "locked"):
+            listing = found[f"versions {bucket}"] = without_transport(s3.list_object_versions(Bucket=bucket))
+            for version in listing["Versions"]:
+                describe(bucket, version["Key"], VersionId=version["VersionId"])
+        for request in (s3.get_bucket_lifecycle_configuration, s3.get_bucket_tagging, s3.get_bucket_policy):
+            found[request.__name__] = without_transport(request(Bucket="plain"))
+        uploads = found["uploads"] = s3.list_multipart_uploads(Bucket="plain").get("Uploads", [])
+        found["uploads' parts"] = [s3.list_parts(**OPEN_UPLOAD, UploadId=one["UploadId"])["Parts"] for one in uploads]
+        found["snapshot diff"] = cluster.ozone("sh snapshot diff /s3v/plain first second")
+        found["open files"] = "open-file" in cluster.ozone("admin om list-open-files")
+    # The cluster of release 0.1.0 lacks this bucket.
+    if "posix" in found["buckets"]:
+        found |= inventory_of_layout_2(cluster)
+    if (cluster.data / f"{USER}-admin").exists():
+        found |= inventory_of_certificates(cluster)
     return json.loads(json.dumps(found, default=str))
+
+
+def inventory_of_layout_2(cluster: Cluster) -> dict[str, Any]:
+    found = {"encryption mixed": without_transport(cluster.s3.get_bucket_encryption(Bucket="mixed"))}
+    for path in ("posix/shared", "posix/shared/log", "secret/log"):
+        for operation in ("GETFILESTATUS", "GETACLSTATUS", "GETXATTRS"):
+            found[f"{operation} {path}"] = cluster.webhdfs(f"/projects/{path}", operation)
+    for key in ("single", "rewritten"):
+        found[f"replication mixed/{key}"] = cluster.json(f"sh key info /s3v/mixed/{key}")["replicationConfig"]
+    found["statistics posix"] = cluster.admin_api("/usage?volume=projects&bucket=posix")
+    return found
+
+
+def inventory_of_certificates(cluster: Cluster) -> dict[str, Any]:
+    """Authenticates with the stored certificate of USER."""
+    with tempfile.TemporaryDirectory() as directory:
+        # The servers' user may own the original.
+        admin = f"--certificates {shutil.copytree(cluster.data / f'{USER}-admin', Path(directory) / 'admin')}"
+        found = {f"certificate {name}": cluster.json(f"admin cert info {name} {admin}") for name in (USER, "revoked")}
+        return found | {"roots": cluster.ozone(f"admin cert ca {admin}")}
+
+
+def write_inventory(cluster: Cluster, name: str) -> None:
+    Path(f"{name}.json").write_text(json.dumps(inventory(cluster), indent=1) + "\n")
 
 
 def assert_contains(actual: Any, expected: Any, path: str) -> None:
@@ -244,20 +369,52 @@ def assert_contains(actual: Any, expected: Any, path: str) -> None:
 
 
 def make(program: str, name: str) -> None:
-    """Runs in private mount and host-name namespaces, so that the stored paths and names are not this machine's."""
-    subprocess.run(["mount", "-t", "tmpfs", "fixture", "/mnt"], check=True)
-    subprocess.run(["hostname", "fixture"], check=True)
+    """Runs in private namespaces, so that the stored paths and names are not this machine's and all ports are free."""
+    for line in ("mount -t tmpfs fixture /mnt", "hostname fixture", "ip link set lo up"):
+        subprocess.run(line.split(), check=True)
     data = Path("/mnt/ozone")
     data.mkdir()
+    store(program, name, data)
+    shutil.rmtree(data)
+    create_authority(program, data / CERTIFICATES)
+    store(program, f"{name}-certificates", data)
+
+
+def create_authority(program: str, certificates: Path) -> None:
+    """Writes an SCM's seed. The root of a bootstrap secret is valid until 2125, but any other only for ten years."""
+    host = Path("/mnt/host")
+    host.mkdir()
+    write_private(host / "secret", test_key("bootstrap secret").hex())
+    (host / "ozone.toml").write_text(f"[cluster]\nmanagers = ['127.0.0.1']\nbind = '127.0.0.1'\ndata = '{host}/data'\n")
+    config = f"--config={host}/ozone.toml"
+    with subprocess.Popen([program, "server", config, f"--bootstrap-secret-file={host}/secret"]) as server:
+        try:
+            health = [program, "health", config]
+            wait_for("the host is ready", lambda: subprocess.run(health, capture_output=True).returncode == 0)
+        finally:
+            server.terminate()
+    (certificates / "scm").mkdir(0o700, parents=True)
+    shutil.copy(host / "data/certificates/scm/trust", certificates / "scm")
+
+
+def store(program: str, name: str, data: Path) -> None:
     (data / "OZONE-DEV").write_text("ozone-dev 1\n")
     write_keys(data)
     settings = [f"om.admins=['{USER}']", f"scm.admins=['{USER}']", f"s3.kms=file:{data}/kms.keys", "scm.pack_after=0s"]
-    ports = "s3 s3-http hdfs webhdfs om om-http scm scm-http datanode datanode-http".split()
-    flags = [f"--set={setting}" for setting in settings] + [f"--{port}-port=0" for port in ports]
+    if has_certificates := (data / CERTIFICATES).exists():
+        settings += [f"scm.{kind}certificate_lifetime={LIFETIME}" for kind in ("", "admin_")]
+        settings += ["fs.simple_auth_networks=127.0.0.0/8"]
+    flags = [f"--set={setting}" for setting in settings]
     subprocess.run([program, "dev", "--detach", f"--data={data}", "--datanodes=5", *flags], check=True)
     writer = None
     try:
         cluster = Cluster(program, data)
+        cluster.ozone("admin upgrade finalize --yes")
+        fill_layout_2(cluster)
+        if has_certificates:
+            fill_certificates(cluster)
+            # A backup does not compress, and that of the full cluster would exceed the repository's limit for a file.
+            back_up(cluster, name.removesuffix("-certificates") + "-backup")
         fill(cluster)
         gateway = cluster.environment["OZONE_HDFS_URI"].removeprefix("hdfs://")
         writer = subprocess.Popen(
@@ -275,17 +432,17 @@ def make(program: str, name: str) -> None:
         for bucket in ("single", "coded"):
             cluster.put(bucket, "pending", 2 * MIB)
             cluster.s3.delete_object(Bucket=bucket, Key="pending")
-        Path(f"{name}.json").write_text(json.dumps(inventory(cluster), indent=1) + "\n")
+        write_inventory(cluster, name)
     finally:
         for line in (data / "pids").read_text().splitlines():
             os.kill(int(line.split()[1]), signal.SIGKILL)
         if writer:
             writer.kill()
     wait_for("the cluster has ended", lambda: subprocess.run(["flock", "-n", data / "lock", "true"]).returncode == 0)
-    roles = sorted(path.name for path in data.iterdir() if path.is_dir() and path.name != "log")
+    directories = sorted(path.name for path in data.iterdir() if path.is_dir() and path.name != "log")
     # `reserve` files only hold space, and RocksDB's LOG files are diagnostics.
     options = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--exclude=reserve", "--exclude=LOG*"]
-    members = ["-C", str(data), "OZONE-DEV", *roles]
+    members = ["-C", str(data), "OZONE-DEV", *directories]
     subprocess.run(["tar", "-cf", f"{name}.tar.xz", "-I", "xz -9", *options, *members], check=True)
 
 
@@ -322,7 +479,9 @@ def recheck(cluster: Cluster, expected: dict[str, Any]) -> None:
 
 def main(verb: str, first: str, second: str) -> None:
     if verb == "make":
-        namespaces = ["unshare", "--user", "--map-root-user", "--mount", "--uts"]
+        # Hadoop's client is installed first, because the namespaces have no network.
+        subprocess.run([ROOT / "scripts/hadoop-client.sh", "-version"], check=True)
+        namespaces = ["unshare", "--user", "--map-root-user", "--mount", "--uts", "--net"]
         subprocess.run([*namespaces, sys.executable, __file__, "make-here", first, second], check=True)
     elif verb == "make-here":
         make(first, second)

@@ -1,4 +1,4 @@
-//! Names every public item of release d36e603 with its type, so that this file compiles only while they all exist.
+//! Names every public item of each release with its type, so that this file compiles only while they all exist.
 //!
 //! Do not update the names here. If you rename an item, keep the old name as a deprecated alias.
 
@@ -10,4 +10,9 @@ use ozone_object_store::Bucket;
 
 fn bucket(client: Client, volume: impl Into<String>, bucket: impl Into<String>) -> impl ObjectStore + Clone {
     Bucket::new(client, volume, bucket)
+}
+
+#[allow(unused_imports, clippy::all, reason = "the list is generated and only has to compile")]
+mod release_c9a61cb1 {
+    include!("../../../cli/testdata/c9a61cb1/items-object-store.txt");
 }

@@ -1,44 +1,100 @@
-//! Tests that the current build opens a cluster stored by an earlier release without losing data. See
-//! `integration-tests/fixtures/README.md`.
+//! Tests that the current build opens the clusters and backups of earlier releases without losing data, and keeps their
+//! admin API. See `integration-tests/fixtures/README.md`.
 
-use ozone_integration_tests::{Cluster, Options, Security, python, root, run};
+use std::path::PathBuf;
+use std::process::Command;
+
+use ozone_integration_tests::{Cluster, Options, Security, python, root, run, tool};
 
 use crate::hadoop_metadata::check_inodes;
 use crate::repair::ok;
 
-fn check(release: &str) {
-    let keys = tempfile::tempdir().expect("failed to create a temporary directory");
-    let kms = keys.path().join("kms.keys");
-    let mut set = vec![format!("s3.kms=file:{}", kms.display())];
-    // The open upload and the open file must not expire, however old the fixture is.
-    let fixture_settings =
-        ["om.admins=['fixture']", "scm.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];
-    set.extend(fixture_settings.map(str::to_owned));
-    let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, security: Security::Off, ..Options::default() });
-    let fixture = root().join("integration-tests/fixtures").join(release);
-    let step = |cluster: &Cluster, verb: &str| {
-        let mut script = python(cluster, "release_fixture.py");
-        run(script.env("AWS_EC2_METADATA_DISABLED", "true").arg(verb).arg(&fixture).arg(cluster.data()));
-    };
-    step(&cluster, "unpack");
-    std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("failed to copy the key file");
-    cluster.give_to_servers(keys.path());
-    cluster.launch();
-    ok(&cluster, "admin safemode wait");
-    step(&cluster, "check");
-    step(&cluster, "change");
-    let finalized = ok(&cluster, "admin om finalizeupgrade --as fixture");
+/// A running cluster that a release has stored.
+struct Fixture {
+    cluster: Cluster,
+    /// The path of the fixture's files, without an extension.
+    files: PathBuf,
+}
+
+impl Fixture {
+    /// Starts the cluster and checks that it serves what the release served.
+    fn open(name: &str, security: Security) -> Self {
+        // The open upload and the open file must not expire, however old the fixture is.
+        let set = [
+            "om.admins=['fixture']",
+            "scm.admins=['fixture']",
+            "om.multipart_upload_ttl=0s",
+            "om.lease_hard_limit=36500d",
+        ];
+        let options = Options { datanodes: 5, set: set.map(String::from).into(), security, ..Options::default() };
+        let files = root().join("integration-tests/fixtures").join(name);
+        let mut fixture = Self { cluster: Cluster::unstarted(options), files };
+        fixture.step("unpack");
+        fixture.cluster.set(format!("s3.kms=file:{}", fixture.cluster.data().join("kms.keys").display()));
+        fixture.launch();
+        fixture.step("check");
+        fixture
+    }
+
+    fn launch(&mut self) {
+        self.cluster.launch();
+        ok(&self.cluster, "admin safemode wait");
+    }
+
+    fn step(&self, verb: &str) {
+        run(python(&self.cluster, "release_fixture.py").arg(verb).arg(&self.files).arg(self.cluster.data()));
+    }
+}
+
+fn opens_and_modifies(release: &str) {
+    let mut fixture = Fixture::open(release, Security::Off);
+    fixture.step("change");
+    let finalized = ok(&fixture.cluster, "admin om finalizeupgrade --as fixture");
     assert!(finalized.contains("Layout version 2."), "{finalized}");
     let inodes = |cluster: &Cluster| check_inodes(cluster, "fixture", "/.reserved/volumes/projects/tree/renamed");
-    let inodes_before = inodes(&cluster);
+    let inodes_before = inodes(&fixture.cluster);
     assert!(!inodes_before.is_empty());
-    cluster.kill_all();
-    cluster.launch();
-    step(&cluster, "recheck");
-    assert_eq!(inodes(&cluster), inodes_before);
+    fixture.cluster.kill_all();
+    fixture.launch();
+    fixture.step("recheck");
+    assert_eq!(inodes(&fixture.cluster), inodes_before);
+}
+
+/// Changes the cluster, loses its managers and all certificates, and then expects the contents of the backup.
+fn opens_and_restores(release: &str) {
+    let mut fixture = Fixture::open(&format!("{release}-certificates"), Security::Certificates);
+    fixture.step("change");
+    fixture.cluster.kill_all();
+    let data = fixture.cluster.data();
+    run(Command::new("rm").args(["-r", "om", "scm", "cluster.certificates"]).current_dir(&data));
+    fixture.files.set_file_name(format!("{release}-backup"));
+    run(Command::new("cp").arg("-r").arg(&fixture.files).arg(data.join("backup")));
+    let mut restore = Command::new(fixture.cluster.dev("status").get_program());
+    restore.args(["restore", "backup", "--yes", "--config=ozone.toml"]);
+    run(fixture.cluster.run_as_server(&mut restore).current_dir(&data));
+    fixture.launch();
+    fixture.step("check");
+}
+
+#[test]
+fn admin_api_keeps_its_routes_and_fields() {
+    let cluster = Cluster::start(Options { datanodes: 1, ..Options::default() });
+    let mut script = Command::new(tool("python3"));
+    script.arg(root().join("scripts/release/admin_api.py")).arg(cluster.variable("OZONE_CONSOLE_ENDPOINT"));
+    run(script.arg(root().join("cli/testdata")));
 }
 
 #[test]
 fn opens_and_modifies_cluster_of_release_d36e603() {
-    check("d36e603");
+    opens_and_modifies("d36e603");
+}
+
+#[test]
+fn opens_and_modifies_cluster_of_release_c9a61cb1() {
+    opens_and_modifies("c9a61cb1");
+}
+
+#[test]
+fn opens_certificates_and_restores_backup_of_release_c9a61cb1() {
+    opens_and_restores("c9a61cb1");
 }

@@ -1,7 +1,7 @@
-//! Names every public item of release d36e603 with its type, so that this file compiles only while they all exist.
+//! Names every public item of each release with its type, so that this file compiles only while they all exist.
 //!
 //! Do not update the names here. If you rename an item, keep the old name as a deprecated alias. The generated messages
-//! below `proto` are covered by `cli/testdata/d36e603/protocol.txt`.
+//! below `proto` are covered by `cli/testdata/*/protocol.txt`.
 
 #![allow(deprecated, dead_code, reason = "the old names only have to compile")]
 
@@ -458,4 +458,9 @@ fn tuning_deserializes_from_the_old_setting_names() {
     let deserializer = serde::de::value::MapDeserializer::<_, serde::de::value::Error>::new(fields.into_iter());
     let tuning: Tuning = serde::Deserialize::deserialize(deserializer).unwrap();
     assert_eq!((tuning.late_replica, tuning.late_finish), (TimeSpan::secs(7), TimeSpan::secs(8)));
+}
+
+#[allow(unused_imports, clippy::all, reason = "the list is generated and only has to compile")]
+mod release_c9a61cb1 {
+    include!("../../../../cli/testdata/c9a61cb1/items-rust.txt");
 }
