@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use site::Site;
 use tokio::time::{Instant, sleep};
 
+use crate::disk::DamageLog;
 use crate::plan::Plan;
 use crate::random::Random;
 
@@ -52,6 +53,7 @@ struct Shared {
     nodes: Mutex<Vec<Node>>,
     retired: Mutex<Vec<Node>>,
     client_hosts: Mutex<Vec<Host>>,
+    damage_log: DamageLog,
 }
 
 impl Cluster {
@@ -63,7 +65,8 @@ impl Cluster {
         let roles: Vec<(Role, u32)> = managers.chain(numbered(Role::Datanode, plan.datanodes)).collect();
         let site = Arc::new(Site::new(plan, random, directory, roles.iter().copied().collect())?);
         let nodes = Mutex::new(roles.into_iter().map(|(role, rack)| Node::new(site.clone(), role, rack)).collect());
-        let cluster = Self(Arc::new(Shared { site, nodes, retired: Mutex::default(), client_hosts: Mutex::default() }));
+        let (retired, client_hosts, damage_log) = Default::default();
+        let cluster = Self(Arc::new(Shared { site, nodes, retired, client_hosts, damage_log }));
         cluster.nodes().iter().for_each(Node::start);
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         while let Err(error) = cluster.check_ready().await {
@@ -93,6 +96,11 @@ impl Cluster {
 
     pub fn plan(&self) -> &Plan {
         &self.0.site.plan
+    }
+
+    /// Returns the record of when faults have damaged stored data.
+    pub fn damage_log(&self) -> &DamageLog {
+        &self.0.damage_log
     }
 
     /// Starts a new random sequence.

@@ -10,6 +10,7 @@ use ozone_common::env::Space;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use super::DamageLog;
 use super::contents::Contents;
 use super::file_system::{File, FileSystem, Inode};
 use crate::random::Random;
@@ -222,7 +223,7 @@ impl Device {
 
     /// Reads a whole file without latency or injected errors. Damaged sectors still have their effect.
     pub fn inspect(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.with_contents(path, |contents| {
+        self.with_file(path, |File { contents, .. }| {
             let mut bytes = vec![0; contents.length() as usize];
             contents.read(&mut bytes, 0).map(|_| bytes)
         })?
@@ -230,23 +231,25 @@ impl Device {
 
     /// Returns whether a file has data that is only in the page cache, and stays there, because its sync failed.
     pub fn has_abandoned_data(&self, path: &Path) -> bool {
-        self.with_contents(path, |contents| contents.has_abandoned_data()).unwrap_or(false)
+        self.with_file(path, |file| file.contents.has_abandoned_data()).unwrap_or(false)
     }
 
-    /// Flips a random bit of a file. Returns false if the file does not exist or has no data.
-    pub fn flip_bit(&self, path: &Path) -> bool {
-        self.damage(path, Contents::flip_bit)
+    /// Flips a random bit of a file. Returns false if the file does not exist or has no data. The damage is active in
+    /// `log` for as long as the file exists, because nothing else shows that it was noticed.
+    pub fn flip_bit(&self, path: &Path, log: &DamageLog) -> bool {
+        self.damage(path, log, Contents::flip_bit)
     }
 
-    /// Makes a random sector of a file unreadable. Returns false if the file does not exist or has no data.
-    pub fn lose_sector(&self, path: &Path) -> bool {
-        self.damage(path, Contents::lose_sector)
+    /// Makes a random sector of a file unreadable, and otherwise works like [`Device::flip_bit`].
+    pub fn lose_sector(&self, path: &Path, log: &DamageLog) -> bool {
+        self.damage(path, log, Contents::lose_sector)
     }
 
-    fn damage(&self, path: &Path, damage: fn(&mut Contents, &Random) -> Option<u64>) -> bool {
-        let Ok(Some(offset)) = self.with_contents(path, |contents| damage(contents, &self.0.random)) else {
-            return false;
+    fn damage(&self, path: &Path, log: &DamageLog, damage: fn(&mut Contents, &Random) -> Option<u64>) -> bool {
+        let rot = |file: &mut File| {
+            damage(&mut file.contents, &self.0.random).inspect(|_| file.rot = Some(Arc::new(log.begin())))
         };
+        let Ok(Some(offset)) = self.with_file(path, rot) else { return false };
         tracing::info!(path = %path.display(), offset, "damaged a file");
         self.0.damage_count.fetch_add(1, Ordering::Relaxed);
         true
@@ -257,10 +260,10 @@ impl Device {
         self.0.damage_count.load(Ordering::Relaxed)
     }
 
-    fn with_contents<T>(&self, path: &Path, visit: impl FnOnce(&mut Contents) -> T) -> io::Result<T> {
+    fn with_file<T>(&self, path: &Path, visit: impl FnOnce(&mut File) -> T) -> io::Result<T> {
         self.with(|files| {
             let inode = files.resolve(self.relative(path))?;
-            files.with_file(inode, |file| visit(&mut file.contents))
+            files.with_file(inode, visit)
         })
     }
 

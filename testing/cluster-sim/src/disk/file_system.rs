@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ozone_sim_os::Process;
 use rustix::io::Errno;
 
+use super::ActiveDamage;
 use super::contents::Contents;
 use crate::random::Random;
 
@@ -39,6 +41,8 @@ pub(super) struct File {
     links: u32,
     pub opened_by: Vec<Owner>,
     pub locked_by: Option<Owner>,
+    /// Bit rot in the contents, which the file shares with its copies in images.
+    pub rot: Option<Arc<ActiveDamage>>,
 }
 
 impl File {

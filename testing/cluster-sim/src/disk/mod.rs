@@ -6,8 +6,10 @@
 //!
 //! - `contents` has the pages of one file, and `file_system` has the directories and the journal of one device.
 //! - `device` adds latency and faults, and `file` implements open files.
+//! - `damage_log` records when the disks of a cluster have damage.
 
 mod contents;
+mod damage_log;
 mod device;
 mod file;
 mod file_system;
@@ -25,6 +27,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::random::Random;
+pub use damage_log::{ActiveDamage, DamageLog, DamagePosition};
 use device::Access;
 pub use device::{Device, DeviceModel, Fault, Image};
 use file::{OpenFile, lock_directory};

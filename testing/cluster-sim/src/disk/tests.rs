@@ -109,13 +109,33 @@ fn an_image_restores_older_files_but_not_damage() {
     let (disk, file) = disk_with_file(1, b"old");
     let device = disk.device(path("/d"));
     let image = device.save();
-    assert!(device.flip_bit(path("/d/f")));
+    assert!(device.flip_bit(path("/d/f"), &DamageLog::default()));
     assert_ne!(disk.read(path("/d/f")).unwrap(), b"old");
-    assert!(device.lose_sector(path("/d/f")));
+    assert!(device.lose_sector(path("/d/f"), &DamageLog::default()));
     assert!(disk.read(path("/d/f")).is_err());
     device.restore(&image);
     assert_eq!(disk.read(path("/d/f")).unwrap(), b"old");
     assert!(file.len().is_err());
+}
+
+#[test]
+fn bit_rot_is_active_until_the_file_and_its_copies_are_gone() {
+    let ((disk, _), log) = (disk_with_file(1, b"data"), DamageLog::default());
+    let (device, is_active) = (disk.device(path("/d")), || log.has_damage_since(log.position()));
+    let remove = || disk.remove_file(path("/d/f")).and_then(|()| disk.sync_dir(path("/d"))).unwrap();
+    assert!(!device.flip_bit(path("/d/missing"), &log));
+    assert!(!is_active());
+    assert!(device.flip_bit(path("/d/f"), &log));
+    disk.power_loss();
+    assert!(is_active());
+
+    let image = device.save();
+    remove();
+    device.restore(&image);
+    drop(image);
+    assert!(is_active());
+    remove();
+    assert!(!is_active());
 }
 
 #[test]

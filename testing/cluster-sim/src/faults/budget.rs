@@ -12,6 +12,7 @@ use ozone_sim_os::Host;
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, Group, Node};
+use crate::disk::{ActiveDamage, DamageLog};
 use crate::report;
 
 /// How long the status may still describe the time before a fault. The SCM notices a silent datanode after 5 s.
@@ -74,6 +75,7 @@ struct Damage {
     host: Host,
     /// When the fault ended, or `None` while it lasts.
     ended: Option<Duration>,
+    _active: ActiveDamage,
 }
 
 #[derive(Default)]
@@ -86,8 +88,10 @@ struct State {
 }
 
 /// The damage of all tiers.
-#[derive(Default)]
-pub struct Budget(Mutex<State>);
+pub struct Budget {
+    state: Mutex<State>,
+    log: DamageLog,
+}
 
 /// The permission to damage one node. Dropping it records that the fault has ended.
 pub struct Permit<'a> {
@@ -96,14 +100,19 @@ pub struct Permit<'a> {
 }
 
 impl Budget {
+    /// Creates a budget whose damage is active in `log` until its tier has recovered.
+    pub fn new(log: DamageLog) -> Self {
+        Self { state: Mutex::default(), log }
+    }
+
     /// Returns the permission to damage `node`, unless its tier has to recover first.
     pub fn take(&self, node: &Node) -> Option<Permit<'_>> {
         let (tier, host) = (Tier::of(node), node.host());
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.damage.contains_key(&tier) || state.latent.get(&tier).is_some_and(|latent| *latent != host) {
             return None;
         }
-        state.damage.insert(tier, Damage { host, ended: None });
+        state.damage.insert(tier, Damage { host, ended: None, _active: self.log.begin() });
         state.history.insert(host);
         Some(Permit { budget: self, tier })
     }
@@ -111,14 +120,15 @@ impl Budget {
     /// Records that a node which is already damaged has lost more data.
     pub fn spend(&self, node: &Node) {
         let ended = Some(ozone_sim_os::now());
-        let mut state = self.0.lock();
-        let damage = state.damage.entry(Tier::of(node)).or_insert(Damage { host: node.host(), ended });
+        let mut state = self.state.lock();
+        let begin = || Damage { host: node.host(), ended, _active: self.log.begin() };
+        let damage = state.damage.entry(Tier::of(node)).or_insert_with(begin);
         damage.ended = damage.ended.and(ended);
     }
 
     /// Records that a tier was healthy in a status that was requested at `observed`.
     pub fn renew(&self, tier: Tier, observed: Duration) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let ended = state.damage.get(&tier).and_then(|damage| damage.ended);
         if ended.is_some_and(|ended| observed >= ended + DETECTION_TIME) {
             tracing::info!(?tier, "recovered from the damage");
@@ -129,7 +139,7 @@ impl Budget {
 
     /// Records whether `node` has corruption that it may not have noticed.
     pub fn set_latent(&self, node: &Node, is_corrupt: bool) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if is_corrupt {
             state.latent.insert(Tier::of(node), node.host());
         } else {
@@ -139,30 +149,30 @@ impl Budget {
 
     /// Returns whether any tier has yet to recover.
     pub fn is_spent(&self) -> bool {
-        !self.0.lock().damage.is_empty()
+        !self.state.lock().damage.is_empty()
     }
 
     /// Returns whether any node has corruption that it may not have noticed.
     pub fn has_latent_damage(&self) -> bool {
-        !self.0.lock().latent.is_empty()
+        !self.state.lock().latent.is_empty()
     }
 
     /// Returns whether `node` is the one whose data its tier may currently lack.
     pub fn is_damaged(&self, node: &Node) -> bool {
-        let (state, tier) = (self.0.lock(), Tier::of(node));
+        let (state, tier) = (self.state.lock(), Tier::of(node));
         state.damage.get(&tier).is_some_and(|damage| damage.host == node.host())
             || state.latent.get(&tier) == Some(&node.host())
     }
 
     /// Returns whether any fault has damaged the host with this IP address.
     pub fn was_damaged(&self, ip: &str) -> bool {
-        self.0.lock().history.iter().any(|host| host.ip().to_string() == ip)
+        self.state.lock().history.iter().any(|host| host.ip().to_string() == ip)
     }
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        if let Some(damage) = self.budget.0.lock().damage.get_mut(&self.tier) {
+        if let Some(damage) = self.budget.state.lock().damage.get_mut(&self.tier) {
             damage.ended = Some(ozone_sim_os::now());
         }
     }

@@ -70,7 +70,7 @@ impl Context {
             network: Network::new(cluster),
             plan,
             claims: Claims::default(),
-            budget: Budget::default(),
+            budget: Budget::new(cluster.damage_log().clone()),
             wrong_clock: tokio::sync::Mutex::default(),
             scm_state_is_lost: AtomicBool::new(false),
             waiting: Notify::new(),

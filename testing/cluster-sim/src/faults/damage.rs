@@ -111,7 +111,8 @@ impl<'a> Victim<'a> {
             let files: Vec<_> = directories.iter().flat_map(in_directory).collect();
             for file in (0..count).filter_map(|_| context.random.pick(&files)) {
                 let (device, is_flip) = (node.disk().device(file), context.random.chance(0.7));
-                if if is_flip { device.flip_bit(file) } else { device.lose_sector(file) } {
+                let damage = if is_flip { Device::flip_bit } else { Device::lose_sector };
+                if damage(&device, file, context.cluster.damage_log()) {
                     context.budget.set_latent(&node, true);
                     let fault = if is_flip { "flipped bit" } else { "unreadable sector" };
                     context.record(fault, format_args!("{} of {node}", file.display()));

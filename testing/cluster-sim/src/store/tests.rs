@@ -50,7 +50,7 @@ fn a_checkpoint_is_a_store_whose_damage_is_detected() {
     assert!(verify(&disk, Path::new("/copy"), &|| false).unwrap());
     assert_eq!(conformance::contents(&open(&disk, "/copy").unwrap()).len(), 1);
 
-    assert!(disk.device(Path::new("/")).flip_bit(Path::new("/copy/000002.sst")));
+    assert!(disk.device(Path::new("/")).flip_bit(Path::new("/copy/000002.sst"), &crate::disk::DamageLog::default()));
     assert!(matches!(verify(&disk, Path::new("/copy"), &|| false), Err(Error::Corrupt { .. })));
     assert!(matches!(open(&disk, "/copy"), Err(Error::Corrupt { .. })));
     assert!((0..1000).any(|_| store.get(TABLE, &[1]).is_err()), "the original shares the damaged file");

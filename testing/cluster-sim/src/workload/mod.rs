@@ -76,7 +76,7 @@ impl Workload {
                     .await;
             buckets.push(created.with_context(|| format!("failed to create {bucket:?}"))?);
         }
-        let failures = Failures::new(cluster.plan().has_faults);
+        let failures = Failures::new(cluster.plan().has_faults, cluster.damage_log());
         let files = Files::start(cluster, &plan.files, cluster.random(), failures).await?;
         let shared = Arc::new(Shared {
             buckets,

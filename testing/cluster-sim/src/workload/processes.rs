@@ -29,7 +29,8 @@ fn client_main(
     cluster: &Cluster,
     shared: &Arc<Shared>,
 ) -> impl FnOnce(Client) -> LocalBoxFuture<'static, ()> + Send + use<> {
-    let (shared, random, failures) = (shared.clone(), cluster.random(), Failures::new(cluster.plan().has_faults));
+    let (shared, random) = (shared.clone(), cluster.random());
+    let failures = Failures::new(cluster.plan().has_faults, cluster.damage_log());
     move |client| {
         Box::pin(async move {
             let tasks = (1..=shared.plan.tasks_per_client).map(|task| {

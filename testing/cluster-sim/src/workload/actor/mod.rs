@@ -60,7 +60,7 @@ impl Actor {
     }
 
     /// Runs rounds of random actions until the workload stops.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let Shared { plan, buckets, stopping, .. } = &*self.shared;
         loop {
             let now = ozone_sim_os::now();
@@ -78,6 +78,7 @@ impl Actor {
                     false => (self.random.index(buckets.len()), self.random.next_u64()),
                 };
                 self.maybe_die();
+                self.failures.begin_operation();
                 self.act(&buckets[bucket], slot).await;
                 if stopping.is_cancelled() {
                     return;

@@ -86,6 +86,7 @@ async fn verify_with(user: &mut User, setup: &Setup) -> Result<(), Interrupted> 
 async fn audit(session: &mut Session) -> Result<(), Interrupted> {
     let epoch = session.recorder.lock().epoch;
     let (from, to) = (resolve(&root_name(epoch)), resolve(&root_name(epoch + 1)));
+    session.failures.begin_operation();
     // The call ID lets the next audit repeat a rename whose outcome is unknown.
     let renamed = session.fs.rename(&context(0), &from, &to, false, epoch + 1).await;
     check(session, "the rename of the tree's root", renamed)?;

@@ -69,6 +69,7 @@ impl Session {
         }
         let root = root_name(self.recorder.lock().epoch);
         let id = self.recorder.lock().start(&operation);
+        self.failures.begin_operation();
         let outcome = match Box::pin(self.execute(id, &root, &operation)).await {
             Ok(reply) => Outcome::Replied(reply),
             Err(error) if is_refusal(error.code) => Outcome::Refused(error.code),
