@@ -6,6 +6,7 @@
 mod clocks;
 mod crashes;
 mod disks;
+mod files;
 mod idle_cost;
 mod lost_state;
 mod membership;
@@ -55,12 +56,14 @@ macro_rules! scenario {
     };
 }
 
-/// All scenarios.
+/// All scenarios. The slowest is first, so that the other cores do not wait for it at the end.
 pub const ALL: &[Scenario] = &[
+    scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
     scenario!("kill-leaders", basic, crashes::kill_leaders),
     scenario!("kill-random-roles", basic, crashes::kill_random_roles),
     scenario!("kill-all", basic, crashes::kill_all),
     scenario!("rename-races", basic, |workload| workload.files.race_share = 0.4, crashes::rename_races),
+    scenario!("acl-races", basic, idle_cost::no_workload, files::acl_races),
     scenario!("rack-loss", three_racks, crashes::rack_loss),
     scenario!("rack-briefly-offline", upkeep::plan_racks, upkeep::rack_briefly_offline),
     scenario!("rack-stays-offline", upkeep::plan_racks, upkeep::rack_stays_offline),
@@ -106,7 +109,6 @@ pub const ALL: &[Scenario] = &[
     scenario!("block-in-one-cell", objects::blocks_of_one_cell, idle_cost::no_workload, objects::write_shards),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
-    scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
     scenario!("unauthorized-access", security::plan_unauthorized, security::access_unauthorized),
 ];
 
