@@ -1,70 +1,75 @@
 #!/usr/bin/env bash
-# Shows that the cluster simulator finds bugs: puts old faults back, one at a time, and runs seeds until one fails.
-#   scripts/simulate-mutations.sh [NAME...]   the named patches of testing/cluster-sim/mutations, or all of them
-#   scripts/simulate-mutations.sh --check     only check that the patches still apply
-# The patches are applied to a temporary copy. See docs/development/simulation.md.
+# Shows that the cluster simulator finds bugs: puts old faults back, and requires that a scenario catches each.
+#   scripts/simulate-mutations.sh [NAME...]           the named patches of testing/cluster-sim/mutations, or all
+#   scripts/simulate-mutations.sh --check [NAME...]   only check that they apply, and that their scenarios exist
+# A patch takes effect only if $MUTATION is its name, so one build serves all. See docs/development/simulation.md.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-readonly seeds_max=1000 patches=$PWD/testing/cluster-sim/mutations
+readonly patches=$PWD/testing/cluster-sim/mutations scenarios=testing/cluster-sim/src/scenarios/mod.rs
 
-if [ "${1:-}" = --check ]; then
-    status=0
-    for patch in "$patches"/*.patch; do
-        git apply --check "$patch" || { echo "update $patch: it no longer applies" >&2 && status=1; }
-    done
-    exit $status
-fi
+# field NAME FIELD: prints a field of a patch's header.
+field() {
+    sed -n "/^--- /q; s/^$2: //p" "$patches/$1.patch"
+}
 
+# fail NAME TEXT: reports a problem, and makes the script exit with 1 at its end.
+fail() {
+    echo "$1: $2" >&2
+    status=1
+}
+
+check() {
+    local name=$1 patch=$patches/$1.patch scenario
+    [ -f "$patch" ] || { echo "no mutation $name in $patches" >&2 && exit 2; }
+    scenario=$(field "$name" Scenario)
+    git apply --check "$patch" || fail "$name" "the patch no longer applies"
+    grep -q "^+.*\"MUTATION\".*\"$name\"" "$patch" || fail "$name" "the patch does not compare \$MUTATION with its name"
+    grep -qF "scenario!(\"$scenario\"," "$scenarios" || fail "$name" "the scenario '$scenario' is not in $scenarios"
+    [[ $(field "$name" Seed) =~ ^[0-9]+$ ]] || fail "$name" "the patch names no seed"
+}
+
+# build DIRECTORY: builds the simulator with the patches in DIRECTORY, so that it is never taken for the real one.
+build() {
+    local source=$1/source target=$1/target name
+    mkdir "$source" "$target"
+    # The copies keep their times, so Cargo compiles only the patched crates and those that depend on them.
+    git ls-files -z --cached --others --exclude-standard |
+        tar -c --format=posix --null --ignore-failed-read -T - | tar -x -C "$source"
+    tar -c --format=posix -C "$CARGO_TARGET_DIR" --exclude debug/incremental --ignore-failed-read lib debug |
+        tar -x -C "$target"
+    for name in "${names[@]}"; do git -C "$source" apply "$patches/$name.patch"; done
+    # These are the flags of ./test. Others would change the features and profiles of dependencies, and rebuild them.
+    (cd "$source" && cargo build --workspace --bins --tests --locked --target-dir "$target")
+}
+
+# catch NAME: requires that the patch's scenario passes without the mutation, and reports a violation with it.
+catch() {
+    local name=$1 arguments output
+    arguments=(scenario "$(field "$name" Scenario)" --seed "$(field "$name" Seed)")
+    if ! output=$(MUTATION='' "$simulator" "${arguments[@]}"); then
+        fail "$name" "${arguments[*]} fails without the mutation"$'\n'"$output"
+    elif output=$(MUTATION=$name "$simulator" "${arguments[@]}") || [[ $output != FAILED* ]]; then
+        fail "$name" "NOT CAUGHT by ${arguments[*]}"
+    else
+        echo "$name: caught by ${arguments[*]}"
+        sed -n 2p <<<"$output" | cut -c 1-240
+    fi
+}
+
+status=0 checks_only=false
+if [ "${1:-}" = --check ]; then checks_only=true && shift; fi
 names=("$@")
 if [ $# = 0 ]; then
     for patch in "$patches"/*.patch; do names+=("$(basename "$patch" .patch)"); done
 fi
-for name in "${names[@]}"; do
-    [ -f "$patches/$name.patch" ] || { echo "no mutation $name in $patches" >&2 && exit 2; }
-done
+for name in "${names[@]}"; do check "$name"; done
+if $checks_only || [ $status != 0 ]; then exit $status; fi
 
-copy=$(mktemp -d)
-trap 'rm -rf "$copy"' EXIT
-git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$copy"
-cd "$copy"
-# With a build directory of its own, a mutated program is never taken for the real one.
-export CARGO_TARGET_DIR=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/target-mutations
 # shellcheck source=/dev/null
 . scripts/env.sh
-readonly mutated=$CARGO_TARGET_DIR/debug/ozone-cluster-sim original=$CARGO_TARGET_DIR/debug/original
-
-build() {
-    cargo build -p ozone-cluster-sim --locked --quiet
-}
-
-# find_seed NAME: prints the first seed that fails with the mutation and passes without it, and its violation.
-find_seed() {
-    local name=$1 first=1 arguments output seed
-    read -ra arguments <<<"$(sed -n 's/^Arguments: //p' "$patches/$name.patch")"
-    while [ "$first" -le $seeds_max ]; do
-        output=$("$mutated" run --seed "$first" --count $((seeds_max - first + 1)) --fail-fast "${arguments[@]}") &&
-            break
-        seed=$(awk '$1 == "FAILED" { print $2 }' <<<"$output" | sort -n | sed -n 1p)
-        [ -n "$seed" ] || { echo "$name: the simulator failed to run" >&2 && return 1; }
-        if "$original" run --seed "$seed" --count 1 "${arguments[@]}" >/dev/null; then
-            echo "$name: caught by seed $seed"
-            sed -n "/^FAILED $seed /{n;p;}" <<<"$output"
-            return
-        fi
-        echo "$name: seed $seed also fails without the mutation; skipping it" >&2
-        first=$((seed + 1))
-    done
-    echo "$name: NOT CAUGHT in $seeds_max seeds"
-    return 1
-}
-
-build
-cp "$mutated" "$original"
-status=0
-for name in "${names[@]}"; do
-    git apply "$patches/$name.patch"
-    build
-    find_seed "$name" || status=1
-    git apply --reverse "$patches/$name.patch"
-done
+copy=$(mktemp -d -p "$OZONE_CACHE" mutations.XXXXXX)
+trap 'rm -rf "$copy"' EXIT
+build "$copy"
+readonly simulator=$copy/target/debug/ozone-cluster-sim
+for name in "${names[@]}"; do catch "$name"; done
 exit $status
