@@ -200,7 +200,8 @@ def placement_and_metrics(release: Release) -> None:
         for endpoint in monitor["spec"]["endpoints"]
         for target in release.targets(service["metadata"]["name"], endpoint["port"])
     ]
-    assert len(urls) == 3 * 2 + 3 + 2 * 2, urls
+    # A manager has an SCM, an OM and a console, and a gateway has the roles s3g and httpfs.
+    assert len(urls) == 3 * 3 + 3 + 2 * 2, urls
     for url in urls:
         assert "\nozone_" in (fetch(url) or ""), url
 

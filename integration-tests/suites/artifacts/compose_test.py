@@ -18,6 +18,7 @@ from harness.wait import wait_for
 from suites.artifacts.container import Container, Image, Mount, Spec
 from suites.artifacts.root_user import ROOT_KEYS, ROOT_VARIABLES
 
+CONSOLE_PORT = 9888
 VARIABLES = ROOT_VARIABLES | {"OZONE_BOOTSTRAP_SECRET": secrets.token_hex(32)}
 
 
@@ -81,8 +82,9 @@ class Project:
         assert self.containers.pop(name).stop(180) == 0, f"{name} did not stop cleanly"
 
     def s3(self, name: str) -> Any:
-        (port,) = self._config["services"][name]["ports"]
-        assert port["host_ip"] == "127.0.0.1"
+        ports = self._config["services"][name]["ports"]
+        assert all(port["host_ip"] == "127.0.0.1" for port in ports)
+        (port,) = (port for port in ports if port["target"] != CONSOLE_PORT)
         return client(f"http://{self.containers[name].address}:{port['target']}", ROOT_KEYS)
 
     def kill(self) -> None:

@@ -62,7 +62,7 @@ def serve(host: Machine, directory: Path, user: str, **variables: str) -> None:
     command = [*host.prefix, *as_user, "ozone", "server", "--standalone"]
     spawn(command, directory / "server.log", ROOT_VARIABLES | variables, base=MACHINE_ENVIRONMENT)
     roles = json.loads(host.run("ozone health --wait 2min --json", **variables))
-    assert [role["ready"] for role in roles] == [True] * 5, roles
+    assert [role["ready"] for role in roles] == [True] * 6, roles
     Objects.create(client(f"http://{host.address}:9878", ROOT_KEYS), "first").check()
     assert "first" in host.run("ozone-sh bucket list /s3v", **variables)
 
