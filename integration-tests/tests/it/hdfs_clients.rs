@@ -1,1 +1,0 @@
-//! The tests of third-party HDFS clients are in `integration-tests/suites/hdfs_clients`.
