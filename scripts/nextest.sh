@@ -11,4 +11,12 @@ export OZONE_PROGRAM=${OZONE_PROGRAM:-$CARGO_TARGET_DIR/debug/ozone}
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
 # The Hadoop clients of the tests end before the optimizing compiler pays for itself.
 export OZONE_JAVA_OPTIONS=-XX:TieredStopAtLevel=1
-exec "$nextest" nextest run --workspace --tests --locked --cargo-quiet "$@"
+# The tests without faults start one cluster here (integration-tests/src/cluster/shared.rs).
+OZONE_SHARED_CLUSTER=$(mktemp -d)
+export OZONE_SHARED_CLUSTER
+stop_shared_cluster() {
+    [ ! -e "$OZONE_SHARED_CLUSTER/data/cluster.env" ] || "$OZONE_PROGRAM" dev stop --data "$OZONE_SHARED_CLUSTER/data"
+    rm -rf "$OZONE_SHARED_CLUSTER"
+}
+trap stop_shared_cluster EXIT
+"$nextest" nextest run --workspace --tests --locked --cargo-quiet "$@"

@@ -5,43 +5,46 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::cluster::Cluster;
-use crate::program::{program, root, tool};
+use crate::program::{install_clients, program, root, tool};
+
+/// Returns a command with the cluster's addresses and credentials. AWS clients in it ignore the local user's
+/// configuration, and do not retry, because a retry would hide a failed request.
+pub fn client(cluster: &Cluster, program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.envs(cluster.environment()).envs([
+        ("AWS_CONFIG_FILE", "/dev/null"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_MAX_ATTEMPTS", "1"),
+    ]);
+    command
+}
 
 /// Returns an AWS CLI command that uses the cluster's endpoint and credentials.
 pub fn aws(cluster: &Cluster, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
-    let mut command = Command::new(tool("aws"));
-    command.arg("--endpoint-url").arg(cluster.endpoint()).args(arguments).envs(cluster.environment());
-    // Ignore the local user's AWS configuration.
-    command
-        .env("AWS_CONFIG_FILE", root().join("integration-tests/clients/aws_config"))
-        .env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null")
-        .env("AWS_PAGER", "");
+    let mut command = client(cluster, tool("aws"));
+    command.arg("--endpoint-url").arg(cluster.endpoint()).args(arguments);
+    command.env("AWS_CONFIG_FILE", root().join("integration-tests/clients/aws_config")).env("AWS_PAGER", "");
     command
 }
 
 /// Returns a command that runs a script from `integration-tests/clients`, using a Python that has boto3.
 pub fn python(cluster: &Cluster, script: &str) -> Command {
-    let mut command = Command::new(tool("python3"));
-    command.arg(root().join("integration-tests/clients").join(script)).envs(cluster.environment());
-    command.env("AWS_CONFIG_FILE", "/dev/null").env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
-    command.env("OZONE_PROGRAM", program()).env("PYTHONDONTWRITEBYTECODE", "1");
-    command
+    python_with(cluster, "requirements.txt", script)
 }
 
-/// Returns a command that runs one client's typical workload (`integration-tests/clients/daily/round.py`), using the
-/// Python in `bin_dir`.
-pub fn client_workload(cluster: &Cluster, bin_dir: &Path, client: &str) -> Command {
-    let mut command = Command::new(bin_dir.join("python3"));
-    command.arg(root().join("integration-tests/clients/daily/round.py")).arg(client).envs(cluster.environment());
-    command.env("AWS_CONFIG_FILE", "/dev/null").env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
+/// Like [`python`], but with the packages of another requirements file in that directory.
+pub fn python_with(cluster: &Cluster, requirements: &str, script: &str) -> Command {
+    let mut command = client(cluster, install_clients(requirements).join("python3"));
+    command.arg(root().join("integration-tests/clients").join(script));
     command.env("OZONE_PROGRAM", program()).env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 
 /// Returns a command that runs a shell line with the variables from `cluster.env`.
 pub fn shell(cluster: &Cluster, line: &str) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-euc", line]).envs(cluster.environment());
+    let mut command = client(cluster, "sh");
+    command.args(["-euc", line]);
     command
 }
 

@@ -1,5 +1,7 @@
 //! A cluster of the binary under test, in its own temporary directory.
 
+mod shared;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
@@ -94,6 +96,8 @@ impl Options {
 /// printed first.
 pub struct Cluster {
     temp_dir: TempDir,
+    /// The parent of the data directory, if this is the [shared cluster](Cluster::shared), which outlives the test.
+    shared_directory: Option<PathBuf>,
     server_user: ServerUser,
     /// See [`claim_ports`].
     ports: TcpListener,
@@ -150,6 +154,7 @@ impl Cluster {
         let (environment, spawned, reserved_ports) = Default::default();
         Self {
             temp_dir,
+            shared_directory: None,
             server_user: ServerUser::new(),
             ports: claim_ports(),
             options,
@@ -206,6 +211,10 @@ impl Cluster {
         let output = self.start_command().output().expect("failed to run ozone");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "failed to start the cluster: {stderr}\n{}", self.logs());
+        self.load_environment();
+    }
+
+    fn load_environment(&mut self) {
         self.environment = source_env_file(&self.data().join("cluster.env"));
         for name in ["OZONE_CERTIFICATES", "OZONE_SECRET_FILE"] {
             if let Some(path) = self.environment.get_mut(name) {
@@ -287,10 +296,10 @@ impl Cluster {
 
     /// Returns the cluster's data directory.
     pub fn data(&self) -> PathBuf {
-        self.temp_dir.path().join("data")
+        self.shared_directory.as_deref().unwrap_or(self.scratch()).join("data")
     }
 
-    /// Returns a directory for the test's own files. It is the parent of the data directory.
+    /// Returns a directory for the test's own files. It is the parent of the data directory, unless that is shared.
     pub fn scratch(&self) -> &Path {
         self.temp_dir.path()
     }
@@ -316,8 +325,9 @@ impl Cluster {
     /// Returns each role's name and process ID, from `OZONE_PIDS`.
     ///
     /// # Panics
-    /// If the variable is malformed.
+    /// If the variable is malformed, or if the cluster is shared.
     pub fn pids(&self) -> Vec<(String, u32)> {
+        assert!(self.shared_directory.is_none(), "a test that signals processes needs a cluster of its own");
         let entry = |entry: &str| {
             let (role, pid) = entry.split_once('=').expect("OZONE_PIDS entries should be role=pid");
             (role.to_owned(), pid.parse().expect("expected a number"))
@@ -487,7 +497,7 @@ impl Drop for Cluster {
             // The process may have exited already.
             let _ = child.kill().and_then(|()| child.wait());
         }
-        if self.environment.contains_key("OZONE_PIDS") {
+        if self.shared_directory.is_none() && self.environment.contains_key("OZONE_PIDS") {
             for (_, pid) in self.pids() {
                 // The ID may have been reused, also by a process or thread of another test's cluster. Only this
                 // cluster's processes have its data directory in their command line.

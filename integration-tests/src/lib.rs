@@ -22,7 +22,7 @@ mod skip;
 mod usage;
 mod wait;
 
-pub use clients::{aws, client_workload, python, run, sha256, shell};
+pub use clients::{aws, client, python, python_with, run, sha256, shell};
 pub use cluster::{Cluster, Options, RoleInfo, Security, wait_until_ready};
 pub use datanode_faults::{DatanodeFaults, files};
 pub use disks::Disk;

@@ -2,14 +2,13 @@
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Options, python, run, tool, wait_until};
+use ozone_integration_tests::{Cluster, Options, client, python, run, tool, wait_until};
 
 #[test]
 fn objects_listings_uploads_and_errors() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     run(&mut python(&cluster, "s3_basics.py"));
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/tree", "--layout", "FSO"]));
     run(python(&cluster, "s3_basics.py").arg("tree"));
@@ -46,7 +45,7 @@ fn responses_match_the_api_reference() {
 
 #[test]
 fn object_versioning() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     run(&mut python(&cluster, "s3_versions.py"));
 }
 
@@ -75,10 +74,7 @@ except s3.exceptions.ClientError as error:
 "#;
     let trusted = r#"s3.trusted_proxies=["127.0.0.1"]"#;
     let cluster = Cluster::start(Options { set: vec![trusted.into()], ..Options::default() });
-    run(Command::new(tool("python3"))
-        .args(["-c", SCRIPT])
-        .envs(cluster.environment())
-        .env("AWS_CONFIG_FILE", "/dev/null"));
+    run(client(&cluster, tool("python3")).args(["-c", SCRIPT]));
     let log = wait_until(Duration::from_secs(30), "the failed request is audited", || {
         let log = std::fs::read_to_string(cluster.data().join("log/audit.log")).ok()?;
         (log.contains("op=DeleteBucket") && log.ends_with('\n')).then_some(log)

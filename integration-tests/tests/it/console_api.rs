@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Options, Security, install_clients, program, python, root, run};
+use ozone_integration_tests::{Cluster, Options, Security, python, python_with, run};
 
 fn check_sessions(cluster: &Cluster, script: &mut Command) {
     cluster.assert_no_secrets_in_logs(&run(script.arg(cluster.data().join("log"))));
@@ -53,8 +53,5 @@ fn console_limits_its_clients_and_reports_an_outage() {
 
 #[test]
 fn schemathesis_finds_no_fault_in_the_api() {
-    let mut script = Command::new(install_clients("console/requirements.txt").join("python3"));
-    let cluster = Cluster::single();
-    script.arg(root().join("integration-tests/clients/console/fuzz.py")).envs(cluster.environment());
-    run(script.env("OZONE_PROGRAM", program()).env("PYTHONDONTWRITEBYTECODE", "1"));
+    run(&mut python_with(&Cluster::single(), "console/requirements.txt", "console/fuzz.py"));
 }

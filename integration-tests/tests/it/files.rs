@@ -7,18 +7,18 @@ const RECORD_SIZE: usize = 1000;
 
 #[test]
 fn synced_data_survives_killed_writer() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     let ok = |line: &str| run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
     let open_files =
-        || -> Value { serde_json::from_str(&ok("admin om list-open-files -p /vol1/logs --json")).unwrap() };
+        || -> Value { serde_json::from_str(&ok("admin om list-open-files -p /synced/logs --json")).unwrap() };
     ok("admin safemode wait");
-    ok("sh volume create /vol1");
-    ok("sh bucket create /vol1/logs");
-    let load = format!("freon hg -b logs -p wal -t 1 -s {RECORD_SIZE}");
+    ok("sh volume create /synced");
+    ok("sh bucket create /synced/logs");
+    let load = format!("freon hg -v synced -b logs -p wal -t 1 -s {RECORD_SIZE}");
     let endless_load = format!("{load} -n 1000000000");
     let mut writer = cluster.ozone(&endless_load.split(' ').collect::<Vec<_>>()).spawn().unwrap();
     eventually("some records are synced", || open_files()[0]["dataSize"].as_u64().filter(|length| *length >= 20_000));
-    let path = "/vol1/logs/wal/0000000000";
+    let path = "/synced/logs/wal/0000000000";
     assert_eq!(open_files()[0]["path"], path);
     writer.kill().unwrap();
     writer.wait().unwrap();
@@ -130,16 +130,16 @@ fn fs_prints_checksums_and_expunges_only_the_callers_trash() {
 
 #[test]
 fn failed_delete_of_bucket_with_snapshot_keeps_keys() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     let command = |line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>());
     let ok = |line: &str| run(&mut command(line));
     ok("admin safemode wait");
-    ok("fs -mkdir -p /vol1/kept");
-    ok("sh snapshot create /vol1/kept monday");
-    ok("fs -touchz /vol1/kept/newer");
-    let remove = "fs -rm -r --skipTrash /vol1/kept";
+    ok("fs -mkdir -p /snapshots/kept");
+    ok("sh snapshot create /snapshots/kept monday");
+    ok("fs -touchz /snapshots/kept/newer");
+    let remove = "fs -rm -r --skipTrash /snapshots/kept";
     assert!(!command(remove).output().unwrap().status.success());
-    ok("fs -test -e /vol1/kept/newer");
-    ok("sh snapshot delete /vol1/kept monday");
+    ok("fs -test -e /snapshots/kept/newer");
+    ok("sh snapshot delete /snapshots/kept monday");
     eventually("the bucket is deleted", || command(remove).output().unwrap().status.success().then_some(()));
 }

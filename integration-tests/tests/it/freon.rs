@@ -62,7 +62,7 @@ fn validator_checks_generated_keys() {
 
 #[test]
 fn metadata_operations() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     run(&mut cluster.ozone(&["admin", "safemode", "wait"]));
     check(&cluster, "ommg -b names -n 3000 -t 64 -r ONE", "CREATE", 3000);
     check(&cluster, "ommg -b names -o stat -n 500 -k 3000", "STAT", 500);
@@ -77,7 +77,7 @@ fn metadata_operations() {
 
 #[test]
 fn all_s3_request_types() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     run(&mut cluster.ozone(&["admin", "safemode", "wait"]));
     let s3 = |line: &str| format!("s3kg -b freon {line}");
     check(&cluster, &s3("-n 1100 -s 4KiB"), "PUT", 1100);

@@ -231,7 +231,7 @@ fn retried_call_succeeds_after_gateway_restart() {
 
 #[test]
 fn recursive_delete_of_missing_bucket_returns_false() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
     let response = send(address, &call("delete", [field(1, b"/.reserved/volumes/s3v/absent"), vec![0x10, 1]].concat()));
     assert!(response.ends_with("\x02\x08\x00"), "{response:?}");

@@ -193,6 +193,6 @@ fn erasure_coded_file_is_readable_without_two_datanodes() {
 
 #[test]
 fn handles_directory_larger_than_one_listing_page() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     run(hadoop("ManyFiles").arg(format!("{}/many", cluster.variable("OZONE_HDFS_URI"))).args(["1100", "10", "16"]));
 }

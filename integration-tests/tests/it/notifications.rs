@@ -2,9 +2,8 @@
 
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
-use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Options, install_clients, program, root, run};
+use ozone_integration_tests::{Cluster, Options, python_with, run};
 
 #[test]
 fn an_https_webhook_receives_events_of_every_protocol() {
@@ -18,8 +17,6 @@ fn an_https_webhook_receives_events_of_every_protocol() {
     cluster.set(format!(r#"om.webhooks.hook={{ url = "{url}/hook", token = "hook-token", {ca} }}"#));
     cluster.set(format!(r#"om.webhooks.down={{ url = "{url}/down?url-token", {ca} }}"#));
     cluster.launch();
-    let mut script = Command::new(install_clients("daily/quick.txt").join("python3"));
-    script.arg(root().join("integration-tests/clients/notifications.py")).arg(cluster.data());
-    script.envs(cluster.environment()).env("OZONE_PROGRAM", program()).env("AWS_EC2_METADATA_DISABLED", "true");
-    cluster.assert_no_secrets_in_logs(&run(script.stdin(OwnedFd::from(listener))));
+    let mut script = python_with(&cluster, "daily/quick.txt", "notifications.py");
+    cluster.assert_no_secrets_in_logs(&run(script.arg(cluster.data()).stdin(OwnedFd::from(listener))));
 }

@@ -114,7 +114,7 @@ async fn failed_complete_keeps_parts(store: &dyn ObjectStore) {
 
 #[test]
 fn bucket_passes_object_store_tests() {
-    let cluster = Cluster::single();
+    let cluster = Cluster::shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for layout in ["OBJECT_STORE", "FILE_SYSTEM_OPTIMIZED"] {
         let name = layout.to_lowercase().replace('_', "-");
