@@ -11,9 +11,25 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  # Lists the arguments of ./test: none for a change, and each part of the soak at night.
+  modes:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    outputs:
+      modes: ${{ steps.soak.outputs.modes || '[""]' }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: soak
+        if: github.event_name == 'schedule'
+        run: echo "modes=$(python3 -m scripts.test_runner soak --list | jq -c 'map("soak " + .)')" >> "$GITHUB_OUTPUT"
+
+  test:
+    needs: modes
+    strategy:
+      fail-fast: false
+      matrix:
+        mode: ${{ fromJSON(needs.modes.outputs.modes) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     env:
       CARGO_INCREMENTAL: "0"
     steps:
@@ -28,10 +44,7 @@ jobs:
             ~/.cargo/registry
             ~/.m2/repository
           key: test-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
-      - if: github.event_name != 'schedule'
-        run: ./test
-      - if: github.event_name == 'schedule'
-        run: ./test soak
+      - run: ./test ${{ matrix.mode }}
 
   dependencies:
     runs-on: ubuntu-24.04

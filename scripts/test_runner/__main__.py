@@ -1,6 +1,7 @@
 """Runs the repository's checks and tests. Without a mode, runs those that every change must pass."""
 
 import argparse
+import json
 import os
 import signal
 import sys
@@ -19,6 +20,7 @@ def _parse_arguments() -> argparse.Namespace:
     modes.add_parser("quick", help="check the format and the lints, and run the unit tests")
     soak = modes.add_parser("soak", help="run the long tests, with fresh seeds")
     soak.add_argument("part", nargs="?", choices=SOAK, metavar="PART", help=f"run only one of: {', '.join(SOAK)}")
+    soak.add_argument("--list", action="store_true", help="print the parts as a JSON array, and run none")
     return parser.parse_args()
 
 
@@ -38,6 +40,9 @@ def _run(steps: list[Step]) -> Results:
 def main() -> int:
     arguments, started = _parse_arguments(), time.monotonic()
     is_soak = arguments.mode == "soak"
+    if is_soak and arguments.list:
+        print(json.dumps(list(SOAK)))
+        return 0
     seed = os.environ.setdefault("OZONE_TEST_SEED", str(int(time.time())) if is_soak else "1")
     defaults = {"PROPTEST_RNG_SEED": seed, "OZONE_FUZZ_SEED": seed} | (SOAK_VARIABLES if is_soak else {})
     for name, value in defaults.items():

@@ -1,4 +1,4 @@
-"""The steps of each mode. `.config/nextest.toml` selects the Rust tests of each step."""
+"""The steps of each mode. `.config/nextest.toml` has the profiles of the Rust tests."""
 
 from pathlib import Path
 
@@ -10,14 +10,20 @@ PROGRAMS = '"$CARGO_TARGET_DIR"/debug'
 SEED = "--seed $OZONE_TEST_SEED"
 
 
-def _nextest(profile: str, is_end_to_end: bool = True) -> Step:
+def _nextest(profile: str, is_end_to_end: bool = True, tests: str = "") -> Step:
     return Step(
         f"{profile} tests",
         f"scripts/nextest.sh --profile {profile}",
         needs=[CLIENTS] if is_end_to_end else [],
         optional=END_TO_END if is_end_to_end else [],
+        tests=tests,
         report=Path(f"target/nextest/{profile}/junit.xml"),
     )
+
+
+def _pytest(name: str, arguments: str) -> Step:
+    report = Path(f"target/pytest/{name}.xml")
+    return Step(f"{name} suite", f"scripts/pytest.sh {arguments} --junitxml={report}", [CLIENTS], report=report)
 
 
 def _simulate(name: str, arguments: str) -> Step:
@@ -62,10 +68,18 @@ FULL = [
     _simulate("simulated scenarios", f"scenario {SEED}"),
     _simulate("simulated seeds, each twice", f"run {SEED} --count 2 --check-determinism"),
     _nextest("end-to-end"),
+    _pytest("short", "-m 'not soak' -n $((2 * $(nproc)))"),
     _browser("browser journey", "journey"),
 ]
 
-END_TO_END_PARTS = ("clients", "hadoop", "deployment", "repair", "rollback", "limits")
+# The start of the names of each part's end-to-end tests. The part `clients` runs all others.
+END_TO_END_PARTS = {
+    "hadoop": "hadoop|kerberos|webhdfs",
+    "repair": "(decommission|erasure|fsck|packed|repair)::",
+    "rollback": "kill_|manager_|rollback|stale_replicas",
+    "limits": "(memory|slow_clients)::",
+}
+SUITES = sorted({path.parent for path in Path("integration-tests/suites").glob("*/*_test.py")})
 SOAK = {
     "unit": [_nextest("soak-unit", is_end_to_end=False)],
     "raft": [
@@ -81,7 +95,9 @@ SOAK = {
         _simulate("fresh seeds", f"run {SEED} --count 1000000 --time 900"),
         _simulate("fresh seeds, default timers", f"run {SEED} --count 1000000 --time 900 --default-timers"),
     ],
-    **{part: [_nextest(f"soak-{part}")] for part in END_TO_END_PARTS},
+    "mutations": [Step("mutations of the simulator", "scripts/simulate-mutations.sh")],
+    **{part: [_nextest("soak-end-to-end", tests=f"test(/^({names})/)")] for part, names in END_TO_END_PARTS.items()},
+    "clients": [_nextest("soak-end-to-end", tests=f"not test(/^({'|'.join(END_TO_END_PARTS.values())})/)")],
     "browser": [_browser("browser tests")],
     "crashes": [
         Step("kill -9 of all processes", f"{PROGRAMS}/load-checker --rounds 20 {SEED}", [CLIENTS]),
@@ -91,7 +107,6 @@ SOAK = {
         _datanode_faults("replicated"),
         _datanode_faults("erasure-coded", "--replication rs-3-2-1024k --datanodes 7"),
     ],
-    "artifacts": [Step("artifacts", "scripts/packaging-tests.sh", [CLIENTS], needs_root=True)],
-    "operations": [Step("operations manual", "scripts/operations-tests.sh long", [CLIENTS], needs_root=True)],
-    "upgrade": [Step("upgrade from 0.1.0", "scripts/operations-tests.sh from-0.1.0", [CLIENTS], needs_root=True)],
 }
+for suite in SUITES:
+    SOAK.setdefault(suite.name.replace("_", "-"), []).append(_pytest(suite.name, str(suite)))

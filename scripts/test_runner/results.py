@@ -43,7 +43,7 @@ def _excerpt(message: str, count: int) -> list[str]:
 
 
 def from_junit(report: str) -> Results:
-    """Reads a JUnit report of cargo-nextest or Playwright."""
+    """Reads a JUnit report of cargo-nextest, pytest or Playwright."""
     results = Results()
     for case in ElementTree.fromstring(report).iter("testcase"):
         name, stderr = f"{case.get('classname')} {case.get('name')}", case.findtext("system-err", "")
@@ -54,8 +54,8 @@ def from_junit(report: str) -> Results:
         # See integration-tests/src/skip.rs.
         elif skip := re.search(r"^SKIPPED \S+: (.*)", stderr, re.MULTILINE):
             results.skipped.append((name, skip[1]))
-        elif case.find("skipped") is not None:
-            results.skipped.append((name, "its test program did not run it"))
+        elif (skipped := case.find("skipped")) is not None:
+            results.skipped.append((name, skipped.get("message") or "its test program did not run it"))
         else:
             results.passed += 1
     return results

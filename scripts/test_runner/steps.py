@@ -22,22 +22,21 @@ class Step:
     needs: Sequence[tools.Tool] = ()
     optional: Sequence[tools.Tool] = ()
     """Tools that only some of the tests need. The command must be one of cargo-nextest."""
+    tests: str = ""
+    """A filter expression that selects tests. The command must be one of cargo-nextest."""
     report: Path | None = None
     parse: Callable[[str], Results] | None = None
-    needs_root: bool = False
 
     def run(self) -> Results:
-        if self.needs_root and process.run(["unshare", "--net", "--mount", "true"])[0] != 0:
-            return Results(skipped=[(self.name, "test hosts need root and network namespaces")])
         for tool in self.needs:
             if reason := tools.install(tool):
                 return _not_run(self.name, reason)
-        results, excluded = Results(), []
+        results, filters = Results(), [f"({self.tests})"] if self.tests else []
         for tool in self.optional:
             if reason := tools.install(tool):
                 results.add(_not_run(f"the tests {tool.tests}", reason))
-                excluded.append(tool.tests)
-        arguments = ["-E", f"not test(/^({'|'.join(excluded)})/)"] if excluded else []
+                filters.append(f"not test(/^({tool.tests})/)")
+        arguments = ["-E", " & ".join(filters)] if filters else []
         results.add(self._execute(f"{self.command} {shlex.join(arguments)}"))
         return results
 

@@ -17,7 +17,7 @@ class Tool:
 
 VENV = Tool("python3-venv", "python3 -c 'import ensurepip' 2>/dev/null || _ozone_packages python3-venv")
 SHELLCHECK = Tool("ShellCheck", "require shellcheck shellcheck")
-GO = Tool("Go", "require go golang-go", "hdfs_clients::|linearizability::")
+GO = Tool("Go", "require go golang-go", "linearizability::")
 NPM = Tool("npm", "require npm npm", "console_pages::")
 BROWSER = Tool("Chromium", "install_browser")
 JDK = Tool(
@@ -33,9 +33,7 @@ END_TO_END = (
     JDK,
     Tool("s3fs, PyArrow and DuckDB", "scripts/clients.sh daily/quick.txt", "client_workloads::typical|filesystem::"),
     Tool("Schemathesis", "scripts/clients.sh console/requirements.txt", "console_api::schemathesis"),
-    Tool("grpcurl", "scripts/program.sh grpcurl", "typed_grpc::"),
     Tool("MIT Kerberos", "scripts/program.sh krb5kdc", "kerberos::|webhdfs_security::|users::login"),
-    Tool("Prometheus", "scripts/program.sh prometheus", "monitoring::"),
 )
 
 

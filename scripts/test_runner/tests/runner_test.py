@@ -15,6 +15,7 @@ from ..tools import Tool
 JUNIT = """<testsuites><testsuite>
 <testcase classname="it" name="passes"><system-err>thread 'a' panicked at a.rs:1:1:\nexpected</system-err></testcase>
 <testcase classname="it" name="returns"><system-err>\nSKIPPED disks::returns: needs root\n</system-err></testcase>
+<testcase classname="suite" name="skips"><skipped message="needs helm"/></testcase>
 <testcase classname="it" name="hangs"><failure type="test timeout"/></testcase>
 <testcase classname="it" name="panics"><failure type="test failure"/><system-err>progress
 thread 'panics' (7) panicked at b.rs:2:1:
@@ -28,7 +29,8 @@ the cluster's log</system-err></testcase>
 class ResultsTest(unittest.TestCase):
     def test_junit_report(self):
         failed = [("it hangs", "test timeout\n"), ("it panics", "b.rs:2:1:\nwrong content\n")]
-        self.assertEqual(from_junit(JUNIT), Results(1, failed, [("it returns", "needs root")]))
+        skipped = [("it returns", "needs root"), ("suite skips", "needs helm")]
+        self.assertEqual(from_junit(JUNIT), Results(1, failed, skipped))
 
     def test_output_of_the_simulator(self):
         output = "ok 1 (3 s)\nFAILED 2 --scenario a (4 s)\n  I3: stale\nread\n  replay: x\nok 3 (1 s)\n3 runs\n"
@@ -62,7 +64,7 @@ class StepTest(unittest.TestCase):
             self.assertEqual(Step("a", "true", [tool]).run(), Results(failed=[("a", reason)]))
         with mock.patch.dict(os.environ, CI=""):
             self.assertEqual(Step("a", "false", [tool]).run(), Results(skipped=[("a", reason)]))
-            step = Step("a", 'runs() { [ "$*" = "-E not test(/^(x::)/)" ]; }; runs', optional=[tool])
+            step = Step("a", 'runs() { [ "$*" = "-E (y) & not test(/^(x::)/)" ]; }; runs', optional=[tool], tests="y")
             self.assertEqual(step.run(), Results(1, skipped=[("the tests x::", reason)]))
 
     def test_detached_processes_end_with_their_step(self):
