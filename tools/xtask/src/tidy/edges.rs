@@ -136,6 +136,21 @@ pub(super) fn check(metadata: &Metadata) -> Vec<String> {
     check_edges(edges)
 }
 
+/// Checks that `libs/` is the bottom of the graph.
+pub(super) fn check_libraries(metadata: &Metadata) -> Vec<String> {
+    let edges = metadata.members().flat_map(|package| {
+        package.dependencies.iter().filter_map(|dependency| Some((&package.manifest_path, dependency.path.as_ref()?)))
+    });
+    let relative = |path| super::relative(&metadata.workspace_root, path);
+    edges.filter_map(|(from, to)| check_library(&relative(from), &relative(to))).collect()
+}
+
+fn check_library(manifest: &str, dependency: &str) -> Option<String> {
+    let is_below = dependency.starts_with("libs/") || ["proto", "testing/fuzz"].contains(&dependency);
+    (manifest.starts_with("libs/") && !is_below)
+        .then(|| format!("{manifest}: a crate in libs/ must not depend on {dependency}; move it out of libs/"))
+}
+
 /// Checks each `(from, to)` dependency. An edge with an empty `to` only checks that `from` is listed in `ALLOWED`.
 fn check_edges<'a>(edges: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let mut findings = Vec::new();
@@ -169,6 +184,19 @@ mod tests {
             ("xtask", "ozone-common", false),
         ] {
             assert_eq!(check_edges([(from, to)].into_iter()).is_empty(), allowed, "{from} -> {to}");
+        }
+    }
+
+    #[test]
+    fn libraries_import_no_role_and_no_client() {
+        for (from, to, allowed) in [
+            ("libs/rpc", "libs/common", true),
+            ("libs/rpc", "proto", true),
+            ("libs/rpc", "om", false),
+            ("libs/rpc", "clients/rust", false),
+            ("server", "om", true),
+        ] {
+            assert_eq!(check_library(&format!("{from}/Cargo.toml"), to).is_none(), allowed, "{from} -> {to}");
         }
     }
 

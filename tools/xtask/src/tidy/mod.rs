@@ -1,6 +1,6 @@
 //! Checks repository rules that the compiler does not enforce: allowed dependencies between crates and modules, purity
-//! of `core` modules, justification of `unsafe`, file size limits, dependency licenses, and the names in the fault
-//! matrix.
+//! of `core` modules, justification of `unsafe`, file size limits, dependency licenses, the names in the fault
+//! matrix, and that some mode runs each test.
 //!
 //! Each rule is a function from its input to a list of findings, so that unit tests can verify that it reports
 //! violations.
@@ -10,6 +10,7 @@ mod fault_matrix;
 mod layers;
 mod lexer;
 mod licenses;
+mod modes;
 mod sources;
 mod test_util;
 
@@ -53,6 +54,7 @@ pub fn run() -> Result<Vec<String>> {
     let metadata = metadata()?;
     let root = &metadata.workspace_root;
     let mut findings = edges::check(&metadata);
+    findings.extend(edges::check_libraries(&metadata));
     findings.extend(licenses::check(&metadata)?);
     for member in metadata.members() {
         let manifest = std::fs::read_to_string(&member.manifest_path)
@@ -62,6 +64,7 @@ pub fn run() -> Result<Vec<String>> {
         findings.extend(member.dependencies.iter().filter_map(|dependency| test_util::check(&path, dependency)));
     }
     let mut test_names = fault_matrix::Names::default();
+    let mut programs = modes::Programs::default();
     for path in tracked_files(root)? {
         match std::fs::read(root.join(&path)) {
             Ok(bytes) => {
@@ -70,6 +73,7 @@ pub fn run() -> Result<Vec<String>> {
                     findings.extend(sources::check_file(&path, &text));
                     findings.extend(layers::check_file(&path, &text));
                     test_names.add_file(&path, &text);
+                    programs.add_file(&path, &text);
                 }
             }
             // Skip files whose deletion is not committed yet, and dangling symlinks.
@@ -79,6 +83,7 @@ pub fn run() -> Result<Vec<String>> {
     }
     let matrix = std::fs::read_to_string(root.join(fault_matrix::PAGE)).context("failed to read the fault matrix")?;
     findings.extend(fault_matrix::check(&matrix, &test_names));
+    findings.extend(programs.check());
     findings.sort();
     Ok(findings)
 }
