@@ -133,7 +133,7 @@ impl Report {
         }
     }
 
-    /// Formats the report as text tables. `scripts/bench-om.sh` parses this output.
+    /// Formats the report as text tables.
     pub fn text(&self) -> String {
         let Self { test, threads, size, seconds, .. } = self;
         let mut text = format!("{test}: {threads} threads, {size} bytes per key, {seconds:.2} s\n\n");
