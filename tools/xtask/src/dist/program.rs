@@ -43,9 +43,9 @@ pub(super) fn build(root: &Path, pgo_profile: Option<&Path>) -> Result<Program> 
     command.env_remove("RUSTC_WORKSPACE_WRAPPER");
     command.env("CC", "clang").env("CXX", "clang++").env("CARGO_TARGET_DIR", &target);
     claim(&target, root)?;
-    output(command.args(["build", "--release", "--locked", "-p", "ozone-cli"]).current_dir(root))?;
+    output(command.args(["build", "--profile", "dist", "--locked", "-p", "ozone-cli"]).current_dir(root))?;
 
-    let path = target.join("release/ozone");
+    let path = target.join("dist/ozone");
     let extra = extra_libraries(&path)?;
     ensure!(extra.is_empty(), "{} is not self-contained: it needs {}", path.display(), extra.join(", "));
     Ok(Program { path, rocksdb: None })
