@@ -6,6 +6,7 @@
 #![allow(missing_docs, reason = "generated code; the .proto files carry the documentation")]
 
 pub mod convert;
+mod envelope;
 pub mod inode;
 mod lifecycle;
 

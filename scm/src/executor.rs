@@ -5,7 +5,6 @@ use ozone_consensus::executor::{Effects, Executor, Stamp};
 use ozone_kvstore::{Read, Result};
 use ozone_proto::common::v1::{BlockRange, NodeAddress};
 use ozone_proto::scm::v1::{AllocatedBlocks, ContainerInfo, Empty, ScmResponse, scm_response::Op};
-use prost::Message;
 
 use crate::core::{self, AllocatedRange, Command, Hint, Reply};
 use crate::tables::container::Container;
@@ -44,7 +43,7 @@ fn encode(reply: Reply) -> Bytes {
         }),
         Reply::Container(container, members) => Op::Container(container_info(&container, &members)),
     };
-    ScmResponse { op: Some(op) }.encode_to_vec().into()
+    ScmResponse { op: Some(op) }.to_bytes()
 }
 
 fn block_range(range: AllocatedRange) -> BlockRange {

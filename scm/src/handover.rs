@@ -19,7 +19,6 @@ use ozone_proto::scm::v1::{Reach, ScmRequest, ScmResponse, Status, scm_request, 
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -183,7 +182,7 @@ impl Checker<'_> {
 async fn request_reach(session: &SessionClient) -> Result<Option<Reach>> {
     let request = ScmRequest { op: Some(scm_request::Op::Status(Status {})) };
     let options = CallOptions { deadline: Instant::now() + INTERVAL, request_id: "handover".into(), user: None };
-    match ScmResponse::decode(session.call(request.encode_to_vec().into(), &options).await?) {
+    match ScmResponse::from_bytes(session.call(request.to_bytes(), &options).await?) {
         Ok(ScmResponse { op: Some(scm_response::Op::Status(status)) }) => Ok(status.reach),
         _ => Err(Error::internal("an SCM sent an invalid response to `Status`")),
     }

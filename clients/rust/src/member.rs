@@ -5,7 +5,6 @@ use ozone_proto::consensus::v1::{Empty, Group, GroupCommand, group_command};
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_proto::scm::v1::{ScmRequest, ScmResponse, scm_request, scm_response};
 use ozone_rpc::session::SessionClient;
-use prost::Message;
 
 use crate::{CallContext, Client};
 
@@ -69,17 +68,17 @@ impl Member {
     pub async fn describe(&self, ctx: &CallContext) -> Result<Group, Error> {
         let command = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
         let request = match self.manager {
-            Manager::Om => OmRequest { op: Some(om_request::Op::Group(command)), ..Default::default() }.encode_to_vec(),
-            Manager::Scm => ScmRequest { op: Some(scm_request::Op::Group(command)) }.encode_to_vec(),
+            Manager::Om => OmRequest { op: Some(om_request::Op::Group(command)), ..Default::default() }.to_bytes(),
+            Manager::Scm => ScmRequest { op: Some(scm_request::Op::Group(command)) }.to_bytes(),
         };
-        let response = self.session.call(request.into(), &ctx.options()).await?;
+        let response = self.session.call(request, &ctx.options()).await?;
         let invalid = |error: prost::DecodeError| Error::internal(format!("failed to decode the response: {error}"));
         let group = match self.manager {
-            Manager::Om => match OmResponse::decode(response).map_err(invalid)?.op {
+            Manager::Om => match OmResponse::from_bytes(response).map_err(invalid)?.op {
                 Some(om_response::Op::Group(group)) => Some(group),
                 _ => None,
             },
-            Manager::Scm => match ScmResponse::decode(response).map_err(invalid)?.op {
+            Manager::Scm => match ScmResponse::from_bytes(response).map_err(invalid)?.op {
                 Some(scm_response::Op::Group(group)) => Some(group),
                 _ => None,
             },

@@ -10,7 +10,6 @@ use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group, GroupCommand};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request, om_response};
-use prost::Message;
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -135,8 +134,8 @@ impl Client {
     async fn send(&self, ctx: &CallContext, request: &OmRequest) -> Result<om_response::Op, Error> {
         let mut options = ctx.options();
         options.user = options.user.or_else(|| self.user.clone());
-        let response = self.inner.om.call(request.encode_to_vec().into(), &options).await?;
-        let response = OmResponse::decode(response)
+        let response = self.inner.om.call(request.to_bytes(), &options).await?;
+        let response = OmResponse::from_bytes(response)
             .map_err(|error| Error::internal(format!("failed to decode the OM's response: {error}")))?;
         let op = response.op.ok_or_else(|| Error::internal("the OM's response is empty"))?;
         verify_inline(&op)?;

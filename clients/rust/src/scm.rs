@@ -9,7 +9,6 @@ use ozone_proto::scm::v1::{self as scm, ScmRequest, ScmResponse, scm_request, sc
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{Identity, SessionClient, SessionOptions};
 use ozone_rpc::tls::Tls;
-use prost::Message;
 
 use crate::context::CallContext;
 
@@ -33,13 +32,13 @@ impl Scm {
     }
 
     async fn call(&self, ctx: &CallContext, op: scm_request::Op) -> Result<scm_response::Op, Error> {
-        let request = bytes::Bytes::from(ScmRequest { op: Some(op) }.encode_to_vec());
+        let request = ScmRequest { op: Some(op) }.to_bytes();
         let options = ctx.options();
         let mut backoff = Backoff::default();
         loop {
             match self.session.call(request.clone(), &options).await {
                 Ok(response) => {
-                    let response = ScmResponse::decode(response)
+                    let response = ScmResponse::from_bytes(response)
                         .map_err(|error| Error::internal(format!("failed to decode the SCM's response: {error}")))?;
                     return response.op.ok_or_else(|| Error::internal("the SCM's response is empty"));
                 }

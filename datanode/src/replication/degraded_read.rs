@@ -22,7 +22,6 @@ use ozone_proto::scm::v1::{GetContainers, ScmRequest, ScmResponse, scm_request, 
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -172,8 +171,8 @@ impl DegradedReader {
             self.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::Unavailable, "no SCM address is configured"))?;
         let op = Some(scm_request::Op::GetContainers(GetContainers { containers: vec![container.get()] }));
         let options = CallOptions { deadline: now + SCM_TIMEOUT, request_id: "decode".into(), user: None };
-        let response = scm.call(ScmRequest { op }.encode_to_vec().into(), &options).await?;
-        let response = ScmResponse::decode(response).ok().and_then(|response| response.op);
+        let response = scm.call(ScmRequest { op }.to_bytes(), &options).await?;
+        let response = ScmResponse::from_bytes(response).ok().and_then(|response| response.op);
         let Some(scm_response::Op::Containers(list)) = response else {
             return Err(Error::internal("unexpected response to GetContainers from the SCM"));
         };

@@ -13,6 +13,7 @@ mod tls;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::header::{CONNECTION, HeaderValue};
 use http::uri::Scheme;
 use http::{Request, Response};
@@ -71,8 +72,12 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the server is unreachable, untrusted or too slow, or if its response is malformed or too large.
-    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        tokio::time::timeout(self.timeout, self.exchange(request)).await.map_err(|_| Error::Timeout(self.timeout))?
+    pub fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
+        // Without the box, each calling crate would compile the whole HTTP client again.
+        Box::pin(async move {
+            let exchange = tokio::time::timeout(self.timeout, self.exchange(request));
+            exchange.await.map_err(|_| Error::Timeout(self.timeout))?
+        })
     }
 
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {

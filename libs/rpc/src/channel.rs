@@ -9,6 +9,7 @@ use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use ozone_common::limits::SESSION_CALLS_MAX;
 use ozone_common::{Error, ErrorCode};
@@ -77,7 +78,18 @@ pub(crate) fn member_endpoint(address: &str, connect_timeout: Duration) -> Resul
 }
 
 /// Connects to `endpoint` as [`connect`] does, and also returns the channel binding if the connection has TLS.
-pub(crate) async fn open(
+///
+/// The future is boxed, because every crate that awaits an `async fn` compiles it again, here with all of HTTP/2.
+pub(crate) fn open<'a>(
+    address: &'a str,
+    endpoint: Endpoint,
+    tls: Option<&'a Tls>,
+    role: CertificateRole,
+) -> BoxFuture<'a, Result<(Channel, Option<ChannelBinding>), Error>> {
+    Box::pin(connect_endpoint(address, endpoint, tls, role))
+}
+
+async fn connect_endpoint(
     address: &str,
     endpoint: Endpoint,
     tls: Option<&Tls>,

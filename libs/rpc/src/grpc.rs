@@ -93,7 +93,19 @@ impl Default for Limits {
 ///
 /// # Errors
 /// `Internal` if the server fails as a whole.
-pub async fn serve(
+pub fn serve(
+    listener: TcpListener,
+    server: Server,
+    routes: Routes,
+    limits: Limits,
+    tls: Option<Tls>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    // Without the box, each role would compile the whole server again.
+    Box::pin(run_server(listener, server, routes, limits, tls, shutdown))
+}
+
+async fn run_server(
     listener: TcpListener,
     server: Server,
     routes: Routes,

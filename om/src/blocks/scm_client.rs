@@ -15,7 +15,6 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::time::Instant;
 
 /// How long a call to the SCM may take.
@@ -98,12 +97,12 @@ impl Session {
 
 impl Scm for Session {
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
-        let request = scm::ScmRequest { op: Some(op) }.encode_to_vec().into();
+        let request = scm::ScmRequest { op: Some(op) }.to_bytes();
         let options =
             CallOptions { deadline: Instant::now() + DEADLINE, request_id: self.request_id.clone(), user: None };
         async move {
             let reply = self.session.call(request, &options).await.map_err(blame_own_clock)?;
-            let reply = scm::ScmResponse::decode(reply)
+            let reply = scm::ScmResponse::from_bytes(reply)
                 .map_err(|error| Error::internal(format!("failed to decode the SCM's response: {error}")))?;
             reply.op.ok_or_else(|| Error::internal("the SCM's response is empty"))
         }

@@ -14,7 +14,6 @@ use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::{Effects, Stamp};
 use ozone_kvstore::{Batch, Read};
 use ozone_proto::om::v1::{OmResponse, om_response::Op};
-use prost::Message;
 
 use super::buckets::link;
 use super::buckets::quota::{self, BucketQuota};
@@ -478,8 +477,8 @@ impl<'a> Tx<'a> {
         for ((counter, user), count) in &self.user_counts {
             meta::put_for_user(&mut self.batch, *counter, user, *count);
         }
-        let reply = OmResponse { op: Some(reply) }.encode_to_vec();
-        Ok(Effects { rows: self.batch, reply: Ok(reply.into()), hints: self.hints })
+        let reply = OmResponse { op: Some(reply) }.to_bytes();
+        Ok(Effects { rows: self.batch, reply: Ok(reply), hints: self.hints })
     }
 }
 

@@ -73,7 +73,6 @@ use ozone_consensus::group::GroupTime;
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_rpc::rate_limit::Limiter;
 use ozone_rpc::session::{CallHandler, IncomingCall};
-use prost::Message;
 use tokio_util::task::TaskTracker;
 
 pub use self::access_key::check_access_key;
@@ -259,7 +258,7 @@ impl<L: Log> Om<L> {
 
     async fn serve(&self, call: IncomingCall) -> Result<Bytes, Error> {
         let started = self.env.clock.boot();
-        let request = OmRequest::decode(call.request.clone())
+        let request = OmRequest::from_bytes(call.request.clone())
             .map_err(|error| Error::invalid(format!("failed to decode the request: {error}")))?;
         let op = request.op.ok_or_else(|| {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
@@ -479,12 +478,12 @@ impl<L: Log> CallHandler for Om<L> {
 
 /// Encodes a response.
 fn reply(op: om_response::Op) -> Bytes {
-    OmResponse { op: Some(op) }.encode_to_vec().into()
+    OmResponse { op: Some(op) }.to_bytes()
 }
 
 /// Decodes a reply from the core.
 fn decode_reply(bytes: Bytes) -> Result<om_response::Op, Error> {
-    let reply = OmResponse::decode(bytes)
+    let reply = OmResponse::from_bytes(bytes)
         .map_err(|error| Error::internal(format!("failed to decode the command's reply: {error}")))?;
     reply.op.ok_or_else(|| Error::internal("the command's reply is empty"))
 }

@@ -23,7 +23,6 @@ use ozone_proto::common::v1::{Media, NodeAddress};
 use ozone_proto::scm::v1::{
     ContainerInfo, LocalRange, PackContainer, ReplicaState, ScmResponse, node_command, scm_response,
 };
-use prost::Message;
 use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
@@ -436,7 +435,7 @@ pub(super) fn is_complete(scm: &Scm, container: &Container) -> bool {
 }
 
 fn decode_opened_container(reply: Bytes) -> Result<ContainerInfo> {
-    match ScmResponse::decode(reply).ok().and_then(|response| response.op) {
+    match ScmResponse::from_bytes(reply).ok().and_then(|response| response.op) {
         Some(scm_response::Op::Container(info)) => Ok(info),
         _ => Err(Error::internal("unexpected reply type for BeginPacking")),
     }

@@ -10,7 +10,6 @@ use ozone_consensus::timeline::Mark;
 use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{self as wire, ScmResponse, scm_response};
-use prost::Message;
 
 use super::monitor::update_affected;
 use super::{
@@ -40,12 +39,12 @@ pub(crate) async fn admit_om(scm: &Scm, marks: Option<wire::Marks>) -> Result<()
 
 /// Adds the SCM's marks to the response to an allocation. The OM stores them before it uses the ids.
 pub(crate) fn with_marks(scm: &Scm, response: Bytes) -> Result<Bytes> {
-    let mut response = ScmResponse::decode(response)
+    let mut response = ScmResponse::from_bytes(response)
         .map_err(|error| Error::internal(format!("failed to decode the stored response to an allocation: {error}")))?;
     if let Some(scm_response::Op::AllocatedBlocks(allocated)) = &mut response.op {
         allocated.marks = Some(current_marks(scm)?);
     }
-    Ok(response.encode_to_vec().into())
+    Ok(response.to_bytes())
 }
 
 pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<wire::MarksCompared> {

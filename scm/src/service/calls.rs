@@ -13,7 +13,6 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{Empty, ScmRequest, ScmResponse, scm_request::Op, scm_response};
 use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::{CallHandler, IncomingCall};
-use prost::Message;
 
 use super::authorize::{RequiredCaller, authorize, describe};
 use super::{admin, backup, block, locate, nodes, repair_control, security};
@@ -34,7 +33,7 @@ impl CallHandler for RequestHandler {
 
 impl RequestHandler {
     pub(super) async fn serve(&self, call: IncomingCall) -> Result<Bytes> {
-        let request = ScmRequest::decode(call.request.clone())
+        let request = ScmRequest::from_bytes(call.request.clone())
             .map_err(|e| Error::invalid(format!("failed to decode the SCM request: {e}")))?;
         let op = request
             .op
@@ -235,5 +234,5 @@ async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
 }
 
 fn encode(op: scm_response::Op) -> Bytes {
-    ScmResponse { op: Some(op) }.encode_to_vec().into()
+    ScmResponse { op: Some(op) }.to_bytes()
 }

@@ -118,17 +118,7 @@ impl DataClient {
                 Some(Slot::Connected(connection)) if !connection.is_closed() => return Ok(connection.clone()),
                 Some(Slot::Connecting(connecting)) => connecting.clone(),
                 _ => {
-                    // Connect in a separate task, so that the attempt continues if the caller that started it is
-                    // cancelled.
-                    let target = target.clone();
-                    let connecting = tokio::spawn(connect(self.inner.clone(), target.clone(), class))
-                        .map(move |joined| {
-                            joined.unwrap_or_else(|error| {
-                                Err(Error::internal(format!("{target}: the connect task failed: {error}")))
-                            })
-                        })
-                        .boxed()
-                        .shared();
+                    let connecting = spawn_connect(self.inner.clone(), target.clone(), class);
                     slots.insert(key, Slot::Connecting(connecting.clone()));
                     connecting
                 }
@@ -197,6 +187,13 @@ impl Drop for Pool {
             }
         }
     }
+}
+
+/// Connects in a separate task, so that the attempt continues if the caller that started it is cancelled.
+fn spawn_connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Connecting {
+    let task = tokio::spawn(connect(pool, target.clone(), class));
+    let failed = move |error| Err(Error::internal(format!("{target}: the connect task failed: {error}")));
+    task.map(move |joined| joined.unwrap_or_else(failed)).boxed().shared()
 }
 
 /// Connects to `target` and records the outcome in the pool.
