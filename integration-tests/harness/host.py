@@ -116,16 +116,18 @@ class Host:
         self.spawn(f"{line} --set telemetry.audit_file={line.split()[0]}.audit", **variables)
 
     def pid(self, name: str) -> int:
-        pid = self.processes[name].pid
+        process = self.processes[name]
+        assert process.returncode is None, f"{name} on {self.name} has exited, and its process ID may be reused"
+        pid = process.pid
         # On a machine, the process is the child of nsenter.
         return wait_for(f"{name} on {self.name} runs", lambda: children(pid))[0] if self.machine else pid
 
     def signal(self, name: str, number: int) -> None:
         os.kill(self.pid(name), number)
 
-    def wait(self, name: str) -> int:
+    def wait(self, name: str, timeout: float = 120) -> int:
         """Waits until a process has ended, and returns its exit code."""
-        code = self.processes[name].wait(120)
+        code = self.processes[name].wait(timeout)
         del self.processes[name]
         return code
 

@@ -108,6 +108,7 @@ class Machine:
     @property
     def prefix(self) -> list[str]:
         """The words that run a command on this machine."""
+        assert self.is_on, f"{self.name} is off, and its process ID may be reused"
         return ["nsenter", "--target", str(self._pid), "--net", "--mount", "--uts", "--ipc", "--pid"]
 
     def path(self, path: str) -> Path:

@@ -241,7 +241,7 @@ def check_shutdown(last: Caller, other: Host) -> None:
         other.kill("om")
         assert any('"NOT_SERVING"' in line for line in watcher.stdout)
         last.host.signal("om", signal.SIGTERM)
-        assert (watcher.wait(60), last.host.wait("om")) == (0, 0)
+        assert (watcher.wait(60), last.host.wait("om", 60)) == (0, 0)
     assert "have not ended their requests" not in last.host.log("om")
 
 
