@@ -135,7 +135,7 @@ def test_development_cluster_has_root_credentials_and_reopens_its_logs(directory
     home, ozone = directory / "home", unprivileged(directory)
     ports = [f"--{name}{kind}-port=0" for name in ("s3", "om", "scm", "datanode") for kind in ("", "-http")]
     start = [*ozone, "dev", "--data", home, "--datanodes=1", "--detach"]
-    start += [*ports, "--hdfs-port=0", "--webhdfs-port=0"]
+    start += [*ports, "--hdfs-port=0", "--webhdfs-port=0", "--console-port=0"]
     assert_failed(attempt(start, {"OZONE_ROOT_ACCESS_KEY": "first", "OZONE_ROOT_SECRET_KEY": "short"}), "8 to 128")
     assert not home.exists()
     start += ["--set", f"cluster.apply={write(directory / 'apply.toml', '[buckets.declared]')}"]
