@@ -2,7 +2,7 @@
 # Installs the last commit into the directory $1 with `cargo install`. Run it in the repository's root.
 set -euo pipefail
 repository=$PWD
-# With the directory and variables of `cargo xtask dist`, RocksDB is not compiled again.
+# The directory is kept, so that only the first run compiles RocksDB.
 target=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/target-rocksdb-source
 # Cargo would take the crates of another commit there for those of this one, and the reverse.
 forget_workspace() { rm -rf "$target"/{clone,release/.fingerprint/ozone-*}; }
