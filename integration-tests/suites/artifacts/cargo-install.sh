@@ -2,12 +2,12 @@
 # Installs the last commit into the directory $1 with `cargo install`. Run it in the repository's root.
 set -euo pipefail
 repository=$PWD
-# The directory is kept, so that only the first run compiles RocksDB.
+# The directory is that of `cargo xtask dist`, so that RocksDB is compiled only once.
 target=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/target-rocksdb-source
 # Cargo would take the crates of another commit there for those of this one, and the reverse.
-forget_workspace() { rm -rf "$target"/{clone,release/.fingerprint/ozone-*}; }
+forget_workspace() { rm -rf "$target"/{clone,dist/.fingerprint/ozone-*}; }
 forget_workspace
 trap forget_workspace EXIT
 cd "$1"
 env -u ROCKSDB_LIB_DIR RUSTFLAGS= CC=clang CXX=clang++ CARGO_TARGET_DIR="$target" cargo install --locked --root "$1" \
-    --git "file://$repository" --rev "$(git -C "$repository" rev-parse HEAD)" ozone-cli
+    --profile dist --git "file://$repository" --rev "$(git -C "$repository" rev-parse HEAD)" ozone-cli
