@@ -48,7 +48,7 @@ impl<B: Backend> Gateway<B> {
                 after_part: parts.last_key_value().map_or(0, |(number, _)| *number),
                 limit: LIST_LIMIT_MAX,
             };
-            let page = self.client.list_parts(&object.ctx, request).await?;
+            let page = self.client.list_parts(&object.ctx.renewed(self.timeout()), request).await?;
             parts.extend(page.parts.into_iter().map(|part| (part.part, part)));
             if !page.truncated {
                 return Ok(parts);
