@@ -18,6 +18,10 @@ const TOOLS: &[&str] = &[
 const SCRIPT_EXTENSIONS: [&str; 6] = ["go", "java", "mjs", "py", "sh", "ts"];
 /// The names of files that are run or imported by the name of their directory.
 const ENTRY_POINTS: [&str; 5] = ["__init__", "__main__", "index", "main", "mod"];
+/// The starts of lines that import a module.
+const IMPORTS: [&str; 7] = ["import ", "from ", "} from ", "export ", "mod ", "pub mod ", "pub(crate) mod "];
+/// The options that make pytest and Schemathesis import a module.
+const PLUGIN_OPTIONS: [&str; 2] = ["-p ", "SCHEMATHESIS_HOOKS"];
 
 /// The words in the code of each program.
 #[derive(Default)]
@@ -45,7 +49,8 @@ impl Programs {
         let mut pending: Vec<String> = self.words.keys().filter(|path| is_root(path)).cloned().collect();
         while !pending.is_empty() {
             named.extend(pending.iter().filter_map(|path| self.words.remove(path)).flatten());
-            pending = self.words.keys().filter(|path| named.contains(name(path))).cloned().collect();
+            pending =
+                self.words.keys().filter(|path| names(path).iter().any(|name| named.contains(name))).cloned().collect();
         }
         let advice = "run it from scripts/test_runner/modes.py or from a test, or delete it";
         let unused = self.words.keys().map(|path| format!("{path}: no mode of ./test runs this file; {advice}"));
@@ -59,7 +64,7 @@ fn is_root(path: &str) -> bool {
     let is_tool = TOOLS.iter().any(|tool| path == *tool || (tool.ends_with('/') && path.starts_with(tool)));
     is_tool
         || match parts[..] {
-            ["run" | "test"] | ["scripts", "test_runner", "tests", _] => true,
+            ["run" | "test"] | ["integration-tests", "pytest.ini"] | ["scripts", "test_runner", "tests", _] => true,
             ["integration-tests", "suites", "conftest.py"] | ["integration-tests", "suites", _, "conftest.py"] => true,
             ["integration-tests", "suites", _, file] => file.ends_with("_test.py"),
             ["integration-tests", "console", file] => file.ends_with(".spec.ts") || file.ends_with(".config.ts"),
@@ -70,14 +75,17 @@ fn is_root(path: &str) -> bool {
         }
 }
 
-/// Returns the word by which other files run or import a file.
-fn name(path: &str) -> &str {
+/// Returns the words by which other files can run or import a file.
+fn names(path: &str) -> Vec<String> {
     let (stem, extension) = split_name(path);
-    // Go compiles all files of a directory together.
-    match path.rsplit('/').nth(1) {
-        Some(directory) if ENTRY_POINTS.contains(&stem) || extension == "go" => directory,
-        _ => stem,
-    }
+    let directory = path.rsplit('/').nth(1).unwrap_or_default();
+    let name = match extension {
+        // Go compiles all files of a directory together.
+        _ if ENTRY_POINTS.contains(&stem) || extension == "go" => directory.to_owned(),
+        _ if directory == "bin" || extension == "java" => stem.to_owned(),
+        _ => format!("import {stem}"),
+    };
+    vec![name, format!("{stem}.{extension}")]
 }
 
 /// Returns the stem and the extension of a path's file name.
@@ -86,7 +94,8 @@ fn split_name(path: &str) -> (&str, &str) {
     file.rsplit_once('.').unwrap_or((file, ""))
 }
 
-/// Returns the words of a program, except those in comment lines and in Python's docstrings.
+/// Returns the words and file names in a program, except those in comment lines and in Python's docstrings. Each word
+/// of an import is also returned as `import WORD`.
 fn words(text: &str) -> BTreeSet<String> {
     let mut is_in_docstring = false;
     let code = text.lines().map(str::trim_start).filter(|line| {
@@ -94,8 +103,17 @@ fn words(text: &str) -> BTreeSet<String> {
         is_in_docstring ^= is_docstring && line.matches("\"\"\"").count() == 1;
         !is_docstring && !line.starts_with("//") && !line.starts_with("# ")
     });
-    let is_separator = |c: char| !(c.is_alphanumeric() || c == '_' || c == '-');
-    code.flat_map(|line| line.split(is_separator)).map(str::to_owned).collect()
+    let mut words = BTreeSet::new();
+    let is_separator = |c: char| !(c.is_alphanumeric() || "_-.".contains(c));
+    for line in code {
+        let is_import = IMPORTS.iter().any(|start| line.starts_with(start))
+            || PLUGIN_OPTIONS.iter().any(|option| line.contains(option));
+        for word in line.split(is_separator).flat_map(|name| name.split('.').chain([name])) {
+            words.insert(word.to_owned());
+            words.extend(is_import.then(|| format!("import {word}")));
+        }
+    }
+    words
 }
 
 #[cfg(test)]
@@ -115,7 +133,7 @@ mod tests {
             ("integration-tests/src/bin/old-checker.rs", "", false),
             ("integration-tests/suites/part/a_test.py", "", true),
             ("integration-tests/suites/outside_test.py", "", false),
-            ("om/tests/it/main.rs", "mod declared;\n// mod undeclared;", true),
+            ("om/tests/it/main.rs", "mod declared;\n// mod undeclared;\nlet undeclared = 1;", true),
             ("om/tests/it/declared.rs", "", true),
             ("om/tests/it/undeclared.rs", "", false),
             ("om/src/undeclared_test.rs", "", false),
