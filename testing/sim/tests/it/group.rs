@@ -4,22 +4,20 @@ use ozone_sim::group::{Report, check};
 
 use crate::run_seeds;
 
-/// Number of seeds in the smoke test.
-const SEEDS: u64 = 800;
-
 #[test]
 fn registers_stay_linearizable_under_faults() {
-    let total = run_seeds(SEEDS, check, Report::add);
+    let seeds = if std::env::var_os("OZONE_TEST_LONG").is_some() { 800 } else { 200 };
+    let total = run_seeds(seeds, check, Report::add);
     // Check that the runs actually exercised each kind of event.
     let coverage = [
-        ("operations", total.operations, 100 * SEEDS),
-        ("crashes", total.crashes, 4 * SEEDS),
-        ("snapshots fetched", total.fetches, SEEDS / 4),
-        ("clock jumps", total.clock_jumps, SEEDS / 4),
-        ("members", total.members, 2 * SEEDS),
+        ("operations", total.operations, 100 * seeds),
+        ("crashes", total.crashes, 4 * seeds),
+        ("snapshots fetched", total.fetches, seeds / 4),
+        ("clock jumps", total.clock_jumps, seeds / 4),
+        ("members", total.members, 2 * seeds),
     ];
     for (event, count, minimum) in coverage {
-        assert!(count >= minimum, "only {count} {event} in {SEEDS} seeds; expected at least {minimum}: {total:?}");
+        assert!(count >= minimum, "only {count} {event} in {seeds} seeds; expected at least {minimum}: {total:?}");
     }
 }
 
