@@ -15,8 +15,10 @@ export OZONE_JAVA_OPTIONS=-XX:TieredStopAtLevel=1
 OZONE_SHARED_CLUSTER=$(mktemp -d)
 export OZONE_SHARED_CLUSTER
 stop_shared_cluster() {
-    [ ! -e "$OZONE_SHARED_CLUSTER/data/cluster.env" ] || "$OZONE_PROGRAM" dev stop --data "$OZONE_SHARED_CLUSTER/data"
+    local status=$? data=$OZONE_SHARED_CLUSTER/data
+    [ ! -e "$data/cluster.env" ] || "$OZONE_PROGRAM" dev stop --data "$data" || status=$?
     rm -rf "$OZONE_SHARED_CLUSTER"
+    exit $status
 }
 trap stop_shared_cluster EXIT
 "$nextest" nextest run --workspace --tests --locked --cargo-quiet "$@"

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from . import s3
+from . import IS_LONG, s3
 from .machine import MACHINE_ENVIRONMENT, Machine, Network, children
 from .program import ENVIRONMENT, Command, Variables, assert_failed, attempt, output, program, spawn
 from .wait import wait_for
@@ -22,7 +22,7 @@ STATUS_PORTS = {"scm": 9876, "om": 9874, "datanode": 9882, "s3g": 19878, "httpfs
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def fetch(request: str | urllib.request.Request, timeout: float = 40) -> str | None:
+def fetch(request: str | urllib.request.Request, timeout: float = 5 if IS_LONG else 40) -> str | None:
     """Returns the body of a response, or None unless the server responds with success."""
     try:
         with HTTP.open(request, timeout=timeout) as response:

@@ -10,7 +10,7 @@ from .cluster import Cluster
 from .host import Host
 from .machine import children
 from .program import IS_ROOT, NOBODY
-from .wait import wait_for
+from .wait import TIMEOUT, wait_for
 
 SETTINGS = """# The settings of a package.
 [cluster]
@@ -44,7 +44,7 @@ class Server(Host):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             path = self.directory / f"notify-{random.getrandbits(32)}"
             manager.bind(str(path))
-            manager.settimeout(180)
+            manager.settimeout(TIMEOUT)
             path.chmod(0o666)
             self.spawn(line, NOTIFY_SOCKET=str(path), **variables)
             assert manager.recv(64) == b"READY=1\n"

@@ -4,13 +4,19 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from . import IS_LONG
+
 T = TypeVar("T")
 
 # Many attempts start a process, so frequent ones would take the CPU from the cluster that they wait for.
 PAUSE_MIN, PAUSE_MAX = 0.01, 0.5
+# The soak runs its tests alone and limits each wait. Elsewhere the timeout only detects a hang.
+TIMEOUT = 60 if IS_LONG else 180
 
 
-def wait_for(condition: str, attempt: Callable[[], T | None], timeout: float = 180, expected: T | None = None) -> T:
+def wait_for(
+    condition: str, attempt: Callable[[], T | None], timeout: float = TIMEOUT, expected: T | None = None
+) -> T:
     """Calls `attempt` until it returns a true value, or `expected` if that is given. Returns the value."""
     deadline, pause = time.monotonic() + timeout, PAUSE_MIN
     while True:

@@ -88,7 +88,7 @@ class Judge:
         """Lets the run succeed if every case ran and only contested ones failed."""
         failed = [name for name, (outcome, _) in self.verdicts.items() if outcome == "failed"]
         is_complete = exitstatus == pytest.ExitCode.TESTS_FAILED and not session.shouldfail
-        if is_complete and all(self.rule(name) == "contested" for name in failed):
+        if is_complete and failed and all(self.rule(name) == "contested" for name in failed):
             session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter):

@@ -31,7 +31,7 @@ END_TO_END = (
     GO,
     NPM,
     JDK,
-    Tool("s3fs, PyArrow and DuckDB", "scripts/clients.sh daily/quick.txt", "client_workloads::typical|filesystem::"),
+    Tool("Python clients", "scripts/clients.sh daily/quick.txt", "client_workloads::|filesystem::|notifications::"),
     Tool("Schemathesis", "scripts/clients.sh console/requirements.txt", "console_api::schemathesis"),
     Tool("MIT Kerberos", "scripts/program.sh krb5kdc", "kerberos::|webhdfs_security::|users::login"),
 )

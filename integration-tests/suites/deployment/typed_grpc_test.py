@@ -157,8 +157,11 @@ def check_users(cluster: RoleCluster, om: Caller, admin: Caller) -> None:
 
     # The failures are counted per minute, so one attempt may fall into the previous one.
     bob = om.with_key("bob", admin.call("GetSecret", user="bob", create=True)["secretKey"])
-    outcomes = (om.with_key("bob", "mistyped").attempt("GetCaller", {}).stderr for _ in range(21))
+    mistyped = om.with_key("bob", "mistyped")
+    outcomes = (mistyped.attempt("GetCaller", {}).stderr for _ in range(21))
     assert "is wrong" in next(outcomes) and any("too many failed logins" in outcome for outcome in outcomes)
+    # The lockout ends with its minute, which must not happen before the next call.
+    wait_for("20 s of a lockout remain", lambda: re.search(r"in [2-6]\d s", mistyped.attempt("GetCaller", {}).stderr))
     bob.fails("GetCaller", "Code: ResourceExhausted", "grpc-retry-pushback-ms")
     assert_audited(om, "op=CONNECT", "access key `bob` is wrong", "decision=deny")
     assert alice.call("GetCaller")["user"] == "alice"

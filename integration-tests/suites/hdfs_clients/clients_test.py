@@ -14,8 +14,10 @@ pytestmark = pytest.mark.soak
 
 
 def test_go_client(directory, gateways):
-    build = f"GOTOOLCHAIN=local go build -mod=readonly -buildvcs=false -o {directory}/hdfs-go"
-    install("colinmarc/hdfs", f"require go golang-go && cd integration-tests/clients/hdfs-go && {build}")
+    source, local = CLIENTS / "hdfs-go", {"GOTOOLCHAIN": "local"}
+    install("colinmarc/hdfs", f"require go golang-go && cd '{source}' && GOTOOLCHAIN=local go mod download")
+    build = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", directory / "hdfs-go"]
+    run(build, local, timeout=1800, cwd=source)
     gateways.start(0)
     gateways.start(1)
     print(run([directory / "hdfs-go", "check", ",".join(gateways.addresses)]))

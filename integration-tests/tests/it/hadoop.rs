@@ -1,5 +1,5 @@
-//! Runs a subset of Hadoop's filesystem contract tests, and a short differential test against HDFS.
-//! `scripts/hadoop-contract.sh` and `scripts/hdfs-differential.sh` can run more.
+//! Runs a subset of Hadoop's filesystem contract tests, and a differential test against HDFS, on a secure cluster.
+//! `suites/hadoop_contract` runs all of them on an insecure one.
 
 use std::process::Command;
 
