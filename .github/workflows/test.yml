@@ -20,7 +20,10 @@ jobs:
       - uses: actions/checkout@v4
       - id: soak
         if: github.event_name == 'schedule'
-        run: echo "modes=$(python3 -m scripts.test_runner soak --list | jq -c 'map("soak " + .)')" >> "$GITHUB_OUTPUT"
+        shell: bash
+        run: |
+          modes=$(python3 -m scripts.test_runner soak --list | jq -c 'map("soak " + .)')
+          echo "modes=$modes" >> "$GITHUB_OUTPUT"
 
   test:
     needs: modes
@@ -34,6 +37,9 @@ jobs:
       CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds an earlier release.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -44,7 +50,11 @@ jobs:
             ~/.cargo/registry
             ~/.m2/repository
           key: test-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
-      - run: ./test ${{ matrix.mode }}
+      - if: matrix.mode == ''
+        run: ./test
+      # The tests with disks and network namespaces need root.
+      - if: matrix.mode != ''
+        run: sudo -E env "PATH=$PATH" ./test ${{ matrix.mode }}
 
   dependencies:
     runs-on: ubuntu-24.04
