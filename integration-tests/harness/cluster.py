@@ -5,7 +5,7 @@ from typing import Any
 
 from . import s3
 from .host import Host
-from .wait import wait_for
+from .wait import TIMEOUT, wait_for
 
 
 class Cluster:
@@ -42,11 +42,11 @@ class Cluster:
 
         return wait_for(f"the {role} has one leader", sole_leader, 60)
 
-    def wait_until_ready(self, timeout: float = 180) -> None:
+    def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
         for host in self.hosts:
             host.wait_until_ready(timeout=timeout)
 
-    def wait_until_healthy(self, timeout: float = 180) -> None:
+    def wait_until_healthy(self, timeout: float = TIMEOUT) -> None:
         """Waits until all roles are ready, and all members and datanodes are healthy."""
 
         def health() -> list[str]:

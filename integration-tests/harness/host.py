@@ -15,7 +15,7 @@ from typing import Any
 from . import IS_LONG, s3
 from .machine import MACHINE_ENVIRONMENT, Machine, Network, children
 from .program import ENVIRONMENT, Command, Variables, assert_failed, attempt, output, program, spawn
-from .wait import wait_for
+from .wait import TIMEOUT, wait_for
 
 RPC_PORTS = {"scm": 9860, "om": 9862}
 STATUS_PORTS = {"scm": 9876, "om": 9874, "datanode": 9882, "s3g": 19878, "httpfs": 14002, "console": 19888}
@@ -164,12 +164,12 @@ class Host:
     def wait_until_live(self, role: str) -> None:
         wait_for(f"{role} on {self.name} has started", lambda: self.status(role, "/health/live"))
 
-    def wait_until_ready(self, *roles: str, timeout: float = 180) -> None:
+    def wait_until_ready(self, *roles: str, timeout: float = TIMEOUT) -> None:
         """Waits for the given roles, or else for all of them."""
         for role in roles or self.roles():
             wait_for(f"{role} on {self.name} is ready", partial(self.status, role, "/health/ready"), timeout)
 
-    def wait_for_voters(self, count: int, timeout: float = 180) -> None:
+    def wait_for_voters(self, count: int, timeout: float = TIMEOUT) -> None:
         """Waits until both groups have exactly `count` members, and all of them are healthy voters."""
 
         def states() -> list[list[tuple[str, bool]]]:

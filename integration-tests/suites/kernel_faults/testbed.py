@@ -52,7 +52,7 @@ class Testbed:
             # A process cannot exit while it waits for a throttled disk.
             self._cleanup.callback(disk.heal)
         cluster = form_cluster(list(self.hosts.values()), managers=sum("om" in it.roles for it in specs.values()))
-        cluster.wait_until_healthy()
+        cluster.wait_until_healthy(90)
         cluster.s3().create_bucket(Bucket=BUCKET)
         return cluster
 

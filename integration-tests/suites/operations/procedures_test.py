@@ -78,7 +78,7 @@ class Procedures:
         """Waits until all roles are ready, both groups have three healthy members and no container needs repair."""
         for host in self.hosts.values():
             host.wait_until_ready()
-        self.cluster.operator.wait_for_voters(len(MANAGERS))
+        self.cluster.operator.wait_for_voters(len(MANAGERS), 180)
         wait_for("the containers are healthy", lambda: self.cluster.admin("container report")["worst"], expected=[])
 
     def deploy(self) -> None:
