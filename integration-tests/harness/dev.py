@@ -17,6 +17,7 @@ from .daemon import wait_until_ready
 from .program import Variables, program, run, spawn
 
 LISTENERS = "s3 s3-tls s3-http hdfs webhdfs webhdfs-tls om om-http scm scm-http datanode datanode-http console".split()
+ANY_PORTS = [f"--{listener}-port=0" for listener in LISTENERS]
 
 
 @dataclass(frozen=True)
@@ -106,7 +107,7 @@ def dev_cluster(
     `SECTION.KEY=VALUE`. The roles start with the environment variables in `variables`.
     """
     data, log = directory / "data", directory / "dev.log"
-    options = [f"--{listener}-port=0" for listener in LISTENERS] + [f"--set={setting}" for setting in settings]
+    options = ANY_PORTS + [f"--set={setting}" for setting in settings]
     with ExitStack() as cleanup:
         process = spawn([program(), "dev", f"--data={data}", *options, *flags], log, variables)
         cleanup.callback(process.wait)

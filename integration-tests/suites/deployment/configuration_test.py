@@ -10,6 +10,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
+from harness.dev import ANY_PORTS
 from harness.host import fetch
 from harness.manual import PAGES
 from harness.program import ENVIRONMENT, assert_failed, attempt, program, run, unprivileged
@@ -133,9 +134,8 @@ def reload(host: Server, endpoint: str) -> None:
 
 def test_development_cluster_has_root_credentials_and_reopens_its_logs(directory):
     home, ozone = directory / "home", unprivileged(directory)
-    ports = [f"--{name}{kind}-port=0" for name in ("s3", "om", "scm", "datanode") for kind in ("", "-http")]
     start = [*ozone, "dev", "--data", home, "--datanodes=1", "--detach"]
-    start += [*ports, "--hdfs-port=0", "--webhdfs-port=0", "--console-port=0"]
+    start += ANY_PORTS
     assert_failed(attempt(start, {"OZONE_ROOT_ACCESS_KEY": "first", "OZONE_ROOT_SECRET_KEY": "short"}), "8 to 128")
     assert not home.exists()
     start += ["--set", f"cluster.apply={write(directory / 'apply.toml', '[buckets.declared]')}"]
