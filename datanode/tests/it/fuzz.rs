@@ -169,7 +169,7 @@ async fn invalid_frames_close_only_their_connection() {
         socket.shutdown().await.unwrap();
         let mut response = Vec::new();
         // A connection reset also counts as closed.
-        let ended = tokio::time::timeout(Duration::from_secs(60), socket.read_to_end(&mut response)).await;
+        let ended = tokio::time::timeout(Duration::from_secs(10), socket.read_to_end(&mut response)).await;
         drop(ended.expect("the connection should be closed"));
     }
     let payload = bytes(100, 1);
