@@ -163,7 +163,7 @@ impl RollbackFixture {
         let mut command = self.cluster.ozone(&line.split(' ').collect::<Vec<_>>());
         let Output { status, stdout, stderr } = command.env_remove("OZONE_PIDS").output().map_err(|e| e.to_string())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-        if status.success() { Ok(stdout.into_owned()) } else { Err(format!("`{line}`: {stdout}{stderr}")) }
+        if status.success() { Ok(stdout.into_owned()) } else { Err(format!("`{line}`:\n{stdout}{stderr}")) }
     }
 
     /// Retries an `ozone` command until it succeeds, and returns its stdout.
@@ -283,10 +283,30 @@ fn truncate(file: &Path) {
     run(Command::new("truncate").arg(format!("--size={}", contents / 2)).arg(file));
 }
 
-/// Returns whether all errors in a report of `freon ockv` mean that a role is not ready yet.
+/// Returns whether all errors of `freon ockv` mean that a role is not ready yet. They are those of its reads, or the
+/// one that kept it from starting.
 fn reports_only_unavailability(report: &str) -> bool {
     const CODES: [&str; 5] =
         ["UNAVAILABLE", "DEADLINE_EXCEEDED", "NOT_LEADER", "SAFE_MODE_EXCEPTION", "REPLICAS_UNKNOWN"];
-    let mut errors = report.lines().filter_map(|line| line.strip_prefix("error: GET: ")).peekable();
+    let mut errors =
+        report.lines().filter_map(|line| line.strip_prefix("error: GET: ").or(line.strip_prefix("ozone: "))).peekable();
     errors.peek().is_some() && errors.all(|error| CODES.iter().any(|code| error.starts_with(code)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unavailability_is_awaited() {
+        for (report, expected) in [
+            ("ozone: UNAVAILABLE: cannot reach the OM", true),
+            ("error: GET: NOT_LEADER: no leader\nerror: GET: REPLICAS_UNKNOWN: no report", true),
+            ("ozone: BUCKET_NOT_FOUND: early-small", false),
+            ("error: GET: UNAVAILABLE: no leader\nerror: GET: KEY_NOT_FOUND: 7", false),
+            ("", false),
+        ] {
+            assert_eq!(reports_only_unavailability(report), expected, "{report}");
+        }
+    }
 }
