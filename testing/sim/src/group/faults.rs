@@ -5,7 +5,7 @@ use ozone_consensus::core::{Change, MemberId};
 
 use super::cluster::{Cluster, Event};
 
-/// LIMIT: Maximum number of members created during one run.
+/// LIMIT: Number of created members at which removals stop. Members that were removed earlier are still replaced.
 const NODES_MAX: usize = 8;
 
 impl Cluster {
@@ -103,8 +103,7 @@ impl Cluster {
             let spare = self.nodes.keys().copied().find(|id| !self.used_ids.contains(id));
             let new = match spare {
                 Some(id) => id,
-                None if self.nodes.len() < NODES_MAX => self.add_node()?,
-                None => return Ok(()),
+                None => self.add_node()?,
             };
             return self.change_members(leader, Change::AddLearner(new));
         }

@@ -22,6 +22,12 @@ fn registers_stay_linearizable_under_faults() {
 }
 
 #[test]
+fn removals_in_quick_succession_are_all_replaced() {
+    // This seed removes four members from a group of five.
+    assert_eq!(check(1_798_556_344, false).unwrap().members, 9);
+}
+
+#[test]
 fn same_seed_produces_the_same_run() {
     for seed in 1_000..1_005 {
         let (first, second) = (check(seed, false).unwrap(), check(seed, false).unwrap());
