@@ -22,6 +22,8 @@ const FULL_ATTEMPTS: u32 = 3;
 pub(super) struct Attempts {
     containers: Vec<ContainerId>,
     disk_full_count: u32,
+    /// The first time that only some of a container's datanodes refused the token.
+    token_refused_at: Option<Instant>,
     backoff: Backoff,
 }
 
@@ -43,6 +45,7 @@ impl Attempts {
                 return Err(error);
             }
         }
+        self.exclude_token_refusers(client, lease, &failed);
         let is_busy = failed.iter().all(|(_, error)| failure_cause(error) == FailureCause::Overload);
         let Some((_, error)) = failed.pop() else { return Ok(()) };
         let error = error.context(format_args!("failed to write block {}", lease.block));
@@ -53,5 +56,21 @@ impl Attempts {
         }
         self.containers.push(container);
         if Instant::now() < ctx.deadline { Ok(()) } else { Err(error) }
+    }
+
+    /// Excludes datanodes that keep refusing tokens which other datanodes accept, because their clock or key is wrong.
+    /// A refusal that ends within `slow_replica_timeout` is harmless: the token may just have expired.
+    fn exclude_token_refusers(&mut self, client: &Client, lease: &BlockLease, failed: &[(usize, Error)]) {
+        if failed.len() == lease.replicas.len() {
+            return;
+        }
+        for (index, error) in failed.iter().filter(|(_, error)| error.code == ErrorCode::InvalidToken) {
+            let since = self.token_refused_at.get_or_insert_with(Instant::now);
+            if since.elapsed() >= client.inner.tuning.late_replica.duration()
+                && let Some(target) = lease.replicas.get(*index)
+            {
+                client.exclude_datanode(target, error);
+            }
+        }
     }
 }

@@ -260,6 +260,16 @@ async fn closed_container_does_not_exclude_its_datanodes() {
 }
 
 #[tokio::test]
+async fn datanode_that_keeps_refusing_valid_tokens_is_avoided() {
+    for (on, length) in [(On::PutSmall, 5000), (On::Open, 2 * MIB)] {
+        let cluster = Cluster::start(3, lag_tuning()).await;
+        cluster.nodes[0].inject_fault(on, 0, Fault::Reject(ErrorCode::InvalidToken));
+        let written = cluster.write(&pattern(length), length).await.unwrap();
+        assert_eq!(cluster.om.members(written.blocks[0].id).len(), 2, "{on:?}");
+    }
+}
+
+#[tokio::test]
 async fn dropped_writer_leaves_no_block_open() {
     let cluster = Cluster::start(3, tuning()).await;
     let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
