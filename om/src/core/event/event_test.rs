@@ -241,7 +241,11 @@ fn replaying_the_events_reproduces_the_listing() {
     for seed in seeds(10) {
         let mut test = Test::new(seed, Layout::FileSystemOptimized, &[("hook", "")]);
         let (mut copy, mut succeeded) = (BTreeMap::new(), 0);
-        for _ in 0..100 {
+        for step in 0..1000 {
+            // Files at `a` and `b` make most commands fail, so some seeds need more steps.
+            if step >= 100 && succeeded > 20 {
+                break;
+            }
             let [path, other] = [(); 2].map(|()| PATHS[test.fixture.random_below(PATHS.len())]);
             let command = match test.fixture.random_below(9) {
                 0..4 => test.put(path, &"data"[test.fixture.random_below(4)..]),
