@@ -34,7 +34,7 @@ pub struct Cluster {
 
 /// A timeout that no test reaches. An operation that waits for it fails the test after [`HANG_TIMEOUT`].
 pub const NEVER: TimeSpan = TimeSpan::hours(1);
-/// The lag after which a writer with [`lag_tuning`] drops a replica.
+/// The lag after which a writer with [`lag_tuning`] has dropped a replica.
 pub const LAG_MAX: TimeSpan = TimeSpan::secs(2);
 
 /// Returns settings with small blocks, under which no datanode times out.
@@ -52,9 +52,11 @@ pub fn tuning_without_timeouts() -> Tuning {
     Tuning { late_replica: NEVER, late_finish: NEVER, step_timeout: NEVER, connect_timeout: NEVER, ..Tuning::default() }
 }
 
-/// Returns settings for tests in which a writer must notice a slow or hung datanode.
+/// Returns settings for tests in which a writer must notice a slow or hung datanode. The soak limits the latency of
+/// these tests and runs them alone, so it allows less lag.
 pub fn lag_tuning() -> Tuning {
-    Tuning { late_replica: LAG_MAX, late_finish: LAG_MAX, ..tuning() }
+    let lag = if std::env::var_os("OZONE_TEST_LONG").is_some() { TimeSpan::millis(300) } else { LAG_MAX };
+    Tuning { late_replica: lag, late_finish: lag, ..tuning() }
 }
 
 impl Cluster {
