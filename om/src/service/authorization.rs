@@ -81,8 +81,11 @@ impl<L: Log> Om<L> {
     ) -> Result<Context<'a>, Error> {
         let (required_access, policies) = (access::required_access(op)?, Policies::default());
         let context = Context { call, identity, required_access, groups: Vec::new(), superuser: false, policies };
+        // Only a gateway may set a write stream, but it does so with the writer's permissions.
+        let needs_permissions =
+            matches!(rule(action), Rule::Data | Rule::User | Rule::Unrestricted) || action == Action::SetWriteStream;
         // Administration must work without a leader and without the user database.
-        if identity.user.is_empty() || !matches!(rule(action), Rule::Data | Rule::User | Rule::Unrestricted) {
+        if identity.user.is_empty() || !needs_permissions {
             return Ok(context);
         }
         let principal = self.principal(&identity.user, &identity.asserted_groups).await?;

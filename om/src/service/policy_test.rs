@@ -224,6 +224,30 @@ async fn an_allow_grants_without_a_native_acl_and_only_what_it_names() {
 }
 
 #[tokio::test]
+async fn a_write_stream_follows_the_writers_groups_and_policies() {
+    for source in ["group", "bucket policy", "identity policy"] {
+        let lake = Lake::new(true).await;
+        let allow = vec![statement("Allow", "PutObject", "lake/*")];
+        match source {
+            "bucket policy" => lake.bucket_policy(allow).await,
+            "identity policy" => lake.attach("bob", false, &allow).await,
+            _ => {
+                lake.world_acl("s3v", "", "group:configured:r").await;
+                lake.world_acl("s3v", "lake", "group:configured:a").await;
+            }
+        }
+        let send = |op| lake.send(certified(CertificateRole::FsGateway, "fs"), "bob", None, op);
+        let open = om::OpenFile { bucket: self::lake(), path: bytes("log"), holder: "h".into(), ..Default::default() };
+        let Reply::FileOpened(opened) = send(Op::OpenFile(open)).await.unwrap() else { panic!() };
+        let (lease, stream) = (opened.info.unwrap().lease, Some(om::WriteStream::default()));
+        let set = Op::SetWriteStream(om::SetWriteStream { bucket: self::lake(), lease, epoch: 0, stream });
+        assert!(is_allowed(send(set.clone()).await), "{source}");
+        lake.bucket_policy(vec![statement("Deny", "PutObject", "lake/log")]).await;
+        assert!(!is_allowed(send(set).await), "{source}");
+    }
+}
+
+#[tokio::test]
 async fn a_batch_delete_decides_each_key() {
     let lake = Lake::new(true).await;
     let statements = [("Allow", "lake/data/*"), ("Deny", "lake/data/secret/*")];
