@@ -37,9 +37,9 @@ use std::time::Duration;
 
 use ozone_common::env::Env;
 use ozone_common::id::{ClientId, ContainerId, DatanodeId};
-use ozone_common::token::TokenKey;
+use ozone_common::token::{Claims, Operations, TokenKey};
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::common::v1::NodeAddress;
+use ozone_proto::common::v1::{NodeAddress, Token};
 use ozone_proto::scm::v1::{PackContainer, ReplicateContainer};
 use ozone_rpc::Credentials;
 use ozone_rpc::data::{DataClient, DataOptions, Target};
@@ -64,6 +64,8 @@ const READS_MAX: usize = 16;
 const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a write that an overloaded disk refused.
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a token of [`Replicator::token`] is valid.
+const TOKEN_TTL_MS: u64 = 3_600_000;
 
 /// Runs this datanode's replication, merge and packing tasks.
 pub(crate) struct Replicator {
@@ -187,6 +189,14 @@ impl Replicator {
         let limit = self.store.usage().len().clamp(TASK_LIMIT_BOUNDS[0], TASK_LIMIT_BOUNDS[1]);
         self.task_permits.add_permits(limit.saturating_sub(self.task_limit.fetch_max(limit, Ordering::Relaxed)));
         &self.task_permits
+    }
+
+    /// Creates a token for all blocks of a container. Each request needs a new one, because a slow task outlasts any.
+    fn token(&self, operations: Operations, container: ContainerId, epoch: u32) -> Token {
+        let expires_ms = self.env.clock.now_ms() + TOKEN_TTL_MS;
+        let claims =
+            Claims { operations, container, first_local: 0, count: u32::MAX, epoch, expires_ms, max_length: u64::MAX };
+        Token::from_claims(&claims, &self.token_key.sign(&claims))
     }
 
     /// Returns a handle for reading a container's replica from the datanode at `address`.

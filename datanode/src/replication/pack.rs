@@ -14,10 +14,10 @@ use futures::{StreamExt, TryStreamExt};
 use ozone_common::checksum::windows;
 use ozone_common::id::ContainerId;
 use ozone_common::limits::SMALL_BLOCK_MAX;
-use ozone_common::token::{Claims, Operations};
+use ozone_common::token::Operations;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_ec::{Codec, Group, PackedBlock, Scheme};
-use ozone_proto::common::v1::{Durability, Media, NodeAddress, Token};
+use ozone_proto::common::v1::{Durability, Media, NodeAddress};
 use ozone_proto::convert::container_id;
 use ozone_proto::datanode::v1::{
     AbandonBlock, FinishBlock, OpenBlock, PutSmall, Request, Response, WriteChunk, request, response,
@@ -27,7 +27,7 @@ use ozone_rpc::data::{Connection, ConnectionClass, Target};
 use tokio::time::Instant;
 
 use super::groups::{Groups, Listing};
-use super::source::{CHUNK_TIMEOUT, REQUEST_TIMEOUT, Source, TOKEN_TTL_MS, check_missing_were_deleted};
+use super::source::{CHUNK_TIMEOUT, REQUEST_TIMEOUT, Source, check_missing_were_deleted};
 use super::{OVERLOAD_RETRY_DELAY, Replicator, to_target};
 use crate::store::{LocalRange, StoredBlock};
 
@@ -122,20 +122,6 @@ impl GroupData {
 }
 
 impl Packer<'_> {
-    /// Creates a token for writing to the new container. A slow task outlasts any single token.
-    fn token(&self) -> Token {
-        let claims = Claims {
-            operations: Operations::WRITE,
-            container: self.destination,
-            first_local: 0,
-            count: u32::MAX,
-            epoch: self.epoch,
-            expires_ms: self.replicator.env.clock.now_ms() + TOKEN_TTL_MS,
-            max_length: u64::MAX,
-        };
-        Token::from_claims(&claims, &self.replicator.token_key.sign(&claims))
-    }
-
     async fn connect(&self, target: &Target) -> Result<Arc<Connection>> {
         self.replicator.client.connection(target, ConnectionClass::Bulk, Instant::now() + REQUEST_TIMEOUT).await
     }
@@ -163,7 +149,7 @@ impl Packer<'_> {
         new_request(request::Op::OpenBlock(OpenBlock {
             block,
             epoch: self.epoch,
-            token: Some(self.token()),
+            token: Some(self.replicator.token(Operations::WRITE, self.destination, self.epoch)),
             durability: Durability::Memory as i32, // closing the container makes the data durable
             members: self.member_ids.clone(),
             media: self.media as i32,
@@ -248,7 +234,7 @@ impl Packer<'_> {
         let put = PutSmall {
             block,
             epoch: self.epoch,
-            token: Some(self.token()),
+            token: Some(self.replicator.token(Operations::WRITE, self.destination, self.epoch)),
             durability: Durability::Memory as i32,
             crcs: windows(bytes),
             members: self.member_ids.clone(),

@@ -7,15 +7,14 @@ use bytes::{Bytes, BytesMut};
 use ozone_common::checksum::first_mismatch;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
-use ozone_common::token::{Claims, Operations};
+use ozone_common::token::Operations;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::common::v1::Token;
 use ozone_proto::datanode::v1::{ListBlocks, ReadBlock, ReportCorrupt, Request, request, response};
 use ozone_rpc::data::{Connection, ConnectionClass, ResponseStream, Target};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::Replicator;
+use super::{Replicator, TOKEN_TTL_MS};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// Number of blocks requested per page of a listing. The source returns fewer if they do not fit into a response.
@@ -24,7 +23,6 @@ pub(super) const PAGE_SIZE: u32 = 4096;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A read fails if its next chunk does not arrive within this time. A busy source may serve many other reads first.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
-pub(super) const TOKEN_TTL_MS: u64 = 3_600_000;
 
 /// A container's replica on another datanode.
 #[derive(Clone)]
@@ -40,13 +38,15 @@ pub(super) struct Source<'a> {
 
 impl Source<'_> {
     async fn connection(&self) -> Result<Arc<Connection>> {
-        self.replicator.client.connection(&self.target, ConnectionClass::Bulk, Instant::now() + REQUEST_TIMEOUT).await
+        // A client must not wait behind throttled reads, which hold their connection's credit and read permits.
+        let class = if self.background { ConnectionClass::Bulk } else { ConnectionClass::Small };
+        self.replicator.client.connection(&self.target, class, Instant::now() + REQUEST_TIMEOUT).await
     }
 
     /// Lists one page of blocks, starting at local ID `first`.
     pub async fn list(&self, first: u32) -> Result<BlockPage> {
-        let (container, token) = (self.container.get(), Some(self.token()));
-        let list = ListBlocks { container, first, limit: PAGE_SIZE, token, allow_open: false };
+        let token = Some(self.replicator.token(Operations::READ, self.container, 0));
+        let list = ListBlocks { container: self.container.get(), first, limit: PAGE_SIZE, token, allow_open: false };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ListBlocks(list)) };
         let connection = self.connection().await?;
         // The listing waits behind the blocks of other tasks.
@@ -98,20 +98,6 @@ impl Source<'_> {
         Ok(deleted)
     }
 
-    /// Creates a token for reading the whole container.
-    fn token(&self) -> Token {
-        let claims = Claims {
-            operations: Operations::READ,
-            container: self.container,
-            first_local: 0,
-            count: u32::MAX,
-            epoch: 0,
-            expires_ms: self.replicator.env.clock.now_ms() + TOKEN_TTL_MS,
-            max_length: 0,
-        };
-        Token::from_claims(&claims, &self.replicator.token_key.sign(&claims))
-    }
-
     /// Starts to read a range of a block. The range should be short, because a read cannot be paused or cancelled.
     pub async fn start_read(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<ChunkStream<'_>> {
         let connection = self.connection().await?;
@@ -124,7 +110,7 @@ impl Source<'_> {
             block_length: stored.length.into(),
             offset: offset.into(),
             length: length.into(),
-            token: Some(self.token()),
+            token: Some(self.replicator.token(Operations::READ, self.container, 0)),
             shard: 0,
             decode: false,
             background: self.background,
@@ -216,7 +202,8 @@ impl ChunkStream<'_> {
             return Err(Error::internal("unexpected response to ReadBlock"));
         };
         if first_mismatch(&data, &read.crcs).is_some() {
-            let report = ReportCorrupt { block: block.get(), offset: read.offset, token: Some(source.token()) };
+            let token = Some(source.replicator.token(Operations::READ, source.container, 0));
+            let report = ReportCorrupt { block: block.get(), offset: read.offset, token };
             let op = Some(request::Op::ReportCorrupt(report));
             self.connection.notify(&Request { request_id: "copy".into(), op });
             let text = format!("block {block}: checksum mismatch in the data from {}", source.target);
@@ -226,5 +213,46 @@ impl ChunkStream<'_> {
             source.replicator.limiter.record_transferred(data.len());
         }
         Ok(Chunk { offset: read.offset, crcs: read.crcs, data })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::config::ByteSize;
+    use ozone_common::env::Env;
+    use ozone_common::id::ClusterId;
+    use ozone_common::peer::ClusterSecret;
+    use ozone_proto::common::v1::NodeAddress;
+    use ozone_rpc::Credentials;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::disks::Disks;
+    use crate::identity::Identity;
+    use crate::store::{Options, Owner};
+    use crate::throttle::BandwidthLimiter;
+
+    #[tokio::test]
+    async fn a_read_for_a_client_does_not_use_the_connection_of_replication() {
+        let (dir, env, cluster) = (tempfile::tempdir().unwrap(), Env::system(), ClusterId::from_bytes([7; 16]));
+        let config = Config { data: dir.path().into(), reserved: ByteSize::mib(1), ..Config::default() };
+        let identity = Identity::load_or_create(&env, &config.data, &[], cluster).unwrap();
+        let owner = Owner { cluster, datanode: identity.datanode };
+        let disks = Disks::open(&config, identity, owner, Options::default(), &env).unwrap();
+        let credentials = Credentials::from(ClusterSecret::new(cluster, [1; 32]));
+        let replicator = Replicator::new(&disks, &credentials, owner.datanode, env, BandwidthLimiter::new(1));
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let data_port = listener.local_addr().unwrap().port().into();
+        let address = NodeAddress { datanode: vec![1; 16].into(), host: "127.0.0.1".into(), data_port };
+        let for_repair = replicator.source(ContainerId::new(1).unwrap(), &address).unwrap();
+        let for_client = Source { background: false, ..for_repair.clone() };
+        let accept_two = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };
+        tokio::select! {
+            biased;
+            _ = accept_two => {}
+            _ = futures::future::join(for_repair.list(0), for_client.list(0)) => panic!("both used one connection"),
+        }
     }
 }
