@@ -13,7 +13,6 @@ use ozone_rpc::Credentials;
 use ozone_rpc::data::{DataServerConfig, serve};
 use ozone_rpc::startup::{Listeners, track_status_server, wait_for_shutdown};
 use ozone_rpc::status_http;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -26,7 +25,7 @@ use crate::replication::{DegradedReader, Replicator};
 use crate::service::access::Authorizer;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store};
-use crate::throttle::{BandwidthLimiter, ClientLoad, Direction};
+use crate::throttle::{BandwidthLimiter, Direction};
 
 /// A running datanode.
 pub struct Handle {
@@ -105,7 +104,7 @@ async fn start_services(
     let (store, disks) = (disks.store.clone(), Arc::new(disks));
 
     let tasks = TaskTracker::new();
-    let foreground = Arc::new(ClientLoad::new(Instant::now()));
+    let foreground = store.shared().client_load.clone();
     let (copy_bandwidth, shared) = (store.shared().copy_bandwidth.clone(), store.shared().clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(config.updates.clone().for_each(move |config| {
         shared.options.copy_bandwidth.store(config.copy_bandwidth.map_or(0, ByteSize::get), Ordering::Relaxed);

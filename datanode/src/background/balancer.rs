@@ -89,7 +89,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let limiter = BandwidthLimiter::following(shared.options.balancer_bandwidth.clone());
-        Self { shared, limiter, skipped: BTreeSet::new() }
+        Self { limiter: limiter.yielding_disks_to(shared.client_load.clone()), shared, skipped: BTreeSet::new() }
     }
 
     /// Runs until the store stops.
@@ -172,9 +172,50 @@ impl Balancer {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use proptest::prelude::*;
+    use tokio::time::Instant;
 
     use super::*;
+    use crate::store::tests::fixture::Fixture;
+    use crate::throttle::WaitKind;
+
+    #[test]
+    fn moves_yield_to_slowed_clients_but_keep_half_their_rate() {
+        // Columns: the clients' waits before the move and during it, in milliseconds, and the pause for 1,000 bytes.
+        for (before, during, seconds) in
+            [(None, None, 1), (Some(5), Some(5), 1), (Some(5), Some(9000), 2), (None, Some(5), 2)]
+        {
+            for is_drain in [false, true] {
+                let fixture = Fixture::new(1);
+                let shared = fixture.store().shared();
+                shared.copy_bandwidth.store(1000, Ordering::Relaxed);
+                shared.options.balancer_bandwidth.store(1000, Ordering::Relaxed);
+                let mut limiter =
+                    if is_drain { Drain::new(shared).limiter } else { Balancer::new(shared.clone()).limiter };
+                // The samples lie in the future, so that they cannot expire during the test.
+                let (latency, hour) = (&shared.client_load.latency, Duration::from_secs(3600));
+                let sample = |at: Instant, wait_ms: Option<u64>| {
+                    for wait in wait_ms.into_iter().flat_map(|wait| [Duration::from_millis(wait); 100]) {
+                        latency.record_wait(WaitKind::Put, at - wait, at);
+                    }
+                };
+                let start = Instant::now() + hour;
+                sample(start, before);
+                assert_eq!(limiter.pause_after(1000), Some(Duration::from_secs(1)));
+                if before.is_some() {
+                    latency.record_replication(start);
+                }
+                sample(start + hour, during);
+                assert_eq!(
+                    limiter.pause_after(1000),
+                    Some(Duration::from_secs(seconds)),
+                    "{before:?} {during:?} {is_drain}"
+                );
+            }
+        }
+    }
 
     fn movable(container: u64, volume: usize, bytes: u64) -> MovableReplica {
         MovableReplica { container: ContainerId::new(container).unwrap(), volume, bytes }

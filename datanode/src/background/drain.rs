@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts the moves of a drain. It runs on the disk balancer's thread, which completes them.
 pub(super) struct Drain {
-    limiter: BandwidthLimiter,
+    pub limiter: BandwidthLimiter,
     /// Replicas that could not move, each with the time of its next attempt.
     deferred: BTreeMap<ContainerId, Duration>,
 }
@@ -42,7 +42,8 @@ pub(crate) fn is_complete(shared: &Shared, volume: &DiskVolume) -> bool {
 
 impl Drain {
     pub(super) fn new(shared: &Shared) -> Self {
-        Self { limiter: BandwidthLimiter::following(shared.copy_bandwidth.clone()), deferred: BTreeMap::new() }
+        let limiter = BandwidthLimiter::following(shared.copy_bandwidth.clone());
+        Self { limiter: limiter.yielding_disks_to(shared.client_load.clone()), deferred: BTreeMap::new() }
     }
 
     /// Copies the next replica. Returns `false` if there is nothing to do for now.

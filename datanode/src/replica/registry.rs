@@ -20,6 +20,7 @@ use super::relocate::Relocation;
 use super::volumes::VolumeSlot;
 use crate::format::manifest::{Closed, ClosedSegment, Corruption, Manifest};
 use crate::replica_state::{Phase, Removal, Replica, parse_members};
+use crate::throttle::ClientLoad;
 use crate::types::{NewReplica, Options};
 use crate::volume::DiskVolume;
 use crate::volume::tasks::PendingTasks;
@@ -46,6 +47,8 @@ pub(crate) struct Shared {
     pub options: Options,
     /// The bytes per second that replication and drains may use now.
     pub copy_bandwidth: Arc<AtomicU64>,
+    /// The load to which replication, drains and the disk balancer yield.
+    pub client_load: Arc<ClientLoad>,
     pub slots: RwLock<Vec<VolumeSlot>>,
     /// The threads that close released volumes, each with the volume's directory.
     pub(super) closing: Mutex<Vec<(PathBuf, JoinHandle<()>)>>,
@@ -82,6 +85,7 @@ impl Shared {
             clock,
             options,
             copy_bandwidth: Arc::default(),
+            client_load: Arc::new(ClientLoad::new(tokio::time::Instant::now())),
             slots: RwLock::new(slots),
             closing: Mutex::default(),
             changes: ChangeLog::default(),

@@ -1,5 +1,5 @@
 //! Detects whether replication makes clients wait longer than usual for this datanode. Replication then runs at half
-//! speed.
+//! speed. Moves between the datanode's disks count as replication.
 //!
 //! ```text
 //!  sample of waits ─▶ 99th percentile ─┬─ no replication meanwhile ─▶ added to the baseline
@@ -83,11 +83,21 @@ impl ClientLatency {
 
     /// Returns whether replication is currently slowing clients down.
     pub fn is_slow(&self, now: Instant) -> bool {
-        self.kinds.iter().any(|waits| waits.lock().slow_at.is_some_and(|at| now - at < SLOW_TTL))
+        self.kinds.iter().map(Mutex::lock).any(|waits| !waits.baseline.is_empty() && waits.may_be_slow(now))
+    }
+
+    /// Works like [`Self::is_slow`], but also returns true if clients are active and have no baseline. Work that starts
+    /// with the datanode and runs for days never lets them get one.
+    pub fn may_be_slow(&self, now: Instant) -> bool {
+        self.kinds.iter().any(|waits| waits.lock().may_be_slow(now))
     }
 }
 
 impl WaitStats {
+    fn may_be_slow(&self, now: Instant) -> bool {
+        self.slow_at.is_some_and(|at| now - at < SLOW_TTL)
+    }
+
     fn evaluate(&mut self, now: Instant, replicated: bool) {
         let mut beyond = self.count / 100;
         let percentile = self.buckets.iter().rposition(|count| match beyond.checked_sub(*count) {
@@ -102,7 +112,7 @@ impl WaitStats {
             let mut baseline: Vec<usize> = self.baseline.iter().copied().collect();
             baseline.sort_unstable();
             let is_slow =
-                baseline.get(baseline.len() / 2).is_some_and(|median| percentile > median + BUCKETS_PER_DOUBLING);
+                baseline.get(baseline.len() / 2).is_none_or(|median| percentile > median + BUCKETS_PER_DOUBLING);
             self.slow_at = is_slow.then_some(now);
         } else {
             self.slow_at = None;

@@ -13,7 +13,7 @@ pub(crate) enum Direction {
     Outbound,
 }
 
-/// The load of clients, to which replication yields.
+/// The load of clients, to which replication and moves between disks yield.
 #[derive(Debug)]
 pub(crate) struct ClientLoad {
     pub latency: ClientLatency,

@@ -17,8 +17,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The clients to which a limiter yields.
 struct Clients {
     load: Arc<ClientLoad>,
-    direction: Direction,
-    link: Mutex<LinkShare>,
+    /// `None` for moves between the datanode's disks.
+    link: Option<(Direction, Mutex<LinkShare>)>,
 }
 
 /// Gives each transfer a time slot in proportion to its size. Slots do not overlap.
@@ -51,12 +51,19 @@ impl BandwidthLimiter {
     /// Makes [`Self::acquire`] halve the rate while clients wait for the disks longer than usual, and leave them most
     /// of the link in `direction`. The caller must also call [`Self::record_transferred`].
     pub(crate) fn yielding_to(self, load: Arc<ClientLoad>, direction: Direction) -> Self {
-        Self { clients: Some(Clients { load, direction, link: Mutex::new(LinkShare::new(Instant::now())) }), ..self }
+        let link = Some((direction, Mutex::new(LinkShare::new(Instant::now()))));
+        Self { clients: Some(Clients { load, link }), ..self }
+    }
+
+    /// Makes [`Self::pause_after`] halve the rate while clients may be waiting for the disks longer than usual. The
+    /// rate falls no further, so the work always finishes.
+    pub(crate) fn yielding_disks_to(self, load: Arc<ClientLoad>) -> Self {
+        Self { clients: Some(Clients { load, link: None }), ..self }
     }
 
     /// Counts `bytes` that have crossed the link.
     pub(crate) fn record_transferred(&self, bytes: usize) {
-        if let Some(Clients { load, direction, link }) = &self.clients {
+        if let Some(Clients { load, link: Some((direction, link)) }) = &self.clients {
             link.lock().record(Instant::now(), bytes as u64, load.bytes(*direction));
         }
     }
@@ -74,8 +81,9 @@ impl BandwidthLimiter {
 
     /// Returns the number of bytes that would take as long at the full rate as `bytes` may take beside the clients.
     fn cost(&self, now: Instant, bytes: u64) -> u64 {
-        let Some(Clients { load, link, .. }) = &self.clients else { return bytes };
+        let Some(Clients { load, link }) = &self.clients else { return bytes };
         load.latency.record_replication(now);
+        let Some((_, link)) = link else { return if load.latency.may_be_slow(now) { 2 * bytes } else { bytes } };
         let disk_cost = if load.latency.is_slow(now) { 2 * bytes } else { bytes };
         let full_rate = self.bytes_per_second.load(Ordering::Relaxed);
         let link_cost = link.lock().limit().map_or(0, |limit| bytes.saturating_mul(full_rate) / limit);
@@ -86,7 +94,7 @@ impl BandwidthLimiter {
     ///
     /// The time spent on I/O does not shorten the pauses, so a busy disk still gets idle time for client requests.
     pub(crate) fn pause_after(&mut self, bytes: u64) -> Option<Duration> {
-        let end = self.reserve(self.paused_until, bytes).end;
+        let end = self.reserve(self.paused_until, self.cost(Instant::now(), bytes)).end;
         let pause = end - self.paused_until;
         if pause < PAUSE_MIN {
             return None;
@@ -129,7 +137,7 @@ mod tests {
         for (direction, cost) in [(Direction::Inbound, 1000), (Direction::Outbound, 10_000)] {
             let limiter = BandwidthLimiter::new(100 << 20).yielding_to(load.clone(), direction);
             for sample in 0..3 {
-                let mut link = limiter.clients.as_ref().unwrap().link.lock();
+                let mut link = limiter.clients.as_ref().unwrap().link.as_ref().unwrap().1.lock();
                 link.record(start + Duration::from_secs(2 * sample), 20 << 20, sample * load.bytes(direction));
             }
             assert_eq!(limiter.cost(start, 1000), cost, "{direction:?}");

@@ -1,4 +1,4 @@
-//! Bandwidth limits for background I/O, and the measurements that make replication yield to clients.
+//! Bandwidth limits for background I/O, and the measurements that make replication and moves yield to clients.
 
 mod client_latency;
 mod client_load;
