@@ -6,24 +6,49 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::Read;
 
 use super::path::child_row_name;
 use crate::core::snapshots::history::{AsOf, entries, row_at};
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::key::KeyRow;
+use crate::tables::{encode, key};
 
 /// One page of a directory's entries.
 pub(crate) struct Children {
-    /// Each entry's name in the table `key`, and its row. The rows are boxed, because a page moves them often.
-    pub rows: Vec<(Bytes, Box<KeyRow>)>,
+    /// Each entry's name in the table `key`, and its encoded row. A decoded row is over ten times larger.
+    pub rows: Vec<(Bytes, Bytes)>,
     /// Whether more entries follow.
     pub truncated: bool,
 }
 
 fn without_slash(name: &[u8]) -> &[u8] {
     name.strip_suffix(b"/").unwrap_or(name)
+}
+
+/// Encoded rows with their names in the table `key`.
+type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), CoreError>> + 'a>;
+
+/// Scans the rows at `as_of` whose names start with `prefix` and follow `after`.
+fn scan<'a>(
+    view: &'a NamespaceView<'a>,
+    bucket: BucketId,
+    prefix: &[u8],
+    after: &[u8],
+    as_of: AsOf,
+) -> Result<Rows<'a>, CoreError> {
+    if as_of.is_some() {
+        let rows = entries(view, bucket, prefix, Bound::Excluded(after), as_of)?;
+        return Ok(Box::new(rows.map(|entry| entry.map(|(name, row)| (name, encode(&row))))));
+    }
+    let rows = view.scan_prefix(key::TABLE, &key::key(bucket, prefix), Bound::Excluded(&key::key(bucket, after)))?;
+    Ok(Box::new(rows.map(|entry| {
+        let (mut name, row) = entry?;
+        // Unlike `slice`, this does not allocate a reference count.
+        name.advance(size_of::<BucketId>());
+        Ok((name, row))
+    })))
 }
 
 /// Returns the first `limit` entries whose names sort after `after`, ignoring trailing slashes.
@@ -38,11 +63,11 @@ pub(crate) fn page(
         (child_row_name(directory, b"", false), child_row_name(directory, without_slash(after), false));
     let is_unlisted = |name: &[u8]| without_slash(name) > &after[..];
     let mut rows = Vec::new();
-    for entry in entries(view, bucket, &prefix, Bound::Excluded(&after), as_of)? {
+    for entry in scan(view, bucket, &prefix, &after, as_of)? {
         let (name, row) = entry?;
         // This skips only directories whose name is a prefix of `after`.
         if is_unlisted(&name) {
-            rows.push((name, Box::new(row)));
+            rows.push((name, row));
         }
         if rows.len() > limit {
             break;
@@ -54,7 +79,7 @@ pub(crate) fn page(
         // name with a byte below `/`.
         for end in (prefix.len() + 1..last.len()).filter(|end| last[*end] < b'/' && last[..*end] > after[..]) {
             let name = Bytes::from([&last[..end], b"/"].concat());
-            rows.extend(row_at(view, bucket, &name, as_of)?.map(|row| (name, Box::new(row))));
+            rows.extend(row_at(view, bucket, &name, as_of)?.map(|row| (name, encode(&row))));
         }
     }
     rows.sort_by(|a, b| without_slash(&a.0).cmp(without_slash(&b.0)));

@@ -6,11 +6,10 @@ use ozone_common::replication::Replication;
 use ozone_proto::inode;
 use ozone_proto::om::v1 as om;
 
-use super::stat::{self, Child, Page};
+use super::stat::{self, Child};
 use crate::core::command::Address;
 use crate::core::queries::read::{self, FoundKey};
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 
 /// LIMIT: maximum number of blocks in a page, at less than 100 bytes each.
@@ -35,22 +34,21 @@ pub(crate) fn list(
     (after, limit): (&[u8], u32),
     may_read: Option<ReadFilter<'_>>,
 ) -> Result<Entries, CoreError> {
-    let Page { bucket, children, mut truncated } = stat::page(view, address, path, after, limit)?;
-    let (mut entries, mut ids, mut replications) = (Vec::with_capacity(children.len()), Vec::new(), Vec::new());
-    for child in children {
+    let (mut entries, mut ids, mut replications) = (Vec::new(), Vec::new(), Vec::new());
+    let truncated = stat::visit_page(view, address, path, (after, limit), &mut |child| {
         let blocks = match may_read {
-            Some(may_read) => readable_blocks(view, &bucket, path, &child, may_read)?,
+            Some(may_read) => readable_blocks(view, path, &child, may_read)?,
             None => Vec::new(),
         };
         if ids.len() + blocks.len() > BLOCKS_MAX {
-            truncated = true;
-            break;
+            return Ok(false);
         }
         ids.extend(blocks.iter().map(|(id, _)| *id));
         let replication_index = index_of(&mut replications, child.row.replication());
         let blocks = blocks.into_iter().map(|(_, length)| om::EntryBlock { length, ..Default::default() }).collect();
-        entries.push(om::DirectoryEntry { replication_index, blocks, ..to_entry(&bucket, child) });
-    }
+        entries.push(om::DirectoryEntry { replication_index, blocks, ..to_entry(child) });
+        Ok(true)
+    })?;
     let replications = replications.iter().map(Replication::to_string).collect();
     Ok(Entries { list: om::EntryList { entries, truncated, replications, datanodes: Vec::new() }, blocks: ids })
 }
@@ -66,9 +64,8 @@ fn index_of(distinct: &mut Vec<Replication>, replication: Replication) -> u32 {
 /// Returns the IDs and lengths of the first [`BLOCKS_MAX`] blocks of a file in `directory`, if the caller may read it.
 fn readable_blocks(
     view: &NamespaceView<'_>,
-    bucket: &BucketRow,
     directory: Option<&KeyName>,
-    Child { name, row, .. }: &Child,
+    Child { bucket, name, row, .. }: &Child<'_>,
     may_read: ReadFilter<'_>,
 ) -> Result<Vec<(BlockId, u64)>, CoreError> {
     if row.slices.is_empty() && row.upload.is_empty() {
@@ -81,13 +78,13 @@ fn readable_blocks(
     if !may_read(&path)? {
         return Ok(Vec::new());
     }
-    let file = FoundKey { bucket: bucket.clone(), row: KeyRow::clone(row), is_marker: false, in_snapshot: false };
+    let file = FoundKey { bucket: (*bucket).clone(), row: KeyRow::clone(row), is_marker: false, in_snapshot: false };
     let blocks = read::describe_key(view, &path, &file, true)?.blocks;
     Ok(blocks.into_iter().take(BLOCKS_MAX).map(|(id, block, _)| (id, block.length)).collect())
 }
 
-fn to_entry(bucket: &BucketRow, child: Child) -> om::DirectoryEntry {
-    let Child { mut name, mut row, modified_ms, is_snapshottable } = child;
+fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
+    let Child { bucket, mut name, row, modified_ms, is_snapshottable } = child;
     name.truncate(name.len() - usize::from(name.ends_with(b"/")));
     let (attributes, owner) = (row.attributes.take().unwrap_or_default(), std::mem::take(&mut row.owner));
     om::DirectoryEntry {

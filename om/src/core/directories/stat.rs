@@ -1,12 +1,13 @@
 //! Filesystem queries: the status of an entry, directory listings and content summaries.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{KeyName, split_snapshot};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::inode::SNAPSHOTTABLE;
 use ozone_proto::om::v1 as om;
+use prost::Message;
 
 use super::path::Entry;
 use super::tree::{find_file_or_directory, require_fso_layout};
@@ -21,7 +22,8 @@ use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::KeyRow;
+use crate::tables::corrupt;
+use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::{self, UsageRow};
 
@@ -120,22 +122,19 @@ pub(crate) fn status(
 }
 
 /// An entry of a directory.
-pub(super) struct Child {
+pub(super) struct Child<'a> {
+    pub bucket: &'a BucketRow,
     /// The last path component. A directory's name ends in `/`.
     pub name: Bytes,
-    pub row: Box<KeyRow>,
+    /// The entry's row. The visitor may take its fields.
+    pub row: &'a mut KeyRow,
     /// The modification time that filesystem clients see.
     pub modified_ms: u64,
     pub is_snapshottable: bool,
 }
 
-/// One page of a directory's direct children.
-pub(super) struct Page {
-    pub bucket: BucketRow,
-    pub children: Vec<Child>,
-    /// Whether more entries follow.
-    pub truncated: bool,
-}
+/// Receives an entry of a page, and returns whether the entry fits. If not, the page ends before the entry.
+type Visitor<'a> = &'a mut dyn FnMut(Child<'_>) -> Result<bool, CoreError>;
 
 /// Returns one page of a directory's direct children, in the order of their names. The returned names of directories
 /// end in `/`, which does not affect the order. Any name can be passed as `after` to continue the listing.
@@ -146,63 +145,68 @@ pub(crate) fn list(
     after: &[u8],
     limit: u32,
 ) -> Result<om::KeyList, CoreError> {
-    let Page { bucket, children, truncated } = page(view, address, path, after, limit)?;
-    let last = children.last().map(|child| child.name.clone()).unwrap_or_default();
-    let to_info = |Child { name, row, modified_ms, is_snapshottable }| {
-        let info =
-            om::KeyInfo { is_directory: row.is_directory(), modified_ms, ..key_info(name, &row, &bucket, false) };
-        mark_snapshottable(info, is_snapshottable)
-    };
-    Ok(om::KeyList { keys: children.into_iter().map(to_info).collect(), truncated, last, ..om::KeyList::default() })
+    let mut keys = Vec::new();
+    let truncated = visit_page(view, address, path, (after, limit), &mut |child| {
+        let Child { bucket, name, row, modified_ms, is_snapshottable } = child;
+        let info = om::KeyInfo { is_directory: row.is_directory(), modified_ms, ..key_info(name, row, bucket, false) };
+        keys.push(mark_snapshottable(info, is_snapshottable));
+        Ok(true)
+    })?;
+    let last = keys.last().map(|info| info.key.clone()).unwrap_or_default();
+    Ok(om::KeyList { keys, truncated, last, ..om::KeyList::default() })
 }
 
-/// Reads the rows that [`list`] returns.
-pub(super) fn page(
+/// Passes the entries that [`list`] returns to `visit`. Returns whether more entries follow.
+pub(super) fn visit_page(
     view: &NamespaceView<'_>,
     address: &Address,
     path: Option<&KeyName>,
-    after: &[u8],
-    limit: u32,
-) -> Result<Page, CoreError> {
+    (after, limit): (&[u8], u32),
+    visit: Visitor<'_>,
+) -> Result<bool, CoreError> {
     let (bucket, row, resolved) = resolve_path(view, address, path)?;
     require_fso_layout(&bucket, address)?;
     let as_of = match resolved {
         Resolved::Entry(as_of, _) => as_of,
-        Resolved::SnapshotDirectory(parent) => return snapshot_page(view, bucket, &parent, after, limit),
+        Resolved::SnapshotDirectory(parent) => return visit_snapshots(view, &bucket, &parent, (after, limit), visit),
     };
     if let Some(path) = path.filter(|_| !row.is_directory()) {
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let id = BucketId(bucket.id);
     let found = children::page(view, (id, DirectoryId(row.directory)), after, page_limit(limit), as_of)?;
-    let mut children = Vec::with_capacity(found.rows.len());
-    for (row_name, row) in found.rows {
-        children.push(Child {
-            name: row_name.slice(size_of::<DirectoryId>()..),
-            modified_ms: times::modified_ms(view, id, &row_name, &row, as_of)?,
-            is_snapshottable: is_snapshottable(view, &bucket, &row, as_of)?,
-            row,
-        });
+    // All entries are decoded into one row, so that they share its allocations.
+    let row = &mut KeyRow::default();
+    for (mut name, encoded) in found.rows {
+        row.clear();
+        row.merge(&encoded[..]).map_err(|error| corrupt(key::TABLE, error))?;
+        let modified_ms = times::modified_ms(view, id, &name, row, as_of)?;
+        let is_snapshottable = is_snapshottable(view, &bucket, row, as_of)?;
+        name.advance(size_of::<DirectoryId>());
+        if !visit(Child { bucket: &bucket, name, row, modified_ms, is_snapshottable })? {
+            return Ok(true);
+        }
     }
-    Ok(Page { bucket, children, truncated: found.truncated })
+    Ok(found.truncated)
 }
 
-/// Returns one page of a `.snapshot` directory, in which each snapshot appears as a directory.
-fn snapshot_page(
+/// Like [`visit_page`], for a `.snapshot` directory, in which each snapshot appears as a directory.
+fn visit_snapshots(
     view: &NamespaceView<'_>,
-    bucket: BucketRow,
+    bucket: &BucketRow,
     parent: &Snapshottable,
-    after: &[u8],
-    limit: u32,
-) -> Result<Page, CoreError> {
+    (after, limit): (&[u8], u32),
+    visit: Visitor<'_>,
+) -> Result<bool, CoreError> {
     let after = String::from_utf8_lossy(after);
     let (snapshots, truncated) = snapshot::page(view, parent.scope, "", after.trim_end_matches('/'), limit)?;
-    let mut children = Vec::new();
     for (name, snapshot) in snapshots {
-        let (name, row) = (Bytes::from(format!("{name}/")), Box::new(parent.row_in(view, snapshot)?));
-        children.push(Child { name, modified_ms: row.modified_ms, row, is_snapshottable: false });
+        let (name, row) = (Bytes::from(format!("{name}/")), &mut parent.row_in(view, snapshot)?);
+        if !visit(Child { bucket, name, modified_ms: row.modified_ms, row, is_snapshottable: false })? {
+            return Ok(true);
+        }
     }
-    Ok(Page { bucket, children, truncated })
+    Ok(truncated)
 }
 
 /// Returns the total usage of an entry and everything below it. Reads the usage counters instead of walking the tree.
