@@ -5,6 +5,7 @@ use futures::{StreamExt, TryStreamExt};
 use ozone_client::fs::Inode;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::common::v1::LocatedBlock as StoredBlock;
+use ozone_common::Error;
 use ozone_md5::md5;
 use prost::Message;
 
@@ -38,6 +39,34 @@ struct BatchPosition {
     after: Bytes,
 }
 
+/// A [`GetListingResponse`] whose listing is already encoded.
+#[derive(Message)]
+pub struct EncodedListingResponse {
+    #[prost(bytes = "vec", optional, tag = "1")]
+    dir_list: Option<Vec<u8>>,
+}
+
+/// Encodes a [`DirectoryListing`] entry by entry. Encoding the whole message would need all entries in memory, and
+/// would compute their lengths once for each enclosing message.
+fn encode_listing(inodes: Vec<Inode>, more: bool) -> Vec<u8> {
+    const PARTIAL_LISTING_TAG: u32 = 1;
+    const TYPICAL_ENTRY_BYTES: usize = 128;
+    let mut encoded = Vec::with_capacity(inodes.len() * TYPICAL_ENTRY_BYTES);
+    for inode in inodes {
+        prost::encoding::message::encode(PARTIAL_LISTING_TAG, &to_hdfs_status(inode), &mut encoded);
+    }
+    encoded.extend(DirectoryListing { partial_listing: Vec::new(), remaining_entries: more.into() }.encode_to_vec());
+    encoded
+}
+
+/// Converts the result of listing `src`. Returns `None` if the path does not exist.
+fn existing<T>(listed: Result<T, Error>, src: &str) -> HdfsResult<Option<T>> {
+    match listed.map_err(|error| HdfsError::with_path(error, src)) {
+        Err(fault) if fault == HdfsError::not_found(src) => Ok(None),
+        listed => listed.map(Some),
+    }
+}
+
 /// Returns the number of block locations in an entry.
 fn block_count(entry: &hadoop::FileStatus) -> u64 {
     entry.locations.as_ref().map_or(0, |locations| locations.blocks.len() as u64)
@@ -60,13 +89,7 @@ async fn page(
         let page = call.fs.list_inodes(&call.ctx, location, after, limit).await;
         page.map(|(inodes, more)| (inodes, None, more))
     };
-    let (inodes, stored, more) = match listed {
-        Ok(page) => page,
-        Err(error) => match HdfsError::with_path(error, src) {
-            fault if fault == HdfsError::not_found(src) => return Ok(None),
-            fault => return Err(fault),
-        },
-    };
+    let Some((inodes, stored, more)) = existing(listed, src)? else { return Ok(None) };
     let count = inodes.len();
     let partial_listing = match need_location {
         true => located_entries(call, location, inodes, stored).await?,
@@ -130,6 +153,18 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> HdfsResult<GetL
     Ok(GetListingResponse { dir_list: page(call, &src, &after, PAGE_SIZE, need_location).await? })
 }
 
+/// Returns the same bytes as [`listing`], but uses less CPU time for a page without block locations.
+pub async fn encoded_listing(call: &Call, request: GetListingRequest) -> HdfsResult<EncodedListingResponse> {
+    if request.need_location {
+        let page = listing(call, request).await?.dir_list;
+        return Ok(EncodedListingResponse { dir_list: page.map(|page| page.encode_to_vec()) });
+    }
+    let after = start_name(call, request.start_after).await?;
+    let listed = call.fs.list_inodes(&call.ctx, &call.resolve(&request.src).await?, &after, PAGE_SIZE).await;
+    let dir_list = existing(listed, &request.src)?.map(|(inodes, more)| encode_listing(inodes, more));
+    Ok(EncodedListingResponse { dir_list })
+}
+
 /// Lists several paths, one after the other, until the page is full. A path that cannot be listed gets its own error.
 pub async fn batched_listing(call: &Call, request: GetBatchedListingRequest) -> HdfsResult<GetBatchedListingResponse> {
     let GetBatchedListingRequest { paths, start_after, need_location } = request;
@@ -172,4 +207,25 @@ pub async fn batched_listing(call: &Call, request: GetBatchedListingRequest) -> 
     let has_more = (position.index as usize) < paths.len();
     let start_after = if has_more { position.encode_to_vec().into() } else { Bytes::new() };
     Ok(GetBatchedListingResponse { listings, has_more, start_after })
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_client::proto::om::v1::KeyInfo;
+
+    use super::*;
+
+    #[test]
+    fn encoded_listing_equals_the_encoding_of_the_message() {
+        let inode = |n: u64| {
+            Inode::from(KeyInfo { key: format!("f{n}").into(), length: n, is_directory: n == 1, ..KeyInfo::default() })
+        };
+        for (count, more) in [(0, false), (3, false), (3, true)] {
+            let inodes: Vec<Inode> = (0..count).map(inode).collect();
+            let partial_listing = inodes.iter().cloned().map(to_hdfs_status).collect();
+            let dir_list = Some(DirectoryListing { partial_listing, remaining_entries: more.into() });
+            let encoded = EncodedListingResponse { dir_list: Some(encode_listing(inodes, more)) };
+            assert_eq!(encoded.encode_to_vec(), GetListingResponse { dir_list }.encode_to_vec());
+        }
+    }
 }

@@ -273,7 +273,7 @@ methods! {
     "getFsECBlockGroupStats" reads admin::ec_block_group_stats;
     "getFsReplicatedBlockStats" reads admin::replicated_stats;
     "getFsStats" reads admin::stats;
-    "getListing" reads listing::listing;
+    "getListing" reads listing::encoded_listing;
     "getLocatedFileInfo" reads query::located_file_info;
     "getPreferredBlockSize" reads query::block_size;
     "getQuotaUsage" reads query::quota_usage;
