@@ -288,6 +288,37 @@ async fn stripes_allocation_over_all_disks() {
     scm.stop().await;
 }
 
+#[tokio::test]
+async fn spreads_large_blocks_evenly_over_any_number_of_datanodes() {
+    for (count, replication, data) in [(4, "RATIS/THREE", 0), (8, "RATIS/THREE", 0), (12, "EC/rs-3-2-1024k", 3)] {
+        let scm = start(config(), None).await;
+        let mut nodes = Vec::new();
+        for number in 1..=count {
+            nodes.push(Datanode::connect(scm.address(), number, 1).await);
+        }
+        let (om, _heartbeats) = (scm.om(), spawn_heartbeats(&nodes));
+        wait_until("all datanodes have space", || async {
+            om.nodes().await.iter().filter(|node| !node.volumes.is_empty()).count() == nodes.len()
+        })
+        .await;
+        let (replication, max_block_length) = (replication.into(), 2 << 20);
+        let request = wire::AllocateBlocks { replication, count: 16, max_block_length, ..Default::default() };
+        let response = om.call(scm_request::Op::AllocateBlocks(request)).await;
+        let Ok(scm_response::Op::AllocatedBlocks(allocated)) = response else { panic!("{response:?}") };
+        let mut loads = std::collections::BTreeMap::<_, (u32, u32)>::new();
+        for range in &allocated.ranges {
+            for (position, node) in range.replicas.iter().enumerate() {
+                let (written, read) = loads.entry(&node.datanode).or_default();
+                (*written, *read) = (*written + range.count, *read + u32::from(position < data));
+            }
+        }
+        let written: std::collections::BTreeSet<_> = loads.values().map(|(written, _)| written).collect();
+        assert_eq!((loads.len(), written.len()), (nodes.len(), 1), "{loads:?}");
+        assert!(loads.values().all(|(_, read)| *read as usize <= data + 1), "{loads:?}");
+        scm.stop().await;
+    }
+}
+
 /// After an SCM restart, a thousand datanodes have gigabytes of full reports to send.
 #[tokio::test]
 async fn queued_full_report_applies_backpressure_and_keeps_datanode_healthy() {

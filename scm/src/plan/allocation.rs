@@ -34,6 +34,13 @@ impl Capacity {
         (self.disks / self.replicas).clamp(1, STRIPE_MAX)
     }
 
+    /// Returns the fewest containers that give each of `datanodes` datanodes the same number of replicas. With fewer, a
+    /// datanode that has one replica more than the others would limit the cluster's rate with its link.
+    pub(crate) fn even_count(&self, datanodes: usize) -> usize {
+        let replicas = self.replicas.min(datanodes);
+        (1..STRIPE_MAX).find(|count| (count * replicas).is_multiple_of(datanodes)).unwrap_or(STRIPE_MAX)
+    }
+
     /// Returns how many of the `requested` blocks are allocated if each reserves `block_bytes` on a replica.
     pub fn block_count(&self, requested: u32, block_bytes: u64) -> u32 {
         let per_container = (self.container_size / CONTAINER_SHARE / block_bytes.max(1)).max(1);

@@ -53,9 +53,16 @@ pub(super) fn command(
     };
     // Each shard holds only its part of a block.
     let block_bytes = block_bytes.div_ceil(replication.readable_from() as u64);
-    let count = capacity.block_count(request.count, block_bytes);
-    let large_blocks =
-        matches!(replication.redundancy, Redundancy::EcSmall(_)) && request.max_block_length > SMALL_BLOCK_MAX as u64;
+    let mut count = capacity.block_count(request.count, block_bytes);
+    let is_large = request.max_block_length > SMALL_BLOCK_MAX as u64;
+    let large_blocks = matches!(replication.redundancy, Redundancy::EcSmall(_)) && is_large;
+    // Large blocks are limited by links, and small ones by syncs. One writer's exclusions do not justify many
+    // containers.
+    let even = if is_large && exclude.is_empty() { capacity.even_count(usable.len()) } else { 1 };
+    let width = capacity.stripe().max(even);
+    if even > capacity.stripe() && count as usize > even {
+        count -= count % even as u32;
+    }
 
     let mut open = container::in_phase(&*scm.log.store(), Phase::Filling, Some(replication)).map_err(storage_error)?;
     let members_min = replication.replicas().min(usable.len());
@@ -65,8 +72,8 @@ pub(super) fn command(
             && container.members.iter().all(|member| disks.contains_key(member))
     });
     // A large cluster reaches its target over several allocations, so a lightly used replication opens few containers.
-    let missing = capacity.open_target().saturating_sub(open.len()).min(capacity.stripe().max(capacity.open_min));
-    let members = open.iter().flat_map(|container| container.members.iter().copied());
+    let missing = capacity.open_target().max(even).saturating_sub(open.len()).min(width.max(capacity.open_min));
+    let members = open.iter().map(|container| &container.members[..]);
     let placements = placements(scm, replication, usable, &disks, members, missing + SPARE_PLACEMENTS);
     Ok(Command::AllocateBlocks(core::AllocateBlocks {
         replication,
@@ -75,7 +82,7 @@ pub(super) fn command(
         placements,
         container_size: capacity.container_size,
         open_target: open.len() + missing,
-        stripe: capacity.stripe(),
+        stripe: width.min(count as usize),
         large_blocks,
         usable: disks.into_keys().collect(),
     }))
@@ -88,27 +95,34 @@ fn disk_count(volumes: &[DiskVolumeReport], media: Option<Media>) -> usize {
     if matching > 0 { matching } else { working.count().max(1) }
 }
 
-/// Chooses the members of `count` new containers. `open` yields a datanode once for each of its open replicas; it comes
-/// from the tables, because a container that was not written to yet has no reported replica.
-fn placements(
+/// Chooses the members of `count` new containers. `open` yields the members of each open container; it comes from the
+/// tables, because a container that was not written to yet has no reported replica.
+fn placements<'a>(
     scm: &Scm,
     replication: Replication,
     mut nodes: Vec<Candidate>,
     disks: &BTreeMap<DatanodeId, usize>,
-    open: impl Iterator<Item = DatanodeId>,
+    open: impl Iterator<Item = &'a [DatanodeId]>,
     count: usize,
 ) -> Vec<Vec<DatanodeId>> {
-    let add_replica = |nodes: &mut [Candidate], id: DatanodeId| {
-        if let Ok(index) = nodes.binary_search_by_key(&id, |node| node.id) {
-            nodes[index].open_replicas += LOAD_SCALE / disks[&id];
+    let data_count = replication.scheme().map_or(0, |scheme| scheme.code().data());
+    let mut data_shards = BTreeMap::<DatanodeId, usize>::new();
+    let add_container = |nodes: &mut [Candidate], data_shards: &mut BTreeMap<_, _>, members: &[DatanodeId]| {
+        for (position, id) in members.iter().enumerate() {
+            if let Ok(index) = nodes.binary_search_by_key(id, |node| node.id) {
+                nodes[index].open_replicas += LOAD_SCALE / disks[id];
+            }
+            *data_shards.entry(*id).or_default() += usize::from(position < data_count);
         }
     };
     // Reported replicas include those of other replications, and only break ties.
-    open.for_each(|id| add_replica(&mut nodes, id));
+    open.for_each(|members| add_container(&mut nodes, &mut data_shards, members));
     let mut random_below = |n| scm.env.rng.below(n);
     let mut place_container = || {
-        let members = choose_members(replication, &nodes, &mut random_below);
-        members.iter().for_each(|id| add_replica(&mut nodes, *id));
+        let mut members = choose_members(replication, &nodes, &mut random_below);
+        // Reads use only the data shards, which come first.
+        members.sort_by_key(|id| data_shards.get(id).copied().unwrap_or(0));
+        add_container(&mut nodes, &mut data_shards, &members);
         members
     };
     (0..count).map(|_| place_container()).collect()
