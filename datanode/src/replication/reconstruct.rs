@@ -7,7 +7,7 @@
 //! A source that fails is replaced by another as long as enough remain. A block that too few sources have was never
 //! committed, because a commit waits for all shards. It is left out, provided that all sources were reachable. If the
 //! command allows a partial result, a permanently lost block is also left out, and the new shard is UNHEALTHY. A block
-//! that was deleted on any source is deleted in the new shard.
+//! that was deleted on any source is deleted in the new shard. A block without trailers gets a placeholder.
 //!
 //! LIMIT: [`BLOCKS_MAX`] blocks at a time, each with one range of every source in memory. The complete block lists are
 //! in memory too, at 20 bytes per block; erasure-coded blocks are large and therefore few.
@@ -176,10 +176,35 @@ impl Reconstructor<'_> {
         Err(last_error)
     }
 
+    fn open_block(&self, StoredBlock { block, epoch, .. }: StoredBlock) -> Result<Writer> {
+        let open = OpenBlock { block, epoch, new_replica: Default::default(), durability: Durability::Memory };
+        let store = &self.replicator.store;
+        if self.is_restore { store.restore_block(block, epoch) } else { store.open_block(open) }
+    }
+
+    /// Stores a shard without data or trailer, for a block that is deleted when its grant ends. The SCM may have
+    /// counted the block, and would take a replica without it for one that has lost data.
+    async fn write_placeholder(&self, stored: StoredBlock) -> Result<()> {
+        let (mut writer, zeros) = (self.open_block(stored)?, Bytes::from_static(&[0; BYTES_PER_CHECKSUM]));
+        if let Err(error) = call_store(|done| writer.append(0, windows(&zeros), zeros, done)).await {
+            writer.abandon();
+            return Err(error);
+        }
+        call_store(|done| writer.finish(BYTES_PER_CHECKSUM as u64, done)).await
+    }
+
     async fn reconstruct_block(&self, local: u32) -> Result<()> {
-        let mut parts: Vec<BlockShard<'_>> =
-            self.shards.iter().filter_map(|shard| Some((shard, shard.blocks.get(&local)?))).collect();
+        let (mut parts, mut unfinished) = (Vec::new(), None);
+        for (shard, stored) in self.shards.iter().filter_map(|shard| Some((shard, shard.blocks.get(&local)?))) {
+            match lacks_trailer(&shard.source, self.codec.code(), stored).await {
+                true => unfinished = Some(*stored),
+                false => parts.push((shard, stored)),
+            }
+        }
         if parts.len() < self.codec.code().data() {
+            if let Some(stored) = unfinished {
+                return self.write_placeholder(stored).await;
+            }
             let reason = format!("block {local} of container {}: too few shards", self.container);
             if self.has_unlisted_source {
                 return Err(Error::new(ErrorCode::Unavailable, format!("{reason} are reachable")));
@@ -194,10 +219,7 @@ impl Reconstructor<'_> {
         let rotation = local as usize % parts.len();
         parts.rotate_left(rotation);
         let (bytes, trailer) = self.read_trailer(&mut parts).await?;
-        let (block, epoch) = (parts[0].1.block, parts[0].1.epoch);
-        let open = OpenBlock { block, epoch, new_replica: Default::default(), durability: Durability::Memory };
-        let store = &self.replicator.store;
-        let mut writer = if self.is_restore { store.restore_block(block, epoch)? } else { store.open_block(open)? };
+        let mut writer = self.open_block(*parts[0].1)?;
         match self.write_shard(&mut writer, &mut parts, &trailer, bytes).await {
             Ok(()) => call_store(|done| writer.finish(trailer.layout.stored_length(self.target_index), done)).await,
             Err(error) => {
@@ -312,6 +334,15 @@ impl Reconstructor<'_> {
             }
         }
     }
+}
+
+/// Returns whether a shard is intact, but was ended before its trailer. A filesystem gateway does that to recover the
+/// data of another one. Such a shard has only whole checksum windows, and its block cannot have been committed.
+async fn lacks_trailer(source: &Source<'_>, code: ozone_ec::Code, stored: &StoredBlock) -> bool {
+    // After an error, the shard counts as a source, and the next read of it reports the error.
+    stored.length.is_multiple_of(BYTES_PER_CHECKSUM as u32)
+        && (stored.length == 0
+            || trailer_bytes(source, code, stored).await.is_ok_and(|end| Trailer::decode(&end).is_none()))
 }
 
 async fn trailer_bytes(source: &Source<'_>, code: ozone_ec::Code, stored: &StoredBlock) -> Result<Bytes> {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ContainerId};
+use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
 use ozone_ec::{Code, Scheme, Trailer};
@@ -82,6 +83,13 @@ impl Store {
             let schemes = schemes.collect::<Result<Vec<_>, _>>()?;
             if let Some(scheme) = schemes[0].filter(|_| schemes.iter().all(|other| *other == schemes[0])) {
                 return Ok(Some(Redundancy::Ec(scheme)));
+            }
+            // A shard whose writer died has whole checksum windows and no trailer, and so may a replicated block.
+            let may_be_shard = |((_, row), scheme): (&(BlockId, BlockRow), &Option<Scheme>)| {
+                scheme.is_some() || row.length.is_multiple_of(BYTES_PER_CHECKSUM as u32)
+            };
+            if schemes.iter().any(Option::is_some) && blocks.iter().zip(&schemes).all(may_be_shard) {
+                return Ok(None);
             }
             // A packed container starts at epoch 2 or later. Taking it for full replicas would merge its columns.
             let may_be_packed = |(block, row): &(BlockId, BlockRow)| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
+use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_datanode::Config;
 use ozone_ec::{Layout, Scheme, Stripe, Trailer};
 use ozone_proto::common::v1::NodeAddress;
@@ -181,6 +182,15 @@ async fn reconstructs_a_shard_correctly_or_not_at_all() {
     assert!(target.replicate(partial).await);
     assert_eq!(target.wait_unhealthy(4).await.blocks, 1);
     target.node.client.assert_block(block(4, 1), &shards(&data, 0)[1]).await;
+
+    // A writer died after its first trailer, and all shards were sealed. The new shard must have as many blocks.
+    for (shard, source) in others.into_iter().zip(&sources) {
+        let sealed = if shard == 0 { whole[0].clone() } else { bytes(2 * BYTES_PER_CHECKSUM, 4) };
+        source.node.client.put(block(5, 1), &sealed).await.unwrap();
+        source.close(5).await;
+    }
+    assert!(target.replicate(command(5)).await);
+    assert_eq!(target.wait_closed(5).await.blocks, 1);
 
     // The target later applies the deletes that it missed before it was a member, and keeps its replica.
     let containers = vec![ContainerBlocks { container: 1, ranges: vec![LocalRange { first: 1, count: 1 }] }];
