@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use ozone_common::checksum::{crc32c, crc32c_combine, windows_of_fragments};
 use ozone_common::limits::{BYTES_PER_CHECKSUM, OBJECT_LENGTH_MAX, SMALL_BLOCK_MAX};
 use ozone_common::replication::Replication;
@@ -505,8 +506,14 @@ impl KeyWriter {
 
     /// Starts to finish a block in the background. It waits for the previous block first, so only one finishes at a
     /// time.
-    async fn start_finishing(&mut self, block: LargeBlock) -> Result<(), Error> {
-        self.await_finishing().await?;
+    async fn start_finishing(&mut self, mut block: LargeBlock) -> Result<(), Error> {
+        // A response that is processed late would make its datanode look slow, and so excuse a member that has stopped.
+        let follow = block.pipeline().drain().then(|()| std::future::pending());
+        tokio::select! {
+            biased;
+            finished = self.await_finishing() => finished?,
+            () = follow => {}
+        }
         let mover = self.moves_left.checked_sub(1).map(|moves_left| {
             Box::new(Self { moves_left, ..self.client.continuing_writer(&self.ctx, self.replication, self.durability) })
         });

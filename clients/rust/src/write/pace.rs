@@ -267,10 +267,6 @@ impl Pace {
     pub fn avoid(&self, member: usize) {
         let (inner, target) = (&self.client.inner, &self.targets[member]);
         if !inner.slow.contains(target.datanode) {
-            if !inner.slow.now().is_empty() {
-                // If several datanodes fall behind, the cause is the load.
-                inner.pauses.record(self.wait(member).map_or(Duration::ZERO, |wait| wait.idle_max));
-            }
             metrics::counter!("ozone_client_slow_datanodes_total").increment(1);
             tracing::info!(
                 datanode = %target.datanode, host = &*target.host,
