@@ -52,8 +52,8 @@ pub struct Config {
     /// continue their reads and writes on those gateways. If the list is empty, the gateways discover each other.
     #[serde(deserialize_with = "ozone_common::config::list::gateway_addresses")]
     pub peer_gateways: Vec<String>,
-    /// Whether WebHDFS redirects transfers to other gateways: `never`, `always`, or `auto`. With `auto`, it does so if
-    /// the client used this gateway's own `host` and no proxy, and redirects reads only for Hadoop's client.
+    /// Whether WebHDFS redirects transfers to other gateways: `never`, `always`, or `auto`. With `auto`, it does so only
+    /// for Hadoop's client, and if that used this gateway's own `host` and no proxy.
     pub webhdfs_redirect: Redirect,
     /// Addresses of the OMs.
     #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]

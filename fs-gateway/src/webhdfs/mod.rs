@@ -288,8 +288,9 @@ async fn dispatch(
     let is_direct = !is_proxied && gateway.topology.own_web_address(is_encrypted).is_some_and(|own| own == host);
     // The name is one of `OPERATIONS`, so the label is bounded.
     let (seconds, started) = (metrics::histogram!("ozone_fs_webhdfs_seconds", "op" => name.clone()), Instant::now());
-    let reply =
-        handler(WebRequest { call, operation: name, path, parameters, url, is_direct, body: Mutex::new(body) }).await;
+    let request = WebRequest { call, operation: name, path, parameters, url, is_direct, body: Mutex::new(body) };
+    request.check_root()?;
+    let reply = handler(request).await;
     seconds.record(started.elapsed().as_secs_f64());
     reply
 }

@@ -1,5 +1,6 @@
 //! Redirects transfers, and spreads them over the gateways as the locations of `hdfs://` blocks do.
 
+use ozone_common::checksum::crc32c;
 use serde_json::json;
 
 use super::parameters::without_noredirect;
@@ -7,12 +8,14 @@ use super::signed::{SIGNATURE_PARAMETER, Signer, Target};
 use super::{Reply, WebRequest};
 use crate::auth::AuthMethod;
 use crate::config::Redirect;
-use crate::error::{HdfsError, HdfsResult};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::DatanodeInfo;
 use crate::namenode::locate::bytes_by_host;
 
 /// Marks the request that transfers the data, which is never redirected again.
 pub(super) const DATA_SUFFIX: &str = "&data=true";
+/// Has the checksum of the redirecting gateway's `fs.root`.
+const ROOT_PARAMETER: &str = "rootcrc";
 /// A shorter read costs less than a redirect.
 const REDIRECTED_READ_MIN: u64 = 4 << 20;
 /// The gateway of a read is chosen by this many of its first bytes, because clients rarely say how much they will read.
@@ -22,7 +25,24 @@ impl WebRequest {
     fn may_leave(&self) -> bool {
         let gateway = &self.call.gateway;
         let setting = gateway.config.webhdfs_redirect;
-        gateway.topology.has_others() && (setting == Redirect::Always || setting == Redirect::Auto && self.is_direct)
+        // Hadoop's client always sends `buffersize`, and expects to be sent to a DataNode. Others, such as curl, may
+        // reach only this gateway, or expect the data in the first response.
+        let is_hadoop = self.is_direct && self.parameters.text("buffersize").is_some();
+        gateway.topology.has_others() && (setting == Redirect::Always || setting == Redirect::Auto && is_hadoop)
+    }
+
+    fn root_checksum(&self) -> String {
+        format!("{:08x}", crc32c(self.call.gateway.config.root.trim_matches('/').as_bytes()))
+    }
+
+    /// Refuses a request from a gateway at which its path means another file.
+    pub(super) fn check_root(&self) -> HdfsResult<()> {
+        if self.parameters.text(ROOT_PARAMETER).is_some_and(|root| root != self.root_checksum()) {
+            let text = "the request was redirected by a gateway with another `fs.root`; give all gateways the same root, \
+                        or set `fs.webhdfs_redirect = \"never\"`";
+            return Err(HdfsError::new(Exception::Io, text));
+        }
+        Ok(())
     }
 
     /// Returns the address of the first of `gateways`, unless that is this one or the client has failed to reach any.
@@ -46,13 +66,9 @@ impl WebRequest {
     pub(super) async fn redirect_read(&self) -> HdfsResult<Option<Reply>> {
         let (parameters, call) = (&self.parameters, &self.call);
         let wants_url = parameters.flag("noredirect")?;
-        // Hadoop's client always sends `buffersize`. Others, such as curl, may expect the data in the first response.
-        let follows = wants_url
-            || parameters.text("buffersize").is_some()
-            || call.gateway.config.webhdfs_redirect == Redirect::Always;
         let length = parameters.value("length")?.unwrap_or(LOCATED_BYTES).min(LOCATED_BYTES);
         let mut other = None;
-        if follows && self.may_leave() && !parameters.flag("data")? && length >= REDIRECTED_READ_MIN {
+        if self.may_leave() && !parameters.flag("data")? && length >= REDIRECTED_READ_MIN {
             let (location, offset) = (call.resolve(&self.path).await?, parameters.value("offset")?.unwrap_or(0));
             let found = Box::pin(call.fs.locate(&call.ctx, &location, offset, length)).await;
             let found = found.map_err(|error| HdfsError::with_path(error, &self.path))?;
@@ -73,8 +89,12 @@ impl WebRequest {
     /// `noredirect=true`, returns that URL as JSON.
     pub(super) fn redirect(&self, other: Option<String>, suffix: &str) -> HdfsResult<Reply> {
         let url = without_noredirect(&self.url);
-        let mut target =
-            format!("{}{suffix}", other.map_or_else(|| url.to_string(), |other| with_authority(&url, &other)));
+        let mut target = match other {
+            Some(other) => {
+                format!("{}&{ROOT_PARAMETER}={}{suffix}", with_authority(&url, &other), self.root_checksum())
+            }
+            None => format!("{url}{suffix}"),
+        };
         // A signed URL is not signed again, because its holder could then extend it forever.
         if self.call.caller.method == AuthMethod::Kerberos && self.parameters.text(SIGNATURE_PARAMETER).is_none() {
             let doas = self.parameters.text("doas").unwrap_or_default();

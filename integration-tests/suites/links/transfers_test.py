@@ -1,9 +1,13 @@
 """Six clients write and then read at the same time, through one gateway or through one each."""
 
+import json
 from functools import partial
+from urllib.parse import urlsplit
 
 import pytest
 
+from harness.machine import MACHINE_ENVIRONMENT
+from harness.program import attempt, output
 from harness.wait import wait_for
 from suites.links.testbed import HOSTS
 
@@ -57,6 +61,16 @@ def test_full_links_fail_no_webhdfs_transfer(links):
     transfer(links, "write", files)
     transfer(links, "read", files)
     links.check_redundancy()
+
+    def put(url):
+        command = ["curl", "-sS", "--noproxy", "*", "-XPUT", url]
+        return json.loads(output(attempt([*links.clients[0].prefix, *command], base=MACHINE_ENVIRONMENT)))
+
+    url = f"http://{links.storage[0].name}:14000/webhdfs/v1/new?op=CREATE&user.name=root&noredirect=true"
+    for parameter, gateways in ("", 1), ("&buffersize=4096", HOSTS):
+        targets = {urlsplit(put(url + parameter)["Location"]).hostname for _ in range(HOSTS)}
+        assert len(targets) == gateways, "only the uploads of Hadoop's client leave their gateway"
+    assert "another `fs.root`" in put(url + "&rootcrc=00000000&data=true")["RemoteException"]["message"]
 
 
 @with_gateways
