@@ -9,6 +9,9 @@ use ozone_rpc::session::UserCredential;
 use ozone_rpc::tls::Tls;
 use serde::{Deserialize, Serialize};
 
+/// LIMIT: a request to a datanode fails after this many steps, even if its connection makes progress with others.
+pub(crate) const REQUEST_STEPS_MAX: u32 = 20;
+
 /// The identity with which a client connects to the cluster.
 #[derive(Clone, Debug)]
 pub enum Identity {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_client::FileWriter;
 use ozone_client::flow::Flow;
-use ozone_client::memory::Memory;
+use ozone_client::memory::{Memory, Reservation};
 use ozone_client::proto::om::v1::WriteStreamFound;
 use ozone_client::write::{Unsynced, UnsyncedReader, with_replication};
 use ozone_common::replication::Replication;
@@ -19,16 +19,23 @@ use super::standby::{STANDBY_BYTES_MAX, Standby};
 use super::unsynced;
 use crate::block_token::BlockClaims;
 use crate::state::group_commit::{ActiveStep, ClientGroups, SMALL_FILE_MAX, Step};
+use crate::state::standby_buffers::Chunk;
 use crate::state::{Gateway, OpenFile, STREAM_MEMORY};
 
 /// Maximum number of unsynced bytes that a block may buffer without a memory reservation.
 const UNRESERVED_BYTES_MAX: u64 = 256 << 10;
 /// Time that a write waits to be admitted as a transfer. If it is not admitted, it continues with small buffers.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of bytes that Hadoop's client certainly sends ahead of the acknowledgements. Its window is 81 packets, or
+/// 4.98 MiB, of which the writer may buffer a part.
+const CLIENT_WINDOW: u64 = 4 << 20;
+/// The standby gets the start of a stripe in batches of this many bytes. Every stripe size is a multiple of it.
+const STANDBY_BATCH: u64 = 512 << 10;
 
 /// The place from which another gateway can get the data that this one acknowledges before it is synced.
 pub(super) enum Backup {
-    /// The replicas of the uncommitted block. The standby takes over if the OM cannot record the block.
+    /// The members of the uncommitted block. The standby gets only the start of each stripe that exceeds the client's
+    /// window. It takes over if the datanodes cannot be the backup.
     Datanodes(Option<Standby>),
     Standby(Standby),
     /// There is none, or the client would not ask for it.
@@ -51,6 +58,9 @@ pub(super) struct OpenBlock<'a> {
     claims: &'a BlockClaims,
     /// The file's replication, as in [`BlockClaims`]. A token for pipeline recovery lacks it.
     replication: u32,
+    is_encrypted: bool,
+    /// The stripe size in bytes, or 0 if the file is replicated.
+    stripe: u64,
     pub writer: FileWriter,
     /// Size in bytes at which the block is full.
     pub size: u64,
@@ -65,11 +75,30 @@ pub(super) struct OpenBlock<'a> {
     /// This gateway's data transfer address, as other gateways reach it.
     pub address: String,
     record: Record,
-    /// The offset and the reader of data that an earlier writer has left on datanodes.
-    inherited: Option<(u64, Box<UnsyncedReader>)>,
+    inherited: Option<Box<Inherited>>,
     /// The bandwidth limits. They are not part of `flow`, because a client that flushes often has no flow.
     pub throttle: Throttle,
     groups: ClientGroups,
+}
+
+/// The data that an earlier writer of an HDFS block has not synced.
+#[derive(Default)]
+struct Inherited {
+    /// The offset and the reader of the data on datanodes.
+    stored: Option<(u64, UnsyncedReader)>,
+    /// The data that this gateway holds as the standby. It has gaps if the datanodes were the backup.
+    buffered: Vec<(Chunk, Reservation)>,
+}
+
+impl Inherited {
+    /// Returns the length to which the data extends a block of `length` bytes.
+    fn extend(&self, length: u64) -> u64 {
+        let stored = self.stored.iter().map(|(offset, reader)| (*offset, reader.remaining()));
+        let buffered = self.buffered.iter().map(|((offset, bytes), _)| (*offset, bytes.len() as u64));
+        stored
+            .chain(buffered)
+            .fold(length, |end, (offset, count)| if offset <= end { end.max(offset + count) } else { end })
+    }
 }
 
 /// Admits a write as a transfer. Returns `None` if too many transfers are open.
@@ -92,6 +121,7 @@ impl<'a> OpenBlock<'a> {
         })?;
         let ctx = gateway.block_context(claims).with_span(span);
         let bucket = with_replication(gateway.fs.bucket(&ctx, &claims.address()).await?, file.replication);
+        let scheme = bucket.replication.parse::<Replication>()?.scheme();
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
         writer.set_encrypted(file.is_encrypted);
         writer.set_epoch(claims.epoch());
@@ -102,6 +132,8 @@ impl<'a> OpenBlock<'a> {
             gateway,
             claims,
             replication: file.replication.map_or(0, Replication::number),
+            is_encrypted: file.is_encrypted,
+            stripe: scheme.map_or(0, |scheme| scheme.stripe_size() as u64),
             writer,
             size: file.block_size,
             received,
@@ -140,6 +172,29 @@ impl<'a> OpenBlock<'a> {
         }
     }
 
+    /// Makes the standby the backup of an erasure-coded file, because its stripes do not arrive at the datanodes in
+    /// time.
+    pub async fn stop_waiting_for_stripes(&mut self) -> Result<(), Error> {
+        if self.stripe != 0 && self.is_backed_by_datanodes() {
+            // The standby lacks the data since the last sync.
+            Box::pin(self.sync()).await?;
+            self.use_standby();
+        }
+        Ok(())
+    }
+
+    /// Returns the number of bytes at the start of a stripe that must be acknowledged for the client to send its end.
+    fn stripe_head(&self) -> u64 {
+        self.stripe.saturating_sub(CLIENT_WINDOW)
+    }
+
+    /// Returns whether the standby may need the next `count` bytes. Stripes start at the last sync.
+    fn is_for_standby(&self, count: u64) -> bool {
+        let (head, position) = (self.stripe_head(), self.unsynced.checked_rem(self.stripe).unwrap_or(0));
+        let is_in_head = head != 0 && (position < head || position + count > self.stripe);
+        is_in_head || self.record == Record::Missing || !self.is_backed_by_datanodes()
+    }
+
     /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its
     /// last partial checksum chunk. After pipeline recovery, it resends all unacknowledged packets.
     pub async fn append(&mut self, offset: u64, bytes: Bytes) -> Result<(), Error> {
@@ -155,8 +210,15 @@ impl<'a> OpenBlock<'a> {
         }
         // Copy the payload, so that a few new bytes do not keep a large packet in memory without a reservation.
         let new = if 2 * new.len() < bytes.len() { Bytes::copy_from_slice(&new) } else { new };
+        if self.is_encrypted {
+            self.use_standby();
+        } else if self.flow.as_ref().is_some_and(Flow::is_narrow) {
+            self.stop_waiting_for_stripes().await?;
+        }
         let offset = self.received;
-        if let Some(standby) = self.standby() {
+        if self.is_for_standby(new.len() as u64)
+            && let Some(standby) = self.standby()
+        {
             standby.add(offset, new.clone());
         }
         self.received += new.len() as u64;
@@ -165,9 +227,6 @@ impl<'a> OpenBlock<'a> {
             flow.received(new.len());
         }
         self.writer.write(new).await?;
-        if !self.writer.is_plain_replicated() {
-            self.use_standby();
-        }
         if self.flow.is_none() && self.unsynced > UNRESERVED_BYTES_MAX {
             // ORDER: wait for datanodes before reserving memory, so that a waiting write holds none.
             self.writer.await_placement().await?;
@@ -179,34 +238,57 @@ impl<'a> OpenBlock<'a> {
             (Some(flow), Backup::Standby(_)) if flow.is_narrow() => {
                 (self.writer.length() >> 10).clamp(UNRESERVED_BYTES_MAX, STANDBY_BYTES_MAX)
             }
-            (Some(_), Backup::Standby(_)) => STANDBY_BYTES_MAX,
             (Some(_), _) => u64::MAX,
         };
-        if self.unsynced > unsynced_max { self.sync().await } else { Ok(()) }
+        let is_standby_full = self.standby().is_some_and(|standby| standby.length() > STANDBY_BYTES_MAX);
+        if self.unsynced > unsynced_max || is_standby_full { self.sync().await } else { Ok(()) }
     }
 
-    /// Secures the data that an earlier writer of this HDFS block has left on datanodes. Returns the length that the block
-    /// will have after [`Self::append_inherited`].
-    pub async fn inherit(&mut self, found: &WriteStreamFound) -> Result<u64, Error> {
-        let Some(block) = &found.block else { return Ok(self.received) };
-        let Some(offset) = block.offset.checked_sub(self.claims.start) else { return Ok(self.received) };
-        let reader = self.gateway.fs.client().read_unsynced(&self.gateway.block_context(self.claims), block).await?;
-        let end = offset + reader.remaining();
-        self.inherited = Some((offset, Box::new(reader)));
-        Ok(self.received.max(end))
+    /// Secures the data that this gateway has buffered as the standby of an earlier writer. Returns the length that the
+    /// block will have after [`Self::append_inherited`].
+    pub fn inherit_buffered(&mut self) -> u64 {
+        let inherited = self.inherited.get_or_insert_default();
+        inherited.buffered = self.gateway.standby_buffers.take(self.claims);
+        inherited.extend(self.received)
+    }
+
+    /// Like [`Self::inherit_buffered`], for the data that the earlier writer has left on datanodes.
+    pub async fn inherit_stored(&mut self, found: &WriteStreamFound) -> Result<u64, Error> {
+        let inherited = self.inherited.get_or_insert_default();
+        if let Some(block) = &found.block
+            && let Some(offset) = block.offset.checked_sub(self.claims.start)
+        {
+            let ctx = self.gateway.block_context(self.claims);
+            inherited.stored = Some((offset, self.gateway.fs.client().read_unsynced(&ctx, block).await?));
+        }
+        Ok(inherited.extend(self.received))
     }
 
     /// Copies the inherited data into the file, if there is any.
     pub async fn append_inherited(&mut self) -> Result<(), Error> {
-        let Some((mut offset, mut reader)) = self.inherited.take() else { return Ok(()) };
-        while reader.remaining() > 0 {
-            for bytes in Box::pin(reader.next()).await? {
-                let length = bytes.len() as u64;
-                Box::pin(self.append(offset, bytes)).await?;
-                offset += length;
+        let Some(inherited) = self.inherited.as_mut().map(std::mem::take) else { return Ok(()) };
+        if let Some((mut offset, mut reader)) = inherited.stored {
+            while reader.remaining() > 0 {
+                for bytes in Box::pin(reader.next()).await? {
+                    let length = bytes.len() as u64;
+                    Box::pin(self.append(offset, bytes)).await?;
+                    offset += length;
+                }
             }
         }
+        // The data after a gap was not acknowledged, so the client sends it again.
+        for ((offset, bytes), _reservation) in inherited.buffered {
+            if offset <= self.received {
+                Box::pin(self.append(offset, bytes)).await?;
+            }
+        }
+        self.inherited = None;
         Box::pin(self.sync()).await
+    }
+
+    /// Syncs after a failure, unless a part of the inherited data would then hide the rest from a later recovery.
+    pub async fn sync_after_failure(&mut self) -> Result<(), Error> {
+        if self.inherited.is_none() { self.sync().await } else { Ok(()) }
     }
 
     /// Waits for the client, and keeps the writer within the flow's window meanwhile.
@@ -222,7 +304,8 @@ impl<'a> OpenBlock<'a> {
         if self.record == Record::Missing { self.record_block(0).await } else { Ok(()) }
     }
 
-    async fn record_block(&mut self, block: u64) -> Result<(), Error> {
+    /// Records that this gateway writes the file, and that `block` has the data after the file's end.
+    pub async fn record_block(&mut self, block: u64) -> Result<(), Error> {
         let claims = BlockClaims { path: Bytes::new(), replication: self.replication, ..self.claims.clone() };
         // Boxed, to keep the rarely used state out of every write's future.
         match Box::pin(unsynced::record(self.gateway, &claims, &self.address, block, self.writer.length())).await {
@@ -233,8 +316,10 @@ impl<'a> OpenBlock<'a> {
             }
             Err(error) => return Err(error),
         }
-        if let Backup::Datanodes(standby) = &mut self.backup {
-            *standby = None;
+        if self.stripe_head() == 0
+            && let Backup::Datanodes(Some(standby)) = &mut self.backup
+        {
+            standby.release().await;
         }
         Ok(())
     }
@@ -247,7 +332,7 @@ impl<'a> OpenBlock<'a> {
         }
         let (length, is_growing) = match self.writer.unsynced() {
             Unsynced::Buffered => (0, false),
-            Unsynced::Replicated { block, length, is_growing } => {
+            Unsynced::InBlock { block, length, is_growing } => {
                 if self.record != Record::Block(block) {
                     self.record_block(block).await?;
                 }
@@ -255,18 +340,27 @@ impl<'a> OpenBlock<'a> {
             }
             _ => self.sync().await.map(|()| (0, false))?,
         };
-        Ok((self.record != Record::Unsupported).then_some((self.synced() + length, is_growing)))
+        // The standby gets the head of the next stripe before that is acknowledged.
+        let stripe_start = length - length.checked_rem(self.stripe).unwrap_or(0);
+        let head = (self.unsynced - stripe_start).min(self.stripe_head()) / STANDBY_BATCH * STANDBY_BATCH;
+        let end = self.synced() + length.max(stripe_start + head);
+        Ok((self.record != Record::Unsupported).then_some((end, is_growing)))
     }
 
-    /// Copies the received data to the standby, if it is the backup. If the standby fails, the write continues without
-    /// it, as an HDFS pipeline does.
+    /// Starts to send the buffered data of a replicated file to the datanodes. A part of a stripe would not help.
+    pub async fn push(&mut self) -> Result<(), Error> {
+        if self.stripe == 0 { self.writer.push().await } else { Ok(()) }
+    }
+
+    /// Copies the data to the standby that it needs. If the standby fails, the write continues without it, as an HDFS
+    /// pipeline does.
     pub async fn copy_to_standby(&mut self) {
-        if let Backup::Standby(standby) = &mut self.backup
+        if let Some(standby) = self.standby()
             && let Err(error) = standby.replicate().await
         {
             tracing::warn!(%error, "standby gateway failed; continuing the block write without it");
             metrics::counter!("ozone_fs_standbys_lost_total").increment(1);
-            self.backup = Backup::None;
+            self.backup = if self.is_backed_by_datanodes() { Backup::Datanodes(None) } else { Backup::None };
         }
     }
 
@@ -306,7 +400,7 @@ impl<'a> OpenBlock<'a> {
         let _active = self.join_group(Step::Close).await;
         self.writer.close().await?;
         self.gateway.closed_leases.put(lease, ());
-        if let Backup::Standby(standby) = &mut self.backup {
+        if let Backup::Datanodes(Some(standby)) | Backup::Standby(standby) = &mut self.backup {
             standby.release().await;
         }
         Ok(())

@@ -19,6 +19,7 @@ use crate::block_token::BlockClaims;
 use crate::hadoop::BaseHeader;
 use crate::protection::Protection;
 use crate::state::Gateway;
+use crate::state::topology::split_address;
 
 /// Timeout of each step of connecting to another gateway.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,10 +47,8 @@ impl Link {
 
 /// Connects to the gateway at `address`, and starts `operation` on the block of a write token.
 pub(super) async fn connect(address: &str, link: &Link, operation: u8, block: &BaseHeader) -> io::Result<Connection> {
-    // An IPv6 address has no brackets here.
-    let (host, port) = address.rsplit_once(':').unwrap_or_default();
-    let socket = TcpStream::connect((host.trim_matches(['[', ']']), port.parse::<u16>().map_err(io::Error::other)?));
-    let socket = timeout(CONNECT_TIMEOUT, socket).await??;
+    let address = split_address(address).ok_or_else(|| io::Error::other(format!("`{address}` is not `host:port`")))?;
+    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     let mut connection = match link {
         Link::Tls(tls) => {
             ozone_rpc::socket::tune(&socket)?;

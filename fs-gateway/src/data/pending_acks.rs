@@ -229,6 +229,11 @@ impl PendingAcks {
         }
     }
 
+    /// Returns whether the client sent nothing until the last sync was acknowledged, and then continued at once.
+    pub fn has_waited_for_sync(&self) -> bool {
+        self.waits_after.is_some()
+    }
+
     /// Returns how long to wait for the next packet before [`Self::take_stalled_acks`], or `None` if that has nothing
     /// to return or a sync comes first.
     pub fn stall_delay(&self) -> Option<Duration> {

@@ -139,7 +139,7 @@ impl Receiver<'_, '_> {
             match self.block.wait(next_event(self.connection, self.requests, pause(delay))).await? {
                 Event::Timeout if stall_delay.is_some() && stored.is_some() => {
                     self.pending.record_push();
-                    keep_alive(self.connection, self.pending.client(), self.block.writer.push()).await?;
+                    keep_alive(self.connection, self.pending.client(), self.block.push()).await?;
                 }
                 Event::Timeout if stall_delay.is_some() => {
                     let seqnos = self.pending.take_stalled_acks();
@@ -195,6 +195,10 @@ impl Receiver<'_, '_> {
         let range = packet.offset()..packet.offset().saturating_add(packet.data.len() as u64);
         self.pending.add(header.seqno, range, checksum.bytes_per_checksum as usize, Instant::now());
         packet.verify(checksum)?;
+        if self.pending.has_waited_for_sync() {
+            // The client's window may be smaller than a stripe.
+            self.block.stop_waiting_for_stripes().await.map_err(io::Error::other)?;
+        }
         traffic::FS.received(packet.data.len());
         if let Some(pause) = self.block.throttle.charge(packet.data.len()) {
             self.block.wait(sleep(pause)).await?;

@@ -1,6 +1,6 @@
 //! The standby protocol. A second gateway buffers the data that the first gateway acknowledges before it is durable, so
-//! that a write survives the failure of either gateway. Only encrypted and erasure-coded files need it, because the
-//! datanodes cannot return the end of their unsynced data.
+//! that a write survives the failure of either gateway. It is needed only for data that the datanodes cannot return:
+//! that of encrypted files, and the start of a stripe that is larger than the client's window (`open_block.rs`).
 //!
 //! ```text
 //!   client ──packets──▶ gateway ──▶ datanodes, OM
@@ -9,7 +9,7 @@
 //!     └╌╌╌╌╌╌╌╌╌╌╌╌╌╌▶ standby: StandbyBuffers, in memory
 //! ```
 //! In pipeline recovery, a client resends only its unacknowledged packets to the remaining gateway. The invariant is
-//! that, while the standby is reachable, every acknowledged byte is in the file or in the standby's buffers. Small
+//! that, while the standby is reachable, every acknowledged byte is on datanodes or in the standby's buffers. Small
 //! files and flushed logs are acknowledged only once they are durable, so they put no load on the standby.
 
 use std::io;
@@ -36,22 +36,33 @@ pub(super) struct Standby {
     block: BaseHeader,
     link: Link,
     unsent: Vec<Chunk>,
+    /// Number of bytes that were added since the last release.
+    length: u64,
     /// The connection, which is open only while the standby has buffered data.
     connection: Option<Connection>,
 }
 
 impl Standby {
     pub fn new(address: String, block: BaseHeader, link: Link) -> Self {
-        Self { address, block, link, unsent: Vec::new(), connection: None }
+        Self { address, block, link, unsent: Vec::new(), length: 0, connection: None }
+    }
+
+    /// Returns the number of bytes that the standby holds or will get.
+    pub fn length(&self) -> u64 {
+        self.length
     }
 
     /// Queues received data for the next [`Self::replicate`].
     pub fn add(&mut self, offset: u64, bytes: Bytes) {
+        self.length += bytes.len() as u64;
         self.unsent.push((offset, bytes));
     }
 
     /// Sends all queued data and waits until the standby confirms that it has buffered the data.
     pub async fn replicate(&mut self) -> io::Result<()> {
+        if self.unsent.is_empty() {
+            return Ok(());
+        }
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Box::pin(peer::connect(&self.address, &self.link, STAND_BY, &self.block)).await?,
@@ -67,9 +78,10 @@ impl Standby {
         Ok(())
     }
 
-    /// Tells the standby to drop its data. Call once all received data is durable.
+    /// Tells the standby to drop its data. Call once it is no longer needed.
     pub async fn release(&mut self) {
         self.unsent.clear();
+        self.length = 0;
         if let Some(mut connection) = self.connection.take() {
             let end = PacketHeader { last_packet_in_block: true, ..PacketHeader::default() };
             // If this packet is lost, the standby drops the data after its retention time.

@@ -10,6 +10,7 @@
 //!                            read the block back from the datanodes, and append it to the file
 //! ```
 //! The append uses the epoch of the lost stream, so the OM rejects it once the client has resumed the file elsewhere.
+//! The gateway that resumes the file records its own stream at once, and is then asked instead.
 
 use std::io;
 use std::time::Duration;
@@ -27,12 +28,14 @@ use crate::block_token::{BlockClaims, TOKEN_TTL_MS};
 use crate::hadoop::{BaseHeader, PipelineAck};
 use crate::state::{Gateway, OpenFile};
 
-/// The pause between two attempts of a flush whose gateway does not respond.
+/// The pause before the next attempt to reach the gateway that writes a file.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which a write waits for the OM to record its stream. A sync waits as long.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 /// LIMIT: the time for which a reader or a lease recovery waits for the writing gateway.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// LIMIT: the time for which they wait until a gateway that has resumed the file records its own stream.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why the data of an open file is needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +54,8 @@ struct SyncOptions {
     is_flush: bool,
 }
 
-/// Records that this gateway writes the HDFS block of `claims`. `block` holds the file's data from `offset` on, or is 0.
+/// Records that this gateway writes the HDFS block of `claims`. `block` holds the file's data from `offset` on, or is
+/// 0.
 ///
 /// # Errors
 /// The OM's error, which is `NotSupported` until an upgrade is finalized.
@@ -89,8 +93,8 @@ pub(super) async fn find(
 /// Adds the acknowledged data of the file of `lease` to the file. Returns whether the file may have grown.
 ///
 /// # Errors
-/// The OM's error. A flush also fails if its data is not durable by the context's deadline. The others then get the
-/// file as of its last sync, because no flush has been promised more.
+/// The OM's error. A flush also fails if its data is not durable by the context's deadline, and a lease recovery if the
+/// data may still exist but cannot be copied. A reader gets the file as of its last sync instead.
 pub(crate) async fn settle(
     gateway: &Gateway,
     ctx: &CallContext,
@@ -98,11 +102,11 @@ pub(crate) async fn settle(
     lease: u64,
     need: Need,
 ) -> Result<bool, Error> {
+    let current = async || find(gateway, &ctx.renewed(gateway.config.request_timeout.duration()), bucket, lease).await;
+    let Some(mut stream) = find(gateway, ctx, bucket, lease).await?.stream else { return Ok(false) };
+    let (is_flush, mut takeover_deadline) = (matches!(need, Need::Flush(_)), None::<Instant>);
     loop {
-        let Some(stream) = find(gateway, ctx, bucket, lease).await?.stream else { return Ok(false) };
-        let writer = BlockClaims::decode(stream.writer)
-            .map_err(|error| Error::internal(format!("the write stream of lease {lease} is malformed: {error}")))?;
-        let is_flush = matches!(need, Need::Flush(_));
+        let writer = writer_of(&stream)?;
         if is_flush && ctx.user.as_deref() != Some(&writer.user) {
             return Ok(false);
         }
@@ -117,27 +121,50 @@ pub(crate) async fn settle(
             }
         };
         // A stream that has ended in the meantime has synced its data.
-        let step = ctx.renewed(gateway.config.request_timeout.duration());
-        let found = find(gateway, &step, bucket, lease).await?;
-        let is_same_writer = found.stream.as_ref().is_some_and(|current| current.gateway == stream.gateway);
-        if is_same_writer
-            && !stream.gateway.is_empty()
-            && found.block.is_some()
-            && (is_lost || need == Need::LeaseRecovery)
-            && let Err(error) = append_lost_data(gateway, &found).await
-        {
-            tracing::warn!(%error, lease, "failed to recover the unsynced data of a gateway that has lost its write");
+        let mut found = current().await?;
+        // A gateway that has resumed the file may have died before it recorded its own stream.
+        let is_late = takeover_deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        let may_copy = !stream.gateway.is_empty() || is_late && need == Need::LeaseRecovery;
+        let is_same_writer = |found: &WriteStreamFound| {
+            may_copy && found.stream.as_ref().is_some_and(|now| now.gateway == stream.gateway)
+        };
+        if is_same_writer(&found) && found.block.is_some() && (is_lost || need == Need::LeaseRecovery) {
+            let copied = append_lost_data(gateway, &found).await;
+            // The copy also fails if another one, or the client's pipeline recovery, has come first.
+            found = current().await?;
+            if let (Err(error), true) = (copied, is_same_writer(&found) && found.block.is_some()) {
+                let is_gone =
+                    matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted | ErrorCode::Corrupt);
+                if need == Need::LeaseRecovery && !is_gone {
+                    return Err(error.context("failed to recover the data that the file's gateway has acknowledged"));
+                }
+                tracing::warn!(%error, lease, "failed to recover the unsynced data of another gateway");
+            }
         }
-        let Need::Flush(flushed) = need else { return Ok(true) };
-        if found.stream.is_none() || is_same_writer && found.length >= writer.start.saturating_add(flushed) {
-            return Ok(true);
-        }
-        if Instant::now() + RETRY_INTERVAL >= ctx.deadline {
-            let text = format!("cannot flush: the gateway {} that writes the file does not respond", stream.gateway);
-            return Err(Error::new(ErrorCode::Unavailable, text));
+        let is_same_writer = is_same_writer(&found);
+        let Some(latest) = found.stream else { return Ok(true) };
+        let now = Instant::now();
+        match need {
+            Need::Flush(flushed) if is_same_writer && found.length >= writer.start.saturating_add(flushed) => {
+                return Ok(true);
+            }
+            Need::Flush(_) if now + RETRY_INTERVAL >= ctx.deadline => {
+                let text =
+                    format!("cannot flush: the gateway {} that writes the file does not respond", stream.gateway);
+                return Err(Error::new(ErrorCode::Unavailable, text));
+            }
+            Need::Flush(_) => {}
+            _ if is_same_writer || is_late => return Ok(true),
+            _ => takeover_deadline = takeover_deadline.or(Some(now + TAKEOVER_TIMEOUT)),
         }
         sleep(RETRY_INTERVAL).await;
+        stream = latest;
     }
+}
+
+fn writer_of(stream: &WriteStream) -> Result<BlockClaims, Error> {
+    let claims = BlockClaims::decode(stream.writer.clone());
+    claims.map_err(|error| Error::internal(format!("the write stream of an open file is malformed: {error}")))
 }
 
 /// Asks the gateway at `address` to sync. Returns `false` if it does not have the write.
@@ -167,10 +194,13 @@ pub(super) async fn serve(mut connection: Connection, gateway: &Gateway) -> io::
 
 /// Appends the block of a lost stream to its file, as the stream's writer.
 async fn append_lost_data(gateway: &Gateway, found: &WriteStreamFound) -> Result<(), Error> {
-    let writer = found.stream.as_ref().map(|stream| stream.writer.clone()).unwrap_or_default();
-    let claims = BlockClaims::decode(writer).map_err(|error| Error::internal(error.to_string()))?;
+    let Some(claims) = found.stream.as_ref().map(writer_of).transpose()? else { return Ok(()) };
     let file = OpenFile { length: found.length, ..OpenFile::from(&claims) };
     let mut block = OpenBlock::for_append(file, gateway, &claims, None, &Default::default()).await?;
-    block.inherit(found).await?;
+    if found.stream.as_ref().is_some_and(|stream| stream.gateway.is_empty()) {
+        // The stream's epoch is stale, and no writer is left to fence.
+        block.writer.set_epoch(0);
+    }
+    block.inherit_stored(found).await?;
     block.append_inherited().await
 }

@@ -31,16 +31,18 @@ async fn open<'a>(
     gateway: &'a Gateway,
     claims: &'a BlockClaims,
     request: &OpWriteBlock,
+    address: String,
     span: &Span,
 ) -> Result<Option<OpenBlock<'a>>, Error> {
     match request.stage {
         NEW_BLOCK if !claims.is_recovery() => {
-            OpenBlock::for_append(claims.into(), gateway, claims, Some(&request.header.client_name), span)
-                .await
-                .map(Some)
+            let holder = Some(&*request.header.client_name);
+            let mut block = OpenBlock::for_append(claims.into(), gateway, claims, holder, span).await?;
+            block.address = address;
+            Ok(Some(block))
         }
-        NEW_BLOCK | STREAMING_RECOVERY => Box::pin(recover(gateway, claims, request, span)).await.map(Some),
-        CLOSE_RECOVERY => match Box::pin(recover(gateway, claims, request, span)).await {
+        NEW_BLOCK | STREAMING_RECOVERY => Box::pin(recover(gateway, claims, request, address, span)).await.map(Some),
+        CLOSE_RECOVERY => match Box::pin(recover(gateway, claims, request, address, span)).await {
             // The block's last packet already closed the file. `complete` verifies that the file has all the data.
             Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
             recovered => recovered?.append_inherited().await.map(|()| None),
@@ -58,21 +60,25 @@ async fn recover<'a>(
     gateway: &'a Gateway,
     claims: &'a BlockClaims,
     request: &OpWriteBlock,
+    address: String,
     span: &Span,
 ) -> Result<OpenBlock<'a>, Error> {
     // ORDER: fence the other gateway first, in case it is still alive. Any data that it released from the standby
     // before the fence is then in the file.
     let file = gateway.resume(claims, &request.header.client_name, claims.epoch()).await?;
     let mut block = OpenBlock::for_append(file, gateway, claims, Some(&request.header.client_name), span).await?;
-    for ((offset, bytes), _reservation) in gateway.standby_buffers.take(claims) {
-        block.append(offset, bytes).await?;
+    block.address = address;
+    let found = unsynced::find(gateway, &gateway.block_context(claims), &claims.address(), claims.lease).await?;
+    if found.stream.is_some() {
+        // ORDER: take over the stream before the copy, so that readers and lease recoveries wait for this gateway.
+        block
+            .record_block(found.block.as_ref().and_then(|located| located.block).map_or(0, |stored| stored.id))
+            .await?;
     }
-    block.sync().await?;
-    let (acked, mut survived) = (request.min_bytes_rcvd, block.received);
+    // The data is copied after the response, because that may take longer than the client waits for it.
+    let (acked, mut survived) = (request.min_bytes_rcvd, block.inherit_buffered());
     if survived < acked {
-        // The copy follows the response, because it may take longer than the client waits for that.
-        let found = unsynced::find(gateway, &gateway.block_context(claims), &claims.address(), claims.lease).await?;
-        survived = block.inherit(&found).await.map_err(|error| error.context("pipeline recovery failed"))?;
+        survived = block.inherit_stored(&found).await.map_err(|error| error.context("pipeline recovery failed"))?;
     }
     if survived < acked {
         let text = format!("pipeline recovery failed: {acked} bytes were acknowledged, but only {survived} survived");
@@ -105,7 +111,10 @@ pub(super) async fn write_block(
     }
     let mut span = Span::root("httpfs", || None);
     span.set_operation("writeBlock");
-    let opened = open(gateway, &claims, &request, &span).await;
+    // ORDER: the stream is registered from before the OM names this gateway until its last sync, because a reader
+    // otherwise takes it for lost.
+    let mut stream = gateway.streams.register(&claims);
+    let opened = open(gateway, &claims, &request, gateway.topology.address(connection.local), &span).await;
     if !matches!(opened, Ok(Some(_))) {
         span.finish(opened.as_ref().err().map(|error| error.code.name()));
     }
@@ -117,14 +126,11 @@ pub(super) async fn write_block(
     let Some(mut block) = block else { return Ok(ConnectionAction::Close) };
     let lease = block.writer.lease();
     let mut pending = PendingAcks::new(client);
-    block.address = gateway.topology.address(connection.local);
     if client.recovers_pipeline() {
         let link = || Link::new(gateway, connection.protection);
         let standby = || Standby::new(claims.standby.clone(), request.header.base_header.clone(), link());
         block.backup = Backup::Datanodes((request.stage == NEW_BLOCK && !claims.standby.is_empty()).then(standby));
     }
-    // ORDER: the stream stays registered until its last sync, because a reader otherwise takes it for lost.
-    let mut stream = gateway.streams.register(&claims);
     let (requests, kept_alive_at) = (&mut stream.receiver, Instant::now());
     let mut receiver = Receiver {
         connection,
@@ -140,7 +146,7 @@ pub(super) async fn write_block(
         Err(error) => {
             // Some of the received data may be acknowledged, and lease or pipeline recovery relies on that data.
             // ORDER: sync before the client learns of the failure and continues at another gateway.
-            if let Err(error) = block.sync().await {
+            if let Err(error) = block.sync_after_failure().await {
                 tracing::warn!(%error, "failed to sync the data of an interrupted block write");
             }
             Err(error)

@@ -90,15 +90,19 @@ fn open_file_status(status: Inode) -> crate::hadoop::FileStatus {
 pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendResponse> {
     refuse_if_closing(call)?;
     let AppendRequest { src, client_name: holder } = request;
-    let ResolvedPath::In(bucket, path) = call.resolve_for_write("append to", &src).await? else {
-        return Err(HdfsError::append_to_directory(&src));
-    };
+    let location = call.resolve_for_write("append to", &src).await?;
+    let ResolvedPath::In(bucket, path) = location.clone() else { return Err(HdfsError::append_to_directory(&src)) };
     if path.is_empty() {
         return Err(HdfsError::append_to_directory(&src));
     }
+    // The append may take over the lease of a writer whose gateway has died. `open_file` reports a failed lookup.
+    if let Ok(status) = call.fs.status(&call.ctx, &location).await {
+        call.settle_for_read(&location, status.lease).await?;
+    }
     let (fs, mode) = (&call.fs, OpenMode::Append.into());
     let request = OpenFile { bucket: Some(bucket.clone()), path, holder, mode, call: call.id, ..OpenFile::default() };
-    let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| HdfsError::of_append(error, &src))?;
+    let opened = fs.client().open_file(&call.renewed_context(), request).await;
+    let opened = opened.map_err(|error| HdfsError::of_append(error, &src))?;
     let status = Inode::from(opened.info.clone().unwrap_or_default());
     let prepared = async {
         let bucket = with_replication(fs.bucket(&call.ctx, &bucket).await?, status.kept);

@@ -70,7 +70,7 @@ pub(crate) struct Topology {
 }
 
 /// Splits `host:port`, and removes the brackets of an IPv6 address.
-fn split_address(address: &str) -> Option<(String, u16)> {
+pub(crate) fn split_address(address: &str) -> Option<(String, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
 }

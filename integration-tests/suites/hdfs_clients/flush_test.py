@@ -4,7 +4,8 @@ import os
 import select
 import signal
 
-from clients.hdfs_writers import SUCCESS, DataNode, NameNode
+import pytest
+from clients.hdfs_writers import SUCCESS, DataNode, NameNode, RemoteError, decode
 
 FULL = 64_512
 WINDOW = 80
@@ -17,7 +18,7 @@ class Stream:
     def __init__(self, address, path):
         self.namenode, self.path, self.data = NameNode(address, CLIENT), path, b""
         self.file_id = self.namenode.create(path)
-        block = self.namenode.add_block(path, self.file_id)
+        self.block = block = self.namenode.add_block(path, self.file_id)
         self.node, self.is_within_packet = DataNode.writer(block, 0, CLIENT, block[3][1:]), False
         for _ in range(WINDOW):
             self.send()
@@ -37,6 +38,12 @@ class Stream:
 
     def fsync(self, namenode):
         namenode.call("fsync", {1: self.path, 2: CLIENT, 3: 2 * len(self.flushed), 4: self.file_id})
+
+    def recover_pipeline(self, namenode):
+        """Starts to continue the block at the second gateway."""
+        updated = decode(namenode.call("updateBlockForPipeline", {1: self.block[1][0], 2: CLIENT})[1][0])
+        request = {4: 3, 5: 1, 6: len(self.flushed), 7: len(self.data), 8: 0, 9: {1: 1, 2: 512}}
+        self.node = DataNode({**self.block, 5: updated[5]}, 1, CLIENT, 80, request)
 
     def assert_readable(self, namenode):
         read = namenode.read_file(self.path)
@@ -67,3 +74,36 @@ def test_flush_of_full_packet_is_visible_and_survives_the_gateway(gateways):
             assert other.call("recoverLease", {1: path, 2: other.client}) == {1: [1]}
         stream.assert_readable(other)
         writing = gateways.start(0)
+
+
+def test_every_way_to_take_over_a_file_keeps_its_acknowledged_data(gateways):
+    first, second = gateways.addresses
+    gateways.start(1)
+    other = NameNode(second, "other")
+
+    def orphaned(path):
+        writing = gateways.start(0)
+        stream = Stream(first, path)
+        writing.send_signal(signal.SIGKILL)
+        writing.wait()
+        return stream
+
+    def recover_lease(stream):
+        assert other.call("recoverLease", {1: stream.path, 2: other.client}) == {1: [1]}
+        stream.assert_readable(other)
+
+    stream = orphaned("/resumed")
+    stream.recover_pipeline(NameNode(second, CLIENT))
+    recover_lease(stream)
+
+    stream = orphaned("/appended")
+    with pytest.raises(RemoteError, match="AlreadyBeingCreatedException"):
+        other.call("append", {1: stream.path, 2: other.client})
+    assert other.length(stream.path) >= len(stream.flushed)
+
+    stream = orphaned("/quota/file")
+    other.call("setQuota", {1: "/quota", 2: 100, 3: 1000})
+    with pytest.raises(RemoteError, match="failed to recover the data"):
+        recover_lease(stream)
+    other.call("setQuota", {1: "/quota", 2: 100, 3: 1 << 30})
+    recover_lease(stream)

@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use ozone_integration_tests::{Cluster, Options, aws, eventually, root, run};
 
+use crate::rate_limits::curl;
 use crate::repair::ok;
 
 const MIB: u64 = 1 << 20;
@@ -107,26 +108,30 @@ fn synced_log_survives_writer_and_datanode_failure() {
     assert_eq!(successor.run_steps("recover /wal/4; verify /wal/4"), 700);
 }
 
+/// Returns an address of the gateway on `127.0.0.HOST`. The cluster's own gateway keeps its ports reserved, so further
+/// gateways can use the same ports on other loopback addresses.
+fn extra_address(cluster: &Cluster, host: u8, offset: u16) -> String {
+    let port: u16 = gateway(cluster).rsplit(':').next().unwrap().parse().unwrap();
+    format!("127.0.0.{host}:{}", port + offset)
+}
+
+/// Starts one of the two gateways on the hosts 3 and 4, and returns its RPC address.
+fn start(cluster: &mut Cluster, host: u8) -> String {
+    let mut command = cluster.command_of("httpfs");
+    for (setting, offset) in ["rpc_bind", "ofs_bind", "data_bind", "http_bind", "bind"].into_iter().zip(0..) {
+        command.arg("--set").arg(format!("fs.{setting}={}", extra_address(cluster, host, offset)));
+    }
+    command.arg("--set").arg(format!("fs.tls_bind=127.0.0.{host}:0"));
+    command.arg("--set").arg(format!("fs.peer_gateways={:?}", [3, 4].map(|peer| extra_address(cluster, peer, 2))));
+    cluster.spawn_role(&format!("fs{host}"), command);
+    eventually("the gateway listens", || std::net::TcpStream::connect(extra_address(cluster, host, 3)).ok());
+    extra_address(cluster, host, 0)
+}
+
 #[test]
 fn writes_complete_when_either_gateway_dies() {
     let mut cluster = Cluster::start(Options::processes());
-    // The cluster's own gateway keeps its ports reserved, so the extra gateways can use the same ports on other
-    // loopback addresses.
-    let port: u16 = gateway(&cluster).rsplit(':').next().unwrap().parse().unwrap();
-    let address = |host: u8, offset: u16| format!("127.0.0.{host}:{}", port + offset);
-    let start = |cluster: &mut Cluster, host: u8| {
-        let mut command = cluster.command_of("httpfs");
-        for (setting, offset) in ["rpc_bind", "ofs_bind", "data_bind", "http_bind", "bind"].into_iter().zip(0..) {
-            command.arg("--set").arg(format!("fs.{setting}={}", address(host, offset)));
-        }
-        command.arg("--set").arg(format!("fs.tls_bind=127.0.0.{host}:0"));
-        command.arg("--set").arg(format!("fs.peer_gateways={:?}", [address(3, 2), address(4, 2)]));
-        cluster.spawn_role(&format!("fs{host}"), command);
-        eventually("the gateway listens", || std::net::TcpStream::connect(address(host, 3)).ok());
-    };
-    start(&mut cluster, 3);
-    start(&mut cluster, 4);
-    let gateways = [address(3, 0), address(4, 0)];
+    let gateways = [3, 4].map(|host| start(&mut cluster, host));
     // The gateways take turns, so the log goes through the first one and the stream through the second. The standby of an
     // encrypted stream has already released the first 32 MiB.
     let kill_during_writes = |cluster: &mut Cluster, victim: u8| {
@@ -162,6 +167,30 @@ fn writes_complete_when_either_gateway_dies() {
     if std::env::var_os("OZONE_TEST_LONG").is_some() {
         kill_during_writes(&mut cluster, 3);
         kill_during_writes(&mut cluster, 4);
+    }
+}
+
+#[test]
+fn erasure_coded_writes_complete_when_a_gateway_dies() {
+    let mut cluster = Cluster::start(Options { datanodes: 6, ..Options::processes() });
+    let second = start(&mut cluster, 4);
+    ok(&cluster, "sh volume create /vol1");
+    // A stripe of larger cells exceeds the client's window, so the standby holds its start.
+    for (round, cell, datanode) in [(1, "1024k", None), (2, "2048k", None), (3, "1024k", Some("dn2"))] {
+        ok(
+            &cluster,
+            &format!("sh bucket create /vol1/round{round} --layout fso --type EC --replication rs-3-2-{cell}"),
+        );
+        // A new gateway takes the first turn itself.
+        let mut client = HadoopClient::start(&[start(&mut cluster, 3), second.clone()]);
+        let file = format!("/.reserved/volumes/vol1/round{round}/file");
+        client.run_steps(&format!("create {file}; write {}", 25 * MIB));
+        cluster.pause_role("fs3");
+        drop(cluster.kill_role("fs3"));
+        drop(datanode.map(|role| cluster.kill_role(role)));
+        assert_eq!(client.run_steps(&format!("write {}; close; verify {file}", 7 * MIB + 1)), 32 * MIB + 1);
+        let metrics = curl(&format!("http://{}/metrics", extra_address(&cluster, 4, 3)), &[]);
+        assert!(metrics.contains(&format!("\nozone_fs_pipeline_recoveries_total {round}\n")), "{metrics}");
     }
 }
 

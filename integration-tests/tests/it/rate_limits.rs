@@ -6,7 +6,7 @@ use std::process::Command;
 use ozone_integration_tests::{Cluster, Options, run};
 
 /// Sends requests with one curl process, and returns the bodies, each followed by its status in brackets.
-fn curl(url: &str, arguments: &[&str]) -> String {
+pub fn curl(url: &str, arguments: &[&str]) -> String {
     run(Command::new("curl").args(["-sS", "--noproxy", "*", "-w", "[%{http_code}]"]).args(arguments).arg(url))
 }
 

@@ -120,6 +120,7 @@ impl<L: Log> Om<L> {
                     block: Some(Block { id: id.get(), epoch, ..Block::default() }),
                     offset: stream.offset,
                     replicas: location.addresses(),
+                    scheme: location.replication.scheme().map(|scheme| scheme.to_string()).unwrap_or_default(),
                     token: Some(
                         self.tokens.seal(range, self.now_ms().saturating_add(self.config.grant_ttl.as_millis())),
                     ),

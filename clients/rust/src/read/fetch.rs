@@ -30,13 +30,12 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::latency::EARLY_HEDGE_BYTES_MAX;
 use crate::address::targets;
 use crate::client::Client;
+use crate::config::REQUEST_STEPS_MAX;
 
 /// Reads of up to this many bytes use the connection for small requests.
 const SMALL_READ_MAX: u64 = 64 << 10;
 /// LIMIT: maximum number of replicas that one fetch reads from concurrently.
 const CONCURRENT_REPLICAS_MAX: usize = 3;
-/// LIMIT: a chunk fails after this many steps, even if its connection makes progress with other requests.
-const REQUEST_STEPS_MAX: u32 = 20;
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 
 /// Formats a block's id for errors and logs.
@@ -73,7 +72,7 @@ pub(crate) struct BlockSource {
     pub scheme: Option<Scheme>,
     /// Indexes of the shards that are known to be missing.
     pub missing_shards: Vec<usize>,
-    /// Whether `block.crc32c` is known.
+    /// Whether `block.crc32c` is known. If not, the block's writer may have died before it wrote the shards' trailers.
     pub has_checksum: bool,
 }
 
@@ -91,6 +90,20 @@ impl BlockSource {
             missing_shards: Vec::new(),
             has_checksum: true,
         })
+    }
+
+    /// Returns a source for the first `length` bytes that the datanode at `index` stores of this block.
+    pub(super) fn member(&self, index: usize, length: u64) -> Self {
+        Self {
+            block: Block { length, ..self.block },
+            offset: 0,
+            replicas: vec![self.replicas[index].clone()],
+            decoders: 0,
+            token: self.token.clone(),
+            scheme: None,
+            missing_shards: Vec::new(),
+            has_checksum: false,
+        }
     }
 
     /// Returns the number of datanodes that store the block itself, rather than parity.

@@ -25,7 +25,6 @@ use ozone_common::buffers::{Buffer, PAYLOADS};
 use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode};
 use ozone_ec::{Cell, Code, Codec, Layout};
-use ozone_proto::common::v1::Block;
 use ozone_rpc::data::Target;
 
 use tokio::time::Instant;
@@ -212,20 +211,12 @@ impl StripeReader<'_> {
     }
 
     fn request(&mut self, shard: usize, range: Range<u64>) {
-        let Some(target) = self.source.replicas.get(shard) else {
+        if shard >= self.source.replicas.len() {
             self.failed.insert(shard);
             return;
-        };
-        let source = Arc::new(BlockSource {
-            block: Block { length: self.layout.stored_length(shard), crc32c: 0, ..self.source.block },
-            offset: 0,
-            replicas: vec![target.clone()],
-            token: self.source.token.clone(),
-            scheme: None,
-            decoders: 0,
-            missing_shards: Vec::new(),
-            has_checksum: false,
-        });
+        }
+        let length = if self.source.has_checksum { Layout::stored_length } else { Layout::shard_length };
+        let source = Arc::new(self.source.member(shard, length(self.layout, shard)));
         let number = shard as u32 + 1;
         let mut fetch = Fetch::for_shard(self.client, self.request_id, &source, number, range.start, range.end);
         self.requested.insert(shard, range.clone());

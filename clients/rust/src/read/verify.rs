@@ -7,7 +7,7 @@ use futures::future::join_all;
 use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_common::{Error, ErrorCode};
 use ozone_ec::{Layout, Trailer};
-use ozone_proto::common::v1::{Block, LocatedBlock};
+use ozone_proto::common::v1::LocatedBlock;
 
 use super::fetch::{BlockSource, Fetch};
 use crate::client::Client;
@@ -51,14 +51,9 @@ impl Client {
         let layout = all.scheme.map(|scheme| Layout::new(scheme, all.block.length));
         let length = layout.map_or(all.block.length, |layout| layout.stored_length(index));
         let source = Arc::new(BlockSource {
-            block: Block { length, ..all.block },
-            offset: 0,
-            replicas: vec![all.replicas[index].clone()],
             decoders: usize::from(index + all.decoders >= all.replicas.len()),
-            token: all.token.clone(),
             has_checksum: layout.is_none(),
-            scheme: None,
-            missing_shards: Vec::new(),
+            ..all.member(index, length)
         });
         let shard = layout.map_or(0, |_| index as u32 + 1);
         let fetch = |start, end| Fetch::for_shard(self, &ctx.request_id, &source, shard, start, end);

@@ -307,11 +307,6 @@ impl FileWriter {
         self.end_call(outcome)
     }
 
-    /// Returns `false` if the data since the last sync is encrypted or erasure-coded.
-    pub fn is_plain_replicated(&self) -> bool {
-        self.writer.as_ref().is_none_or(KeyWriter::is_plain_replicated)
-    }
-
     /// Returns where the data is that was written since the last sync.
     pub fn unsynced(&mut self) -> Unsynced {
         self.writer.as_mut().map_or(Unsynced::Buffered, KeyWriter::unsynced)
@@ -324,7 +319,7 @@ impl FileWriter {
         }
     }
 
-    /// Starts to send the buffered data to the replicas, except for less than 16 KiB. It does not become visible.
+    /// Starts to send the buffered data to the datanodes, except for less than 16 KiB. It does not become visible.
     ///
     /// # Errors
     /// The same as [`FileWriter::write`].

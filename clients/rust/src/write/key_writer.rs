@@ -293,24 +293,20 @@ impl KeyWriter {
         if self.is_narrow { self.send_narrow(windows).await } else { self.send(windows).await }
     }
 
-    /// Returns whether every replica receives the written bytes unchanged.
-    pub(super) fn is_plain_replicated(&self) -> bool {
-        matches!(self.cipher, Cipher::Off(_)) && self.replication.scheme().is_none()
-    }
-
     /// Returns where the written data is.
     pub(super) fn unsynced(&mut self) -> Unsynced {
-        if !self.is_plain_replicated() || self.finishing.is_some() || !self.blocks.is_empty() {
+        if !matches!(self.cipher, Cipher::Off(_)) || self.finishing.is_some() || !self.blocks.is_empty() {
             return Unsynced::Elsewhere;
         }
-        let Some(pipeline) = self.block.as_mut().map(LargeBlock::pipeline) else { return Unsynced::Buffered };
+        let Some(open) = &mut self.block else { return Unsynced::Buffered };
+        let pipeline = open.pipeline();
         pipeline.is_kept = true;
         pipeline.process_responses();
         if !pipeline.failed.is_empty() {
             return Unsynced::Elsewhere;
         }
-        let (block, length) = (pipeline.lease.block.get(), pipeline.acknowledged());
-        Unsynced::Replicated { block, length, is_growing: !pipeline.is_idle() }
+        let (block, is_growing) = (pipeline.lease.block.get(), !pipeline.is_idle());
+        Unsynced::InBlock { block, length: open.acknowledged(), is_growing }
     }
 
     /// Waits until [`KeyWriter::unsynced`] may have changed. cancel-safe.

@@ -15,7 +15,7 @@ use super::{KeyWriter, Written};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::GrantHold;
-use crate::read::{BlockSource, copy, stripe};
+use crate::read::{BlockSource, copy};
 
 /// Whether a block accepted a chunk.
 pub(super) enum ChunkOutcome {
@@ -68,6 +68,14 @@ impl LargeBlock {
         }
     }
 
+    /// Returns the number of bytes that could be read back after the loss of as many members as the block tolerates.
+    pub fn acknowledged(&self) -> u64 {
+        match self {
+            Self::Replicated(block) => block.pipeline.acknowledged(),
+            Self::ErasureCoded(block) => block.acknowledged(),
+        }
+    }
+
     pub async fn write_chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<ChunkOutcome, Error> {
         self.pipeline().process_responses();
         match self {
@@ -116,15 +124,10 @@ async fn move_block(
         Ok(mut located) => source.token = located.pop().and_then(|located| located.token).unwrap_or(source.token),
         Err(error) => tracing::debug!(%error, "failed to renew the token of a block that is moved; using the old one"),
     }
-    let step = source.scheme.map_or(tuning.read_size.get(), |scheme| scheme.stripe_size() as u64);
+    let step = copy::step(client, &source);
     let (length, source) = (source.block.length, Arc::new(source));
     for start in (0..length).step_by(step as usize) {
-        let range = start..length.min(start + step);
-        let chunks = match source.scheme {
-            Some(_) => stripe::read(client, &ctx.request_id, &source, range).await?,
-            None => copy::read(client, &ctx.request_id, &source, range).await?,
-        };
-        for chunk in chunks {
+        for chunk in copy::read(client, &ctx.request_id, &source, start..length.min(start + step)).await? {
             mover.write(chunk.bytes).await?;
         }
     }

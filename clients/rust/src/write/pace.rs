@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::config::Tuning;
+use crate::config::{REQUEST_STEPS_MAX, Tuning};
 
 /// A datanode lags if it takes this many times as long as its peers. A writer's whole window queues at the member that
 /// is slowest by a little, so the latencies differ four times as much as the rates.
@@ -33,8 +33,6 @@ const PAUSE_FACTOR: u32 = 8;
 const STALL_LAGS: u32 = 5;
 /// LIMIT: load extends the time without progress to at most this many steps.
 const IDLE_STEPS_MAX: u32 = 4;
-/// LIMIT: a request fails after this many steps, even if its connection makes progress with other requests.
-const REQUEST_STEPS_MAX: u32 = 20;
 /// A shorter request may wait behind another block's chunk, so its time says little about the datanode's link.
 const CRAWL_LENGTH_MIN: usize = 256 << 10;
 /// How long a pause counts as recent.

@@ -37,7 +37,7 @@ use crate::read::BlockSource;
 struct Shard {
     /// The checksum of the bytes sent.
     crc32c: u32,
-    /// The shard's last bytes, if they do not fill a checksum window. They are sent with the trailer.
+    /// The shard's last bytes, at most one checksum window, which are sent with the trailer.
     remainder: Payload,
 }
 
@@ -91,6 +91,14 @@ impl ShardWriter {
         (length_max / stripe * stripe).max(stripe.min(length_max)).saturating_sub(self.length)
     }
 
+    /// Returns the length of the whole stripes that all members have acknowledged.
+    pub fn acknowledged(&self) -> u64 {
+        match self.pipeline.acknowledged() {
+            length if self.is_replicated => length,
+            length => length / self.scheme.cell_size() as u64 * self.scheme.stripe_size() as u64,
+        }
+    }
+
     /// Sends a chunk to its shards, once it fits in their windows. A chunk that ends in a partial checksum window must
     /// be the last one.
     pub async fn write_chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<ChunkOutcome, Error> {
@@ -127,7 +135,7 @@ impl ShardWriter {
                 part.push(bytes);
             }
             let (cell_crcs, rest) = next_crcs.split_at(count.div_ceil(BYTES_PER_CHECKSUM));
-            self.send(cell.shard, part, cell_crcs).await;
+            self.send(cell.shard, part, cell_crcs, count / BYTES_PER_CHECKSUM).await;
             (next_crcs, remaining) = (rest, remaining - count);
             self.length += count as u64;
             if self.length.is_multiple_of(self.scheme.stripe_size() as u64) {
@@ -139,22 +147,25 @@ impl ShardWriter {
 
     async fn send_parity(&mut self) {
         let full = std::mem::replace(&mut self.stripe, Stripe::new(self.scheme));
+        let is_whole = self.length.is_multiple_of(self.scheme.stripe_size() as u64);
         for (cell, shard) in full.finish().into_iter().zip(self.scheme.code().data()..) {
             let crcs = windows(&cell);
-            self.send(shard, cell.freeze().into(), &crcs).await;
+            // ORDER: the parity of a short stripe ends together with the trailer. `unsynced.rs` would otherwise take
+            // the stripe for a whole one, if the writer died between the two.
+            self.send(shard, cell.freeze().into(), &crcs, crcs.len() - usize::from(!is_whole)).await;
         }
     }
 
-    /// Sends bytes to a shard, and holds back any partial checksum window at their end.
-    async fn send(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
-        let aligned = payload.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
+    /// Sends the first `count` checksum windows of `payload` to a shard, and holds back the rest for the trailer.
+    async fn send(&mut self, shard: usize, payload: Payload, crcs: &[u32], count: usize) {
+        let aligned = count * BYTES_PER_CHECKSUM;
         if aligned == payload.len() {
             return self.send_windows(shard, payload, crcs).await;
         }
         let mut bytes = payload.into_bytes();
         let rest = bytes.split_off(aligned);
         if !bytes.is_empty() {
-            self.send_windows(shard, bytes.into(), &crcs[..crcs.len() - 1]).await;
+            self.send_windows(shard, bytes.into(), &crcs[..count]).await;
         }
         self.shards[shard].remainder = rest.into();
     }

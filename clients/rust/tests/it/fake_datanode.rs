@@ -54,6 +54,8 @@ pub struct StoredBlock {
     pub bytes: Vec<u8>,
     pub epoch: u32,
     pub sealed: bool,
+    /// The offset of each chunk.
+    pub chunks: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -106,7 +108,7 @@ impl Handler {
         if first_mismatch(payload, crcs).is_some() {
             return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"));
         }
-        let stored = StoredBlock { bytes: payload.to_vec(), epoch, sealed: true };
+        let stored = StoredBlock { bytes: payload.to_vec(), epoch, sealed: true, chunks: vec![0] };
         match self.state.lock().blocks.insert(block, stored) {
             None => Ok(respond(response::Op::Done(Done {}))),
             Some(_) => Err(Error::new(ErrorCode::InvalidBlock, "a block id was used twice")),
@@ -199,7 +201,7 @@ impl DataHandler for Handler {
             }
             request::Op::OpenBlock(open) => {
                 let fault = self.state.lock().fault(On::Open);
-                let stored = StoredBlock { bytes: Vec::new(), epoch: open.epoch, sealed: false };
+                let stored = StoredBlock { bytes: Vec::new(), epoch: open.epoch, sealed: false, chunks: Vec::new() };
                 self.state.lock().blocks.insert(open.block, stored);
                 connection.push(open.block);
                 let opened = BlockOpened { window_bytes: 1 << 20 };
@@ -218,6 +220,7 @@ impl DataHandler for Handler {
                             Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"))
                         }
                         Some(stored) => {
+                            stored.chunks.push(stored.bytes.len());
                             stored.bytes.extend_from_slice(&payload);
                             Ok(respond(response::Op::Done(Done {})))
                         }
@@ -242,10 +245,10 @@ impl DataHandler for Handler {
             request::Op::SealBlock(seal) => {
                 let fault = self.state.lock().fault(On::Seal);
                 let outcome = match self.state.lock().blocks.get_mut(&seal.block) {
-                    Some(stored) if stored.epoch < seal.epoch => {
+                    Some(stored) if stored.epoch < seal.epoch || stored.epoch == seal.epoch && !stored.sealed => {
                         stored.epoch = seal.epoch;
-                        stored.sealed = true;
                         if let Some(length) = seal.length {
+                            stored.sealed = true;
                             stored.bytes.truncate(length as usize);
                         }
                         let sealed = BlockSealed { length: stored.bytes.len() as u64 };

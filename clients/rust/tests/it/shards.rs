@@ -2,11 +2,11 @@
 
 use ozone_client::Tuning;
 use ozone_common::ErrorCode;
-use ozone_common::config::TimeSpan;
+use ozone_common::config::{ByteSize, TimeSpan};
 use proptest::prelude::*;
 
 use crate::clock::{promptly, with_frozen_clock};
-use crate::cluster::{Cluster, NEVER, lag_tuning, pattern, tuning};
+use crate::cluster::{Cluster, NEVER, ctx, lag_tuning, pattern, tuning};
 use crate::fake_datanode::{Fault, On};
 
 const CELL: usize = 512 << 10;
@@ -73,6 +73,56 @@ fn random_ranges_match_written_data_with_lost_shards() {
             let range = offset_at(a.min(b))..offset_at(a.max(b));
             let read = runtime.block_on(cluster.read(range.clone())).unwrap();
             prop_assert!(read == data[range.start as usize..range.end as usize]);
+            Ok(())
+        })
+        .unwrap();
+    std::thread::spawn(move || drop(cluster)).join().unwrap();
+}
+
+/// A writer dies after each shard has received some of its chunks. Another client must get back every stripe that is on
+/// all shards, and no byte that was not written, such as the zeros with which a short stripe is padded.
+#[test]
+fn whole_stripes_of_a_dead_writer_are_read_back() {
+    const STRIPE: usize = 3 * CELL;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let tuning = Tuning { block_size: ByteSize::mib(8), ..tuning() };
+    let cluster = runtime.block_on(start_with(5, "EC/rs-3-2-512k", tuning));
+    let near = (4..7_usize, prop_oneof![Just(0), -40..4_isize, -20_000..20_000_isize]);
+    let unsent = prop::array::uniform5(prop_oneof![2 => Just(0_usize), 2 => Just(1), 1 => 2..6_usize]);
+    let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig::with_cases(60));
+    runner
+        .run(&(near, unsent, 0..7_usize, 0..7_usize), |((cells, off), unsent, one, other)| {
+            let data = pattern((cells * CELL).saturating_add_signed(off));
+            cluster.nodes.iter().for_each(|node| node.clear_faults());
+            let block = runtime.block_on(cluster.write(&data, 100_000)).unwrap().blocks[0].id;
+            let mut stripes = data.len() / STRIPE;
+            for (index, node) in cluster.nodes.iter().enumerate() {
+                if [one, other].contains(&index) {
+                    node.inject_fault(On::Seal, 0, Fault::Reject(ErrorCode::VolumeFailed));
+                }
+                let mut state = node.state.lock();
+                let shard = state.blocks.get_mut(&block).unwrap();
+                if let Some(&end) = shard.chunks.get(shard.chunks.len().saturating_sub(unsent[index])) {
+                    shard.bytes.truncate(end);
+                }
+                shard.sealed = false;
+                stripes = stripes.min(shard.bytes.len() / CELL);
+            }
+            let read = runtime.block_on(async {
+                let located = cluster.om.lookup().blocks.remove(0);
+                let mut reader = match cluster.client.read_unsynced(&ctx(NEVER.as_millis()), &located).await {
+                    // The shards that respond have no whole stripe, but the others may.
+                    Err(error) if stripes == 0 && error.code == ErrorCode::VolumeFailed => return Vec::new(),
+                    reader => reader.unwrap(),
+                };
+                let mut read = Vec::new();
+                while reader.remaining() > 0 {
+                    read.extend(reader.next().await.unwrap().concat());
+                }
+                read
+            });
+            prop_assert!(read.len() >= stripes * STRIPE, "{} bytes", read.len());
+            prop_assert!(data.starts_with(&read), "{} bytes", read.len());
             Ok(())
         })
         .unwrap();
