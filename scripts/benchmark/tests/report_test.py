@@ -98,7 +98,8 @@ class RenderingTest(unittest.TestCase):
         texts = pages.updated_pages(complete_results(), Prices(), ROOT)
         readme, page = texts[ROOT / "README.md"], texts[ROOT / "docs/benchmarks.md"]
         self.assertIn("| S3 PUT 4 KiB | 500/s | 500/s (MinIO) | 100 µs | 100 µs (MinIO) |", readme)
-        self.assertEqual(set(re.findall(r"images/(benchmark.*svg)", page)), set(charts.charts(complete_results())))
+        drawn = {*charts.charts(complete_results()), *charts.charts(replace(complete_results(), command="links"))}
+        self.assertEqual(set(re.findall(r"images/(benchmark.*svg)", page)), drawn)
 
     def test_a_run_on_limited_links_shows_growth_traffic_and_failures(self) -> None:
         small = Sample(10, bytes=100 * MIB, network_bytes=300 * MIB, busiest_link_bytes=50 * MIB)
