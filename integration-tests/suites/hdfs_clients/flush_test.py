@@ -8,7 +8,8 @@ import pytest
 from clients.hdfs_writers import SUCCESS, DataNode, NameNode, RemoteError, decode
 
 FULL = 64_512
-WINDOW = 80
+# Far more than the sockets and the gateway buffer, so an early acknowledgement arrives first.
+PACKETS_MAX = 1000
 CLIENT = "DFSClient_NONMAPREDUCE_1_1"
 
 
@@ -20,21 +21,19 @@ class Stream:
         self.file_id = self.namenode.create(path)
         self.block = block = self.namenode.add_block(path, self.file_id)
         self.node, self.is_within_packet = DataNode.writer(block, 0, CLIENT, block[3][1:]), False
-        for _ in range(WINDOW):
-            self.send()
+        # The gateway syncs by itself if the client pauses between two packets, so every pause is within one.
+        for _ in range(PACKETS_MAX):
+            self.send(starts_next=True)
             if select.select([self.node.socket], [], [], 0)[0]:
                 break
         assert self.node.ack() == SUCCESS
         self.flushed = self.data[:FULL]
-        # The gateway syncs by itself if the client pauses between two packets, so stop within one.
-        self.node.socket.sendall(b"\0")
-        self.is_within_packet = True
 
-    def send(self):
+    def send(self, starts_next=False):
         packet = os.urandom(FULL)
         self.data += packet
-        self.node.socket.sendall(self.node.packet(packet)[self.is_within_packet :])
-        self.is_within_packet = False
+        self.node.socket.sendall(self.node.packet(packet)[self.is_within_packet :] + b"\0" * starts_next)
+        self.is_within_packet = starts_next
 
     def fsync(self, namenode):
         namenode.call("fsync", {1: self.path, 2: CLIENT, 3: 2 * len(self.flushed), 4: self.file_id})
