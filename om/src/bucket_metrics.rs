@@ -46,7 +46,7 @@ impl Sample {
 pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let _collector = Collector::register(move || {
         if om.log.state().leader
-            && let Err(error) = report(&*om.log.store().snapshot())
+            && let Err(error) = report(&om.log.view())
         {
             tracing::warn!(%error, "failed to read the usage of buckets for the metrics");
         }

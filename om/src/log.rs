@@ -1,14 +1,13 @@
 //! The service's interface to the replicated log. Tests implement it without a Raft group.
 
 use std::future::Future;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::{Group, GroupTime, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
-use ozone_kvstore::Store;
+use ozone_kvstore::View;
 use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group as GroupReply, GroupCommand};
 
 use crate::core::Core;
@@ -21,10 +20,13 @@ pub trait Log: Send + Sync + 'static {
     fn propose(&self, call: Call, change: CommandRequest) -> impl Future<Output = Result<Bytes, Error>> + Send;
     /// Executes a command of a background loop. Unlike [`Log::propose`], it does not deduplicate retries.
     fn propose_internal(&self, command: Command) -> impl Future<Output = Result<Bytes, Error>> + Send;
-    /// Waits until the store contains every change that was acknowledged before this call.
+    /// Waits until [`Log::view`] contains every change that was acknowledged before this call.
     fn read_barrier(&self) -> impl Future<Output = Result<(), Error>> + Send;
-    /// Returns the store with the applied rows. Call it for each request instead of keeping the result.
-    fn store(&self) -> Arc<dyn Store>;
+    /// Returns a snapshot of the applied rows.
+    fn view(&self) -> View;
+    /// Returns the store itself, for tests that change rows without a command.
+    #[cfg(test)]
+    fn store(&self) -> std::sync::Arc<dyn ozone_kvstore::Store>;
     /// Reports corruption in the store. This member leaves the group if the other members can continue without it.
     fn report_corruption(&self, detail: &str);
     /// Returns this member's view of the group, such as the term and whether it is the leader.
@@ -57,7 +59,11 @@ impl Log for Group<Core> {
     async fn read_barrier(&self) -> Result<(), Error> {
         Group::read_barrier(self).await
     }
-    fn store(&self) -> Arc<dyn Store> {
+    fn view(&self) -> View {
+        View::new(Group::store(self))
+    }
+    #[cfg(test)]
+    fn store(&self) -> std::sync::Arc<dyn ozone_kvstore::Store> {
         Group::store(self)
     }
     fn report_corruption(&self, detail: &str) {

@@ -10,7 +10,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_consensus::group::{Group, GroupTime, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
-use ozone_kvstore::Store;
+use ozone_kvstore::View;
 use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group as GroupReply, GroupCommand};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,10 +24,13 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     /// Executes, logs and applies a command, and returns its encoded response or its error. `call` identifies the
     /// client's call, if there is one, so that a retry is not executed twice.
     fn propose(&self, call: Option<Call>, command: Command) -> BoxFuture<'_, Result<Bytes>>;
-    /// Waits until [`ReplicatedLog::store`] contains every command that was acknowledged before this call.
+    /// Waits until [`ReplicatedLog::view`] contains every command that was acknowledged before this call.
     fn read_barrier(&self) -> BoxFuture<'_, Result<()>>;
-    /// Returns the applied state. Call this again for each unit of work instead of keeping the result.
-    fn store(&self) -> Arc<dyn Store>;
+    /// Returns a snapshot of the applied state.
+    fn view(&self) -> View;
+    /// Returns the store itself, for tests that change rows without a command.
+    #[cfg(test)]
+    fn store(&self) -> Arc<dyn ozone_kvstore::Store>;
     /// Reports that the state is corrupt. This member then stops if the rest of the group can continue without it.
     fn report_corruption(&self, reason: &str);
     /// Returns this member's status. The fields are not read atomically.
@@ -91,7 +94,11 @@ impl ReplicatedLog for Group<ScmExecutor> {
     fn read_barrier(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(Group::read_barrier(self))
     }
-    fn store(&self) -> Arc<dyn Store> {
+    fn view(&self) -> View {
+        View::new(Group::store(self))
+    }
+    #[cfg(test)]
+    fn store(&self) -> Arc<dyn ozone_kvstore::Store> {
         Group::store(self)
     }
     fn report_corruption(&self, reason: &str) {

@@ -67,6 +67,9 @@ impl ReplicatedLog for LocalLog {
     fn read_barrier(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
     }
+    fn view(&self) -> ozone_kvstore::View {
+        ozone_kvstore::View::new(self.store())
+    }
     fn store(&self) -> Arc<dyn Store> {
         Arc::new(self.store.clone())
     }

@@ -106,10 +106,10 @@ fn collect_containers(scm: &Scm) {
 }
 
 fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
-    let (store, removed) = (scm.log.store(), scm.removed_datanodes()?);
-    let mut nodes = node::all(&*store).map_err(storage_error)?;
+    let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
+    let mut nodes = node::all(&view).map_err(storage_error)?;
     nodes.retain(|node| !removed.contains(&node.id));
-    let states: BTreeMap<_, _> = operational_state::all(&*store).map_err(storage_error)?.into_iter().collect();
+    let states: BTreeMap<_, _> = operational_state::all(&view).map_err(storage_error)?.into_iter().collect();
     let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
     // A datanode that has not connected since this process started has been silent for at least that long.
     let absent = node_health::health(now.saturating_sub(scm.started), &timeouts).max(NodeHealth::Stale);

@@ -131,7 +131,7 @@ impl Scm {
         wakeups: Arc<Wakeups>,
     ) -> Result<Arc<Self>> {
         let mut expected = HashSet::new();
-        for container in container::scan(&*log.store(), 0).map_err(storage_error)? {
+        for container in container::scan(&log.view(), 0).map_err(storage_error)? {
             let container = container.map_err(storage_error)?;
             if safemode::expects_report(&container) {
                 expected.insert(container.id);
@@ -195,7 +195,7 @@ impl Scm {
     ///
     /// Reads only the tables and does not lock the observed state.
     pub(crate) fn datanode_address(&self, id: DatanodeId) -> String {
-        match node::get(&*self.log.store(), id) {
+        match node::get(&self.log.view(), id) {
             Ok(Some(node)) => format!("{}:{}", node.host, node.data_port),
             Ok(None) => "unknown".to_owned(),
             Err(error) => format!("unknown ({error})"),
@@ -211,7 +211,7 @@ impl Scm {
     /// Time as a follower does not count. Otherwise, a member that the datanodes could not reach would drop all of them
     /// as soon as it became the leader.
     pub(crate) fn dead_datanodes(&self, leader_term: LeaderTerm, now: Duration) -> Result<BTreeSet<DatanodeId>> {
-        let registered = node::all(&*self.log.store()).map_err(storage_error)?;
+        let registered = node::all(&self.log.view()).map_err(storage_error)?;
         let observed = self.observed.lock();
         let last_heartbeat =
             |id| observed.nodes.get(id).map_or(leader_term.since, |node| node.last_heartbeat.max(leader_term.since));
@@ -226,7 +226,7 @@ impl Scm {
     /// Returns the datanodes that are STALE or DEAD. For a datanode that has not connected, the time without heartbeats
     /// counts from the start of this process.
     pub(crate) fn stale_datanodes(&self, now: Duration) -> Result<BTreeSet<DatanodeId>> {
-        let registered = node::all(&*self.log.store()).map_err(storage_error)?;
+        let registered = node::all(&self.log.view()).map_err(storage_error)?;
         let observed = self.observed.lock();
         let last_heartbeat = |id| observed.nodes.get(id).map_or(self.started, |node| node.last_heartbeat);
         let all = registered.into_iter().map(|node| node.id).chain(observed.nodes.iter().map(|(id, _)| id));
@@ -235,7 +235,7 @@ impl Scm {
 
     /// Returns the datanodes that an admin has removed, except for any that connected during the removal.
     pub(crate) fn removed_datanodes(&self) -> Result<BTreeSet<DatanodeId>> {
-        let mut removed = node::removed(&*self.log.store()).map_err(storage_error)?;
+        let mut removed = node::removed(&self.log.view()).map_err(storage_error)?;
         removed.retain(|id| self.queues.stream(*id).is_none());
         Ok(removed)
     }
@@ -243,9 +243,9 @@ impl Scm {
     /// Returns the current repair settings. The read is linearizable, so it includes admin commands to earlier leaders.
     pub(crate) async fn repair_settings(&self) -> Result<RepairSettings> {
         self.log.read_barrier().await?;
-        let store = self.log.store();
-        let repair = BackgroundService::ReplicationManager.switch(&*store).map_err(storage_error)?;
-        let balance = BackgroundService::ContainerBalancer.switch(&*store).map_err(storage_error)?;
+        let view = self.log.view();
+        let repair = BackgroundService::ReplicationManager.switch(&view).map_err(storage_error)?;
+        let balance = BackgroundService::ContainerBalancer.switch(&view).map_err(storage_error)?;
         Ok(RepairSettings {
             repair_enabled: repair.is_none_or(|switch| switch.enabled),
             balancer_enabled: balance.map_or(self.config.balancer, |switch| switch.enabled),
@@ -263,7 +263,7 @@ impl Scm {
             return Ok(());
         }
         let is_within_timeout = self.env.clock.boot().saturating_sub(self.started) < SAFE_MODE_WAIT_MAX;
-        let mut nodes = node::all(&*self.log.store()).map_err(storage_error)?;
+        let mut nodes = node::all(&self.log.view()).map_err(storage_error)?;
         let removed = self.removed_datanodes()?;
         nodes.retain(|node| !removed.contains(&node.id));
         let mut observed = self.observed.lock();
@@ -313,7 +313,7 @@ impl Scm {
     /// Returns the placement candidates: all datanodes that are in service and have registered with this process.
     pub(crate) fn candidates(&self, exclude: &[DatanodeId]) -> Result<Vec<Candidate>> {
         // Placement ignores datanodes that are being decommissioned or are in maintenance.
-        let out_of_service = operational_state::all(&*self.log.store()).map_err(storage_error)?;
+        let out_of_service = operational_state::all(&self.log.view()).map_err(storage_error)?;
         let out_of_service: BTreeSet<DatanodeId> = out_of_service.into_iter().map(|(node, _)| node).collect();
         let now = self.env.clock.boot();
         let ObservedState { nodes, replicas, .. } = &*self.observed.lock();

@@ -17,12 +17,14 @@ mod engine;
 pub mod mem;
 pub mod rocks;
 pub mod table;
+mod view;
 
 pub use batch::{Batch, Op};
 #[cfg(feature = "test-util")]
 pub use engine::replace_engine;
 pub use engine::{Engine, engine};
 pub use table::{Table, TableOptions};
+pub use view::View;
 
 use std::ops::Bound;
 use std::path::Path;

@@ -235,7 +235,7 @@ fn copy_value(value: Option<DBPinnableSlice<'_>>) -> Option<Bytes> {
 
 impl Read for RocksStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(found) = self.resident.get(table, key) {
+        if let Some(found) = self.resident.get(table, key, u64::MAX) {
             return Ok(found);
         }
         let family = self.family(table, "read a row")?;
@@ -279,7 +279,9 @@ impl Store for RocksStore {
     }
 
     fn snapshot(&self) -> Box<dyn Read + '_> {
-        Box::new(Snapshot { store: self, snapshot: self.db.snapshot() })
+        // ORDER: the version comes first. A table that has not changed after it is the same in the snapshot.
+        let resident_version = self.resident.version();
+        Box::new(Snapshot { store: self, snapshot: self.db.snapshot(), resident_version })
     }
 
     fn checkpoint(&self, path: &Path) -> Result<()> {
@@ -335,10 +337,14 @@ impl Store for RocksStore {
 struct Snapshot<'a> {
     store: &'a RocksStore,
     snapshot: SnapshotWithThreadMode<'a, DB>,
+    resident_version: u64,
 }
 
 impl Read for Snapshot<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(found) = self.store.resident.get(table, key, self.resident_version) {
+            return Ok(found);
+        }
         let family = self.store.family(table, "read a row")?;
         let found = self.store.reads.record(|| self.snapshot.get_pinned_cf(family, key));
         found.map(copy_value).map_err(|e| self.store.error("read a row", &e))

@@ -77,7 +77,7 @@ async fn step<L: Log>(om: &Om<L>, remaining: &Remaining) -> Result<Step, Error> 
         Task::UploadAges => Command::IndexUploads { limit: ROWS_MAX },
     };
     om.log.propose_internal(command).await?;
-    if is_pending(&*om.log.store(), task).map_err(|error| crate::error::store(&error))? {
+    if is_pending(&om.log.view(), task).map_err(|error| crate::error::store(&error))? {
         return Ok(Step::After(PAUSE_MS));
     }
     match task {

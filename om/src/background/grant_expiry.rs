@@ -50,8 +50,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();
-    let (store, started) = (om.log.store(), om.env.clock.boot());
-    let (grants, next) = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
+    let (view, started) = (om.log.view(), om.env.clock.boot());
+    let (grants, next) = tokio::task::spawn_blocking(move || plan(&view, now_ms))
         .await
         .map_err(|error| Error::internal(format!("the scan for expired grants was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;

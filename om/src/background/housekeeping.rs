@@ -187,8 +187,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     if !om.can_run_background_work().await {
         return Ok(idle);
     }
-    let (time, store, config) = (om.time(), om.log.store(), om.config.clone());
-    let planned = tokio::task::spawn_blocking(move || (plan(&*store, &config, time, &mut pass), pass)).await;
+    let (time, view, config) = (om.time(), om.log.view(), om.config.clone());
+    let planned = tokio::task::spawn_blocking(move || (plan(&view, &config, time, &mut pass), pass)).await;
     let (commands, pass) =
         planned.map_err(|error| Error::internal(format!("the housekeeping scan was interrupted: {error}")))?;
     let (commands, is_complete) = (commands?, pass == Pass::END);

@@ -21,8 +21,8 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    let store = om.log.store();
-    let bytes = tokio::task::spawn_blocking(move || store.table_bytes(value::TABLE))
+    let view = om.log.view();
+    let bytes = tokio::task::spawn_blocking(move || view.table_bytes(value::TABLE))
         .await
         .map_err(|error| Error::internal(format!("the measurement of inline values was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;

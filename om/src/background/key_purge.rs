@@ -109,8 +109,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();
-    let store = om.log.store();
-    let plan = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
+    let view = om.log.view();
+    let plan = tokio::task::spawn_blocking(move || plan(&view, now_ms))
         .await
         .map_err(|error| Error::internal(format!("the scan for deleted blocks was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;

@@ -93,9 +93,9 @@ async fn prefetch<L: Log>(om: &Om<L>, commands: &[Command]) -> Result<(), Error>
     let mut reads = Vec::new();
     for command in commands {
         if let Command::ExpireEntries { entries, .. } = command {
-            let (store, entries) = (om.log.store(), entries.clone());
+            let (view, entries) = (om.log.view(), entries.clone());
             reads.push(async move {
-                let read = tokio::task::spawn_blocking(move || plan::prefetch(&*store, &entries)).await;
+                let read = tokio::task::spawn_blocking(move || plan::prefetch(&view, &entries)).await;
                 let interrupted = |error| Error::internal(format!("the read of expired rows was interrupted: {error}"));
                 read.map_err(interrupted)?.map_err(Error::from)
             });

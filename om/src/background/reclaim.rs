@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use ozone_common::Error;
-use ozone_kvstore::Direction;
+use ozone_kvstore::{Direction, Read};
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
@@ -56,11 +56,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Erro
     let mut next_step = Step::Idle;
     // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
     for (queue, command) in queues {
-        let first = {
-            let store = om.log.store();
-            let rows = store.scan(queue, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
-            rows.and_then(|mut rows| rows.next().transpose()).map_err(|error| crate::error::store(&error))?
-        };
+        let first = (om.log.view().scan(queue, Bound::Unbounded, Bound::Unbounded, Direction::Forward))
+            .and_then(|mut rows| rows.next().transpose())
+            .map_err(|error| crate::error::store(&error))?;
         if first.is_some() {
             let paced = (0..commands).map(|index| {
                 let command = command.clone();

@@ -65,8 +65,8 @@ pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &RepairState) -> Result
     for table in TABLES {
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
-            let (store, now_ms) = (om.log.store(), om.now_ms());
-            let planned = tokio::task::spawn_blocking(move || plan(&*store, table, &after, now_ms, lifetimes))
+            let (view, now_ms) = (om.log.view(), om.now_ms());
+            let planned = tokio::task::spawn_blocking(move || plan(&view, table, &after, now_ms, lifetimes))
                 .await
                 .map_err(|error| Error::internal(format!("the scan for future timestamps was interrupted: {error}")))?
                 .map_err(|error| crate::error::store(&error))?;

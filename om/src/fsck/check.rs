@@ -328,7 +328,7 @@ impl<L: Log> Check<'_, L> {
             let damaged = findings.clone();
             self.totals.affected_keys = self.job.scan(move |view| count_keys(view, &damaged)).await?;
         }
-        let is_saved = fsck::progress(&*om.log.store()).map_err(|error| store(&error))?.is_some();
+        let is_saved = fsck::progress(&om.log.view()).map_err(|error| store(&error))?.is_some();
         if is_saved && run.scope.is_empty() {
             self.store_progress(None).await;
         }

@@ -56,6 +56,9 @@ impl Log for Arc<LocalLog> {
         (**self).read_barrier().await
     }
 
+    fn view(&self) -> ozone_kvstore::View {
+        ozone_kvstore::View::new(self.store())
+    }
     fn store(&self) -> Arc<dyn Store> {
         (**self).store()
     }

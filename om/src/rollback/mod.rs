@@ -188,12 +188,12 @@ impl<L: Log> Om<L> {
 
     /// Returns whether this OM was restored from a backup and has not accepted its older state yet.
     fn awaits_acceptance(&self) -> Result<bool, Error> {
-        Ok(restore::get(&*self.log.store()).map_err(|error| store(&error))?.is_some_and(|row| !row.is_accepted))
+        Ok(restore::get(&self.log.view()).map_err(|error| store(&error))?.is_some_and(|row| !row.is_accepted))
     }
 
     /// Returns a health warning while a restore keeps the OM from freeing blocks.
     pub(crate) fn restore_warning(&self) -> Option<String> {
-        match restore::get(&*self.log.store()) {
+        match restore::get(&self.log.view()) {
             Ok(row) => row.map(|row| {
                 format!(
                     "no space is freed since the restore of backup {}; see `ozone admin restore status`",
@@ -215,14 +215,14 @@ impl<L: Log> Om<L> {
             self.compare_once().await?;
         }
         // Another member may have been the leader since this member last compared marks.
-        self.fence.scm.raise(marks::scm(&*self.log.store()).map_err(|error| store(&error))?);
+        self.fence.scm.raise(marks::scm(&self.log.view()).map_err(|error| store(&error))?);
         self.fence.refuse_if_either_is_behind()
     }
 
     /// Stores the SCM's mark of the latest allocation. Its ids may be granted only afterwards: otherwise an SCM that is
     /// restored from before the allocation could issue them again.
     pub(crate) async fn record_allocation(&self) -> Result<(), Error> {
-        let stored = marks::scm(&*self.log.store()).map_err(|error| store(&error))?;
+        let stored = marks::scm(&self.log.view()).map_err(|error| store(&error))?;
         let scm = self.fence.scm.raise(stored);
         if scm != stored {
             self.log.propose_internal(Command::Checkpoint { scm }).await?;
@@ -281,7 +281,7 @@ impl<L: Log> Om<L> {
 
     /// Logs a checkpoint if one is due, exchanges marks with the SCM and updates the verdict.
     async fn compare(&self, exchange: &mut Exchange) -> Result<(), Error> {
-        let stored = marks::scm(&*self.log.store()).map_err(|error| store(&error))?;
+        let stored = marks::scm(&self.log.view()).map_err(|error| store(&error))?;
         let (seen, state) = (self.fence.scm.raise(stored), self.log.state());
         if state.leader && self.fence.behind_reason().is_none() && (state.applied > exchange.covered || seen != stored)
         {
@@ -290,7 +290,7 @@ impl<L: Log> Om<L> {
             // The checkpoint is in the next entry at the earliest, and covers everything up to its own entry.
             exchange.covered = state.applied + 1;
         }
-        let head = TIMELINE.head(&*self.log.store()).map_err(|error| store(&error))?;
+        let head = TIMELINE.head(&self.log.view()).map_err(|error| store(&error))?;
         let request = scm::CompareMarks {
             marks: Some(scm::Marks { om: head.into(), ..seen.into() }),
             om_verified: exchange.verified.filter(|_| state.leader).and_then(Into::into),
@@ -309,11 +309,11 @@ impl<L: Log> Om<L> {
         // ORDER: the barrier follows the SCM's response, so the rows contain every mark that this group's history has
         // sent to the SCM.
         self.log.read_barrier().await?;
-        let (view, marks) = (self.log.store(), reply.marks.unwrap_or_default());
+        let (view, marks) = (self.log.view(), reply.marks.unwrap_or_default());
         let mark_at_scm = Mark::from(marks.om);
         let mut missing = Vec::new();
         for mark in reply.om_witnessed.iter().map(|mark| Mark::from(Some(*mark))).chain([mark_at_scm]) {
-            if !TIMELINE.contains(&*view, mark).map_err(|error| store(&error))? {
+            if !TIMELINE.contains(&view, mark).map_err(|error| store(&error))? {
                 missing.push(mark);
             }
         }

@@ -15,7 +15,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_acl(&self, request: om::GetAcl) -> Result<Bytes, Error> {
         let object = access::acl_target(request.object)?;
         self.log.read_barrier().await?;
-        Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&*self.log.store()), &object)?)))
+        Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&self.log.view()), &object)?)))
     }
 
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {

@@ -94,7 +94,7 @@ impl<L: Log> Om<L> {
     }
 
     fn verify_delegation_token(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
-        let found = delegation::find(&*self.log.store(), &proof.id, self.now_ms()).map_err(Error::from);
+        let found = delegation::find(&self.log.view(), &proof.id, self.now_ms()).map_err(Error::from);
         let (token, row) = found
             .map_err(|error| if error.code == ErrorCode::InvalidToken { refusal(error.message) } else { error })?;
         if !proof.is_made_with(&self.secrets.reveal(row.password, &row.encrypted)?) {
@@ -111,7 +111,7 @@ impl<L: Log> Om<L> {
 
     /// Returns the user and the secret of an access key.
     fn find_secret(&self, access_key: &str) -> Result<Option<(String, String)>, Error> {
-        let row = tables::secret::get(&*self.log.store(), access_key).map_err(|error| crate::error::store(&error))?;
+        let row = tables::secret::get(&self.log.view(), access_key).map_err(|error| crate::error::store(&error))?;
         let Some(secret) = row.map(|row| describe_secret(access_key, row, false)) else { return Ok(None) };
         Ok(Some((secret.user, self.secrets.reveal_text(secret.secret_key, &secret.encrypted_secret)?)))
     }

@@ -131,7 +131,7 @@ impl<L: Log> Om<L> {
         let load = async {
             let groups = self.external_groups(user, asserted_groups).await?;
             self.log.read_barrier().await?;
-            Principal::read(&*self.log.store().snapshot(), user, groups).map_err(|error| crate::error::store(&error))
+            Principal::read(&self.log.view(), user, groups).map_err(|error| crate::error::store(&error))
         };
         self.authorizer.principals.get((user, asserted_groups), self.env.clock.boot(), load).await
     }

@@ -63,7 +63,7 @@ impl<L: Log> Om<L> {
             return Ok(());
         };
         self.log.read_barrier().await?;
-        let volume = tables::volume::get(&*self.log.store(), address.volume.as_str());
+        let volume = tables::volume::get(&self.log.view(), address.volume.as_str());
         if volume.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user) {
             return Ok(());
         }
@@ -76,7 +76,7 @@ impl<L: Log> Om<L> {
     async fn check_link_source(&self, context: &Context<'_>, source: &Address) -> Result<(), Error> {
         let Some(user) = context.requesting_user().filter(|_| !context.identity.admin) else { return Ok(()) };
         self.log.read_barrier().await?;
-        let row = tables::bucket::get(&*self.log.store(), source.volume.as_str(), source.bucket.as_str());
+        let row = tables::bucket::get(&self.log.view(), source.volume.as_str(), source.bucket.as_str());
         if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user && row.link.is_none())
         {
             return Ok(());
@@ -181,7 +181,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn info_bucket(&self, request: om::InfoBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         self.log.read_barrier().await?;
-        let mut info = read::info_bucket(&*self.log.store(), &address, self.inline_max_setting(), self.member_count())?;
+        let mut info = read::info_bucket(&self.log.view(), &address, self.inline_max_setting(), self.member_count())?;
         self.inline_limit.apply(&mut info);
         Ok(reply(Op::Bucket(info)))
     }

@@ -48,8 +48,8 @@ impl<L: Log> Om<L> {
     /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.
     pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        let (store, identifier) = (self.log.store(), request.identifier);
-        let (token, row) = delegation::find(&*store, &identifier, self.now_ms())?;
+        let (view, identifier) = (self.log.view(), request.identifier);
+        let (token, row) = delegation::find(&view, &identifier, self.now_ms())?;
         let admin = self.config.is_admin(&token.owner);
         self.reveal(Op::DelegationToken(om::DelegationToken { admin, ..delegation::describe(identifier, row) }))
     }

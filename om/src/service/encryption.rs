@@ -90,11 +90,11 @@ impl<L: Log> Om<L> {
     ) -> Result<Option<om::Encryption>, Error> {
         self.log.read_barrier().await?;
         let default = {
-            let store = self.log.store();
-            match find_bucket(&*store, address) {
+            let view = self.log.view();
+            match find_bucket(&view, address) {
                 // The command reports a missing bucket, after it has checked the caller's permissions.
                 Err(CoreError::Rejected(_)) => None,
-                bucket => encryption::bucket_default(&*store, &bucket?)?,
+                bucket => encryption::bucket_default(&view, &bucket?)?,
             }
         };
         let Some(default) = default else { return Ok(None) };

@@ -47,7 +47,7 @@ impl<L: Log> Om<L> {
         for id in &request.containers {
             scope.insert(original_container(&*self.scm, *id).await?);
         }
-        let (saved, recovery) = saved_progress(&*self.log.store()).map_err(|error| store(&error))?;
+        let (saved, recovery) = saved_progress(&self.log.view()).map_err(|error| store(&error))?;
         let saved = saved.filter(|saved| is_wanted(saved.id) && scope.is_empty());
         let resumed = saved.is_some();
         let new = || ProgressRow {
@@ -102,7 +102,7 @@ impl<L: Log> Om<L> {
 
     /// Refuses while blocks without a key may belong to newer metadata that could still turn up.
     async fn admit_freeing_orphans(&self) -> Result<(), Error> {
-        require_no_restore_hold(&*self.log.store())?;
+        require_no_restore_hold(&self.log.view())?;
         self.admit_deletes().await
     }
 

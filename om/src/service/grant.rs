@@ -205,7 +205,7 @@ impl<L: Log> Om<L> {
         container: ContainerId,
     ) -> Result<GrantRow, Error> {
         self.log.read_barrier().await?;
-        let row = grant::get(&*self.log.store(), id).map_err(|error| crate::error::store(&error))?;
+        let row = grant::get(&self.log.view(), id).map_err(|error| crate::error::store(&error))?;
         let holder = context.identity.client.as_bytes().as_slice();
         let Some(row) = row.filter(|row| row.holder == holder) else {
             let message = format!("grant {id} has expired, was released, or belongs to another writer");

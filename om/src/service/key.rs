@@ -208,7 +208,7 @@ impl<L: Log> Om<L> {
         if has_many_parts {
             self.read_blocking_checked(context, read).await
         } else {
-            self.read_snapshot_checked(context, read).await
+            self.read_checked(context, read).await
         }
     }
 

@@ -20,7 +20,7 @@ impl<L: Log> Om<L> {
         let credential = UserCredential { method, id: id.into(), secret: request.secret_key.into() };
         let user = self.verify(ReceivedProof::from_secret(&credential, &ConnectionInfo::default())).await?;
         let groups = self.principal(&user.name, &user.groups).await?.groups.clone();
-        let row = tables::identity::get(&*self.log.store(), IdentityKind::User, &user.name);
+        let row = tables::identity::get(&self.log.view(), IdentityKind::User, &user.name);
         let role = row.map_err(|error| crate::error::store(&error))?.role;
         Ok(reply(Op::Login(om::Login {
             admin: self.config.is_admin(&user.name) && user.policy.is_empty(),

@@ -476,12 +476,8 @@ impl<L: Log> Om<L> {
         read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         self.log.read_barrier().await?;
-        let (store, directories) = (self.log.store(), self.directories.clone());
-        let page = read_placement::run_blocking(move || {
-            // Read from a snapshot, so that the page is consistent.
-            let snapshot = store.snapshot();
-            read(&NamespaceView::cached(&*snapshot, &directories))
-        });
+        let (view, directories) = (self.log.view(), self.directories.clone());
+        let page = read_placement::run_blocking(move || read(&NamespaceView::cached(&view, &directories)));
         Ok(page.await??)
     }
 }

@@ -103,8 +103,8 @@ impl<L: Log> Om<L> {
         if keys_since_probe.fetch_add(key_count, Ordering::Relaxed) + key_count < PROBE_INTERVAL {
             return;
         }
-        let store = self.log.store();
-        let view = NamespaceView::uncached(&*store);
+        let view = self.log.view();
+        let view = NamespaceView::uncached(&view);
         let checks = checks_left.load(Ordering::Relaxed);
         let bytes_before = if checks > 0 { disk_bytes_read() } else { None };
         let (found, is_slow) = run_timed(&*self.env.clock, || {
@@ -122,11 +122,11 @@ impl<L: Log> Om<L> {
 
     async fn dry_run(&self, request: &CommandRequest) -> Result<(), Error> {
         self.metrics.prefetches.increment(1);
-        let (store, settings, request) = (self.log.store(), self.config.settings(), request.clone());
+        let (view, settings, request) = (self.log.view(), self.config.settings(), request.clone());
         // The term 0 tells the cache of policies that the rows are committed.
         let stamp = Stamp { now_ms: self.now_ms(), term: 0, sequence: DRY_RUN_SEQUENCE, layout: LAYOUT };
         // The view has no cache, so that the discarded effects cannot reach one.
-        let run = move || execute(&settings, &NamespaceView::uncached(&*store.snapshot()), stamp, request).map(drop);
+        let run = move || execute(&settings, &NamespaceView::uncached(&view), stamp, request).map(drop);
         self.prefetcher.reads.run_moved(run).await?.map_err(|error| crate::error::store(&error))
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ozone_common::Error;
-use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_request;
 
 use super::{Context, Om};
@@ -80,39 +79,16 @@ impl<L: Log> Om<L> {
     }
 
     /// Checks a call and runs a short `read` on the same rows, so that no change comes between the two. The caller must
-    /// have passed a read barrier. An admin's view is not a snapshot, because her permissions depend on no entry.
+    /// have passed a read barrier.
     pub(super) async fn read_checked<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        self.read_short(context, !context.identity.admin, read).await
-    }
-
-    /// Like [`Om::read_checked`], but an admin's view is a snapshot too.
-    pub(super) async fn read_snapshot_checked<T: Send + 'static>(
-        &self,
-        context: &Context<'_>,
-        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
-    ) -> Result<T, Error> {
-        self.read_short(context, true, read).await
-    }
-
-    async fn read_short<T: Send + 'static>(
-        &self,
-        context: &Context<'_>,
-        needs_snapshot: bool,
-        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
-    ) -> Result<T, Error> {
-        let (store, directories) = (self.log.store(), self.directories.clone());
+        let (rows, directories) = (self.log.view(), self.directories.clone());
         let mut check = self.read_check(context);
         let checked_read = move || {
-            let snapshot = needs_snapshot.then(|| store.snapshot());
-            let rows: &dyn Read = match &snapshot {
-                Some(snapshot) => &**snapshot,
-                None => &*store,
-            };
-            let view = NamespaceView::cached(rows, &directories);
+            let view = NamespaceView::cached(&rows, &directories);
             let permissions = check.run(&view)?;
             read(&view, permissions.as_ref())
         };

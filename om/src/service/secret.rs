@@ -82,21 +82,20 @@ impl<L: Log> Om<L> {
     /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        let store = self.log.store();
-        let view = store.snapshot();
+        let view = self.log.view();
         let store_error = |error| crate::error::store(&error);
         let mut secret = match request.federated {
             user if !user.is_empty() => om::Secret { user, ..om::Secret::default() },
             _ => {
-                let row = tables::secret::get(&*view, &request.access_key).map_err(store_error)?;
+                let row = tables::secret::get(&view, &request.access_key).map_err(store_error)?;
                 let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "access key not found"))?;
                 let secret = describe_secret(&request.access_key, row, false);
                 om::Secret { admin: self.config.is_admin(&secret.user), ..secret }
             }
         };
-        let row = tables::identity::get(&*view, IdentityKind::User, &secret.user).map_err(store_error)?;
+        let row = tables::identity::get(&view, IdentityKind::User, &secret.user).map_err(store_error)?;
         let groups = self.external_groups(&secret.user, &request.groups).await?;
-        secret.policies = policy::documents(&*view, &row, &groups).map_err(store_error)?;
+        secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {
             secret.role = row.role as i32;
             secret.tenant = tenant::tenant_of(&secret.user).unwrap_or_default().to_owned();

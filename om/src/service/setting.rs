@@ -76,19 +76,18 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_setting(&self, request: om::GetSetting) -> Result<Bytes, Error> {
         let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
         self.log.read_barrier().await?;
-        Ok(reply(Op::Setting(setting::get(&*self.log.store(), &address, kind)?)))
+        Ok(reply(Op::Setting(setting::get(&self.log.view(), &address, kind)?)))
     }
 
     pub(super) async fn lookup_bucket(&self, request: om::LookupBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         self.log.read_barrier().await?;
-        let store = self.log.store();
+        let view = self.log.view();
         // Read from a snapshot, so that the settings match the revision in the bucket's row.
-        let view = store.snapshot();
-        let mut info = read::info_bucket(&*view, &address, self.inline_max_setting(), self.member_count())?;
+        let mut info = read::info_bucket(&view, &address, self.inline_max_setting(), self.member_count())?;
         self.inline_limit.apply(&mut info);
         // Policies name the bucket at the end of a chain of links.
-        match link::follow(&*view, &address) {
+        match link::follow(&view, &address) {
             Ok((Some(Address { volume, bucket }), _)) => {
                 info.source = Some(om::BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() });
             }
@@ -98,10 +97,10 @@ impl<L: Log> Om<L> {
         let settings = match info.settings {
             0 => Vec::new(),
             revision if revision == request.known_settings => Vec::new(),
-            _ => setting::all(&*view, BucketId(info.id))?,
+            _ => setting::all(&view, BucketId(info.id))?,
         };
-        let owner = setting::owner(&*view, &address)?;
-        let is_shared = info.posix_permissions && crate::core::find_bucket(&*view, &address)?.is_shared();
+        let owner = setting::owner(&view, &address)?;
+        let is_shared = info.posix_permissions && crate::core::find_bucket(&view, &address)?.is_shared();
         let has_lists = self.config.enforces_acls() || is_shared;
         Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists })))
     }

@@ -63,7 +63,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn info_snapshot(&self, request: om::InfoSnapshot) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         self.log.read_barrier().await?;
-        Ok(reply(Op::Snapshot(snapshot::info(&NamespaceView::uncached(&*self.log.store()), &address, &request.name)?)))
+        Ok(reply(Op::Snapshot(snapshot::info(&NamespaceView::uncached(&self.log.view()), &address, &request.name)?)))
     }
 
     pub(super) async fn list_snapshots(&self, request: om::ListSnapshots) -> Result<Bytes, Error> {

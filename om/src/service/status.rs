@@ -66,8 +66,8 @@ impl<L: Log> Om<L> {
     /// Returns the parts of the status that need no call to the SCM.
     pub(super) fn local_status(&self) -> Result<om::StatusReply, Error> {
         let state = self.log.state();
-        let scm_mark = marks::scm(&*self.log.store()).map_err(|error| crate::error::store(&error))?;
-        let restore = restore::get(&*self.log.store()).map_err(|error| crate::error::store(&error))?;
+        let scm_mark = marks::scm(&self.log.view()).map_err(|error| crate::error::store(&error))?;
+        let restore = restore::get(&self.log.view()).map_err(|error| crate::error::store(&error))?;
         Ok(om::StatusReply {
             restore: restore.map(|row| om::RestoreInfo {
                 backup: row.backup,
@@ -88,7 +88,7 @@ impl<L: Log> Om<L> {
 
     /// Returns the shard map from this member's applied rows.
     pub(super) fn shards(&self) -> Result<ShardMap, Error> {
-        ShardMap::read(&*self.log.store()).map_err(|error| crate::error::store(&error))
+        ShardMap::read(&self.log.view()).map_err(|error| crate::error::store(&error))
     }
 
     pub(super) async fn shard_map(&self) -> Result<Bytes, Error> {

@@ -81,6 +81,9 @@ impl Log for LocalLog {
     async fn read_barrier(&self) -> Result<(), Error> {
         Ok(())
     }
+    fn view(&self) -> ozone_kvstore::View {
+        ozone_kvstore::View::new(self.store())
+    }
     fn store(&self) -> Arc<dyn Store> {
         self.store.clone()
     }

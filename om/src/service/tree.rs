@@ -1,9 +1,6 @@
 //! Handlers for renames, and for the directories of `FILE_SYSTEM_OPTIMIZED` buckets.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
@@ -80,25 +77,14 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
-        let in_snapshot = path.as_ref().is_some_and(|path| split_snapshot(path.as_bytes()).is_some());
-        let target = Arc::new((address, path));
         let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
-            let (address, path) = &*target;
-            let mut info = stat::status(view, address, path.as_ref())?;
+            let mut info = stat::status(view, &address, path.as_ref())?;
             if let Some(permissions) = permissions {
                 permissions.redact(view, path.as_ref().map_or(&[], |path| path.as_bytes()), &mut info)?;
             }
             Ok(info)
         };
-        // An admin reads a live file from one row. Every other status comes from several rows that must be consistent.
-        let mut file = None;
-        if context.identity.admin && !in_snapshot {
-            file = Some(self.read_checked(context, read.clone()).await?).filter(|info| !info.is_directory);
-        }
-        let info = match file {
-            Some(info) => info,
-            None => self.read_snapshot_checked(context, read).await?,
-        };
+        let info = self.read_checked(context, read).await?;
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
 

@@ -160,7 +160,7 @@ impl Adopter {
     async fn tick(&mut self) -> Result<()> {
         let scm = self.scm.clone();
         let Some(leading) = scm.leadership.even_if_suspended() else { return Ok(()) };
-        let recovery = Recovery::read(&*scm.log.store()).map_err(storage_error)?;
+        let recovery = Recovery::read(&scm.log.view()).map_err(storage_error)?;
         if recovery == Recovery::default() {
             return Ok(());
         }
@@ -171,7 +171,7 @@ impl Adopter {
         if recovery.is_requested {
             return self.accept_once_settled(streams.len()).await;
         }
-        let number = TIMELINE.head(&*scm.log.store()).map_err(storage_error)?.recovery;
+        let number = TIMELINE.head(&scm.log.view()).map_err(storage_error)?.recovery;
         if self.examined_for != (leading.term, number) {
             self.examined_for = (leading.term, number);
             scm.adoptions.examined.lock().clear();
@@ -226,7 +226,7 @@ impl Adopter {
         let mut changed = 0;
         for batch in ids.chunks(BATCH_MAX) {
             self.scm.log.read_barrier().await?;
-            let records = container::get_many(&*self.scm.log.store(), batch).collect::<ozone_kvstore::Result<Vec<_>>>();
+            let records = container::get_many(&self.scm.log.view(), batch).collect::<ozone_kvstore::Result<Vec<_>>>();
             let records = records.map_err(storage_error)?;
             let unrecorded: Vec<_> = records.iter().filter(|(_, record)| record.is_none()).map(|(id, _)| *id).collect();
             // ORDER: before the descriptions, so that those of closed replicas cover all their blocks.

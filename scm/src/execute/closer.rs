@@ -123,7 +123,7 @@ impl Closer {
         self.drop_lost_members(leading, now).await?;
         let mut active = 0;
         for phase in [Phase::Filling, Phase::Spent, Phase::Closing, Phase::Deleting] {
-            let containers = container::in_phase(&*self.scm.log.store(), phase, None).map_err(storage_error)?;
+            let containers = container::in_phase(&self.scm.log.view(), phase, None).map_err(storage_error)?;
             active += containers.len();
             ids.extend(containers.into_iter().map(|container| container.id));
         }
@@ -134,9 +134,9 @@ impl Closer {
     /// Forgets replicas that were lost with a disk, except for members of open containers, which must still be closed.
     fn prune_failed_disk_replicas(&self) -> Result<()> {
         let lost_replicas = self.scm.observed.lock().replicas.lost_writable().clone();
-        let (store, mut obsolete) = (self.scm.log.store(), BTreeSet::new());
+        let (view, mut obsolete) = (self.scm.log.view(), BTreeSet::new());
         for (id, node) in lost_replicas {
-            let container = container::get(&*store, id).map_err(storage_error)?;
+            let container = container::get(&view, id).map_err(storage_error)?;
             if !container.is_some_and(|container| container.state == ContainerState::Open && container.has_member(node))
             {
                 obsolete.insert((id, node));
@@ -176,7 +176,7 @@ impl Closer {
         }
         let (mut drops, mut close) = (BTreeMap::<DatanodeId, Vec<ContainerId>>::new(), Vec::new());
         for phase in [Phase::Filling, Phase::Spent, Phase::Closing] {
-            for container in container::in_phase(&*self.scm.log.store(), phase, None).map_err(storage_error)? {
+            for container in container::in_phase(&self.scm.log.view(), phase, None).map_err(storage_error)? {
                 match plan_member_loss(&container, &lost) {
                     LossAction::Nothing => {}
                     LossAction::Drop(members) => {
@@ -233,9 +233,9 @@ impl Closer {
         // neither.
         let (no_nodes, mut lost, mut placement_cache) = (BTreeSet::new(), None, HashMap::new());
         let mut transitions = Transitions::default();
-        let (store, ids) = (self.scm.log.store(), ids.into_iter().collect::<Vec<_>>());
-        let last_lost = Recovery::read(&*store).map_err(storage_error)?.last_container;
-        for container in container::get_many(&*store, &ids) {
+        let (view, ids) = (self.scm.log.view(), ids.into_iter().collect::<Vec<_>>());
+        let last_lost = Recovery::read(&view).map_err(storage_error)?.last_container;
+        for container in container::get_many(&view, &ids) {
             let (id, container) = container.map_err(storage_error)?;
             let Some(mut container) = container else {
                 match id.get() <= last_lost {

@@ -70,7 +70,7 @@ fn find_blockers(
     let explainer = Explainer::new(scm, leading, settings, report)?;
     let in_safe_mode = scm.observed.lock().safe_mode.is_on();
     let mut by_node = BTreeMap::new();
-    for (node, operation) in operational_state::all(&*scm.log.store()).map_err(storage_error)? {
+    for (node, operation) in operational_state::all(&scm.log.view()).map_err(storage_error)? {
         if !matches!(operation, OperationalState::Decommissioning | OperationalState::EnteringMaintenance(_)) {
             continue;
         }
@@ -109,7 +109,7 @@ impl<'a> Explainer<'a> {
     fn explain(&self, containers: &[ContainerId], leaving: Option<DatanodeId>, blockers: &mut Blockers) -> Result<()> {
         let (scm, Self { report, repair_enabled, candidates, cluster, dead, .. }) = (self.scm, self);
         for id in containers {
-            let Some(container) = container::get(&*scm.log.store(), *id).map_err(storage_error)? else { continue };
+            let Some(container) = container::get(&scm.log.view(), *id).map_err(storage_error)? else { continue };
             let (mut holders, used) = holders(scm, &container, cluster);
             if has_only_placeholders(scm, &container) {
                 // Placeholder replicas hold no data, but a datanode that has not reported yet may have it.

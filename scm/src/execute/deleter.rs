@@ -75,8 +75,8 @@ pub(crate) async fn tick(scm: &Scm, review: bool) -> Result<()> {
         to_check.extend(scm.deletes.lock().partly_acked(BATCH_MAX));
         // All members may have been replaced before any acknowledged, after the new members had skipped the
         // transaction. A stuck transaction eventually becomes the oldest, so check the front of the log too.
-        let store = scm.log.store();
-        let oldest = deleted_block::scan(&*store, 0).map_err(storage_error)?.take(OLDEST_REVIEWED);
+        let view = scm.log.view();
+        let oldest = deleted_block::scan(&view, 0).map_err(storage_error)?.take(OLDEST_REVIEWED);
         for deletion in oldest {
             to_check.insert(deletion.map_err(storage_error)?.transaction);
         }
@@ -103,18 +103,18 @@ pub(crate) async fn tick(scm: &Scm, review: bool) -> Result<()> {
 type Completed = Vec<(u64, Vec<DatanodeId>)>;
 
 fn check_acks(scm: &Scm, transaction: u64, done: &mut Completed) -> Result<()> {
-    let store = &*scm.log.store();
-    let Some(deletion) = deleted_block::get(store, transaction).map_err(storage_error)? else {
+    let view = &scm.log.view();
+    let Some(deletion) = deleted_block::get(view, transaction).map_err(storage_error)? else {
         scm.deletes.lock().forget(transaction);
         return Ok(());
     };
-    let acked = valid_acks(scm, store, &deletion)?;
-    if is_done(store, &deletion, &acked).map_err(storage_error)? {
+    let acked = valid_acks(scm, view, &deletion)?;
+    if is_done(view, &deletion, &acked).map_err(storage_error)? {
         done.push((transaction, acked));
         return Ok(());
     }
     for (id, _) in &deletion.containers {
-        let members = container::get(store, *id).map_err(storage_error)?.map(|container| container.members);
+        let members = container::get(view, *id).map_err(storage_error)?.map(|container| container.members);
         for member in members.unwrap_or_default() {
             if !acked.contains(&member) {
                 scm.deletes.lock().schedule_resend(member, transaction);
@@ -127,14 +127,10 @@ fn check_acks(scm: &Scm, transaction: u64, done: &mut Completed) -> Result<()> {
 /// The blocks that a transaction deletes, grouped by member datanode.
 type BlocksByNode = BTreeMap<DatanodeId, Vec<ContainerBlocks>>;
 
-fn blocks_by_node(
-    store: &dyn Read,
-    deletion: &Deletion,
-    include: impl Fn(&DatanodeId) -> bool,
-) -> Result<BlocksByNode> {
+fn blocks_by_node(view: &dyn Read, deletion: &Deletion, include: impl Fn(&DatanodeId) -> bool) -> Result<BlocksByNode> {
     let mut by_node = BlocksByNode::new();
     let ids: Vec<ContainerId> = deletion.containers.iter().map(|(id, _)| *id).collect();
-    for (found, (id, ranges)) in container::get_many(store, &ids).zip(&deletion.containers) {
+    for (found, (id, ranges)) in container::get_many(view, &ids).zip(&deletion.containers) {
         // Skip containers that are being deleted, because their blocks are deleted with them.
         let (_, Some(container)) = found.map_err(storage_error)? else { continue };
         if container.state >= ContainerState::Deleting {
@@ -152,13 +148,12 @@ fn blocks_by_node(
 /// Resends the transactions that a datanode has not acknowledged. Returns the datanode's cursor and the number of
 /// further transactions that it can be sent.
 fn resend_unacked(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u64, usize)> {
-    let store = &*scm.log.store();
+    let view = &scm.log.view();
     let SendWindow { resend: again, cursor, capacity: mut room } =
         scm.deletes.lock().send_window(node, stream, scm.env.clock.boot());
     for transaction in again {
-        let deletion = deleted_block::get(store, transaction).map_err(storage_error)?;
-        let by_node =
-            deletion.map(|deletion| blocks_by_node(store, &deletion, |member| *member == node)).transpose()?;
+        let deletion = deleted_block::get(view, transaction).map_err(storage_error)?;
+        let by_node = deletion.map(|deletion| blocks_by_node(view, &deletion, |member| *member == node)).transpose()?;
         let Some(blocks) = by_node.and_then(|mut by_node| by_node.remove(&node)) else {
             scm.deletes.lock().record_skipped(node, transaction);
             continue;
@@ -180,8 +175,8 @@ fn send_next(
     mut nodes: BTreeMap<DatanodeId, usize>,
     done: &mut Completed,
 ) -> Result<()> {
-    let store = &*scm.log.store();
-    for (scanned, deletion) in deleted_block::scan(store, cursor).map_err(storage_error)?.enumerate() {
+    let view = &scm.log.view();
+    for (scanned, deletion) in deleted_block::scan(view, cursor).map_err(storage_error)?.enumerate() {
         if scanned == SCAN_MAX {
             // Continue in the next iteration, so that other datanodes are served first.
             scm.wakeups.deletes_changed.notify_one();
@@ -189,9 +184,9 @@ fn send_next(
         }
         let deletion = deletion.map_err(storage_error)?;
         let transaction = deletion.transaction;
-        let acked = valid_acks(scm, store, &deletion)?;
-        let mut by_node = blocks_by_node(store, &deletion, |node| nodes.contains_key(node) && !acked.contains(node))?;
-        if by_node.is_empty() && is_done(store, &deletion, &acked).map_err(storage_error)? {
+        let acked = valid_acks(scm, view, &deletion)?;
+        let mut by_node = blocks_by_node(view, &deletion, |node| nodes.contains_key(node) && !acked.contains(node))?;
+        if by_node.is_empty() && is_done(view, &deletion, &acked).map_err(storage_error)? {
             done.push((transaction, acked));
         }
         nodes.retain(|node, capacity| {
@@ -213,12 +208,12 @@ fn send_next(
 
 /// Returns the datanodes whose acknowledgment covers everything that they must currently delete. A datanode that has
 /// since received another of the containers must delete there too, because that replica may predate the delete.
-fn valid_acks(scm: &Scm, store: &dyn Read, deletion: &Deletion) -> Result<Vec<DatanodeId>> {
+fn valid_acks(scm: &Scm, view: &dyn Read, deletion: &Deletion) -> Result<Vec<DatanodeId>> {
     let acked = scm.deletes.lock().acked_by(deletion.transaction);
     if acked.is_empty() {
         return Ok(acked);
     }
-    for (node, blocks) in blocks_by_node(store, deletion, |node| acked.contains(node))? {
+    for (node, blocks) in blocks_by_node(view, deletion, |node| acked.contains(node))? {
         scm.deletes.lock().discard_outdated_ack(node, deletion.transaction, fingerprint(&blocks));
     }
     Ok(scm.deletes.lock().acked_by(deletion.transaction))

@@ -228,8 +228,7 @@ impl ClusterView {
             .extend(scm.observed.lock().nodes.iter().filter(|(_, node)| node.has_full_report).map(|(id, _)| id));
         let unresponsive =
             scm.observed.lock().nodes.iter().filter(|(_, node)| !node.is_report_current).map(|(id, _)| id).collect();
-        let operational_states =
-            operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
+        let operational_states = operational_state::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect();
         Ok(Self {
             now,
             node_states: NodeStates { reported_or_lost, operational_states, stale: scm.stale_datanodes(now)? },
@@ -266,10 +265,10 @@ impl ClusterView {
 
 /// Checks a batch of containers. Blocks on disk I/O.
 pub(super) fn check_containers(scm: &Scm, cluster: &ClusterView, batch: &CheckBatch) -> Result<CheckResult> {
-    let store = scm.log.store();
+    let view = scm.log.view();
     let (mut result, mut last) = (CheckResult::default(), batch.pass_cursor);
     for (remaining, container) in
-        (0..batch.pass_step).rev().zip(container::scan(&*store, batch.pass_cursor).map_err(storage_error)?)
+        (0..batch.pass_step).rev().zip(container::scan(&view, batch.pass_cursor).map_err(storage_error)?)
     {
         let container = container.map_err(storage_error)?;
         last = container.id.get();
@@ -280,7 +279,7 @@ pub(super) fn check_containers(scm: &Scm, cluster: &ClusterView, batch: &CheckBa
     }
     let was_in_pass = |id: &ContainerId| id.get() > batch.pass_cursor && (result.end.is_none() || id.get() <= last);
     let others: Vec<ContainerId> = batch.ids.iter().filter(|id| !was_in_pass(id)).copied().collect();
-    for container in container::get_many(&*store, &others) {
+    for container in container::get_many(&view, &others) {
         if let (_, Some(container)) = container.map_err(storage_error)? {
             result.check(scm, cluster, container);
         }

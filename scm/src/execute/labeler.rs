@@ -100,7 +100,7 @@ impl Labeler {
             self.cursors.extend(ids.get(LABELS_MAX - 1).map(|last| (node, last.get())));
             let mut labels = Vec::new();
             for id in ids {
-                let record = container::get(&*self.scm.log.store(), id).map_err(storage_error)?;
+                let record = container::get(&self.scm.log.view(), id).map_err(storage_error)?;
                 if let Some(record) = record.filter(|record| record.state < ContainerState::Deleting) {
                     labels.extend(self.due_label(node, &record).await?);
                 }
@@ -118,7 +118,7 @@ impl Labeler {
             return Ok(Some(label_of(record)));
         }
         let Some(origin) = self.origin(record.id).await? else { return Ok(None) };
-        let packing = packing::get(&*self.scm.log.store(), origin).map_err(storage_error)?;
+        let packing = packing::get(&self.scm.log.view(), origin).map_err(storage_error)?;
         let incomplete = packing.is_none_or(|packing| packing.packed != Some(record.id));
         let seen = self.scm.observed.lock();
         let is_missing = seen.replicas.get(record.id).any(|(on, it)| on == node && it.label() == LabelState::Missing);
@@ -138,8 +138,8 @@ impl Labeler {
     }
 
     async fn load_origins(&mut self) -> Result<()> {
-        let store = self.scm.log.store();
-        let scan = tokio::task::spawn_blocking(move || packing::all(&*store)).await;
+        let view = self.scm.log.view();
+        let scan = tokio::task::spawn_blocking(move || packing::all(&view)).await;
         let all = scan.map_err(|error| Error::internal(format!("the scan of packings was interrupted: {error}")))?;
         self.origins = HashMap::new();
         for packing in all.map_err(storage_error)? {

@@ -152,8 +152,8 @@ impl Packer {
     /// Finds the packings that are in progress or have deleted blocks. This is the only scan of all packings in a term,
     /// because this leader makes every later change itself.
     async fn begin_term(&mut self, leading: LeaderTerm) -> Result<()> {
-        let store = self.scm.log.store();
-        let scan = tokio::task::spawn_blocking(move || packing::all(&*store)).await;
+        let view = self.scm.log.view();
+        let scan = tokio::task::spawn_blocking(move || packing::all(&view)).await;
         let all = scan.map_err(|error| Error::internal(format!("the scan of packings was interrupted: {error}")))?;
         let all = all.map_err(storage_error)?;
         *self = Self { term: leading.term, ..Self::new(self.scm.clone()) };
@@ -173,7 +173,7 @@ impl Packer {
 
     async fn advance_active(&mut self, leading: LeaderTerm) -> Result<()> {
         for (id, active) in self.active.clone() {
-            let packing = packing::get(&*self.scm.log.store(), id).map_err(storage_error)?;
+            let packing = packing::get(&self.scm.log.view(), id).map_err(storage_error)?;
             let Some((packing, target)) = packing.and_then(|packing| Some((packing, packing.next?))) else {
                 self.end(id);
                 continue;
@@ -250,8 +250,8 @@ impl Packer {
             return Ok(());
         }
         if self.due.is_empty() {
-            let store = self.scm.log.store();
-            let page = container::page_in_phase(&*store, Phase::AwaitingPacking, self.page_end.as_ref(), PAGE_MAX);
+            let view = self.scm.log.view();
+            let page = container::page_in_phase(&view, Phase::AwaitingPacking, self.page_end.as_ref(), PAGE_MAX);
             let page = page.map_err(storage_error)?;
             self.page_end = page.get(PAGE_MAX - 1).cloned();
             self.due = page.iter().rev().filter(|it| self.is_ready_to_pack(it)).map(|it| it.id).collect();
@@ -276,7 +276,7 @@ impl Packer {
     }
 
     fn get(&self, id: ContainerId) -> Result<Container> {
-        let found = container::get(&*self.scm.log.store(), id).map_err(storage_error)?;
+        let found = container::get(&self.scm.log.view(), id).map_err(storage_error)?;
         found.ok_or_else(|| {
             Error::internal(format!("container {id} is part of a packing, but its record was not found"))
         })
@@ -357,7 +357,7 @@ impl Packer {
             return Ok(());
         };
         let (mut excluded, mut last_transaction) =
-            packing::deleted_ranges(&*self.scm.log.store(), container.id).map_err(storage_error)?;
+            packing::deleted_ranges(&self.scm.log.view(), container.id).map_err(storage_error)?;
         if excluded.len() > RANGES_MAX {
             excluded.truncate(RANGES_MAX);
             last_transaction = 0;
@@ -410,8 +410,8 @@ impl Packer {
     }
 
     fn addresses(&self, nodes: &[DatanodeId]) -> Result<Vec<NodeAddress>> {
-        let store = self.scm.log.store();
-        let address_of = |id: &DatanodeId| match node::get(&*store, *id).map_err(storage_error)? {
+        let view = self.scm.log.view();
+        let address_of = |id: &DatanodeId| match node::get(&view, *id).map_err(storage_error)? {
             Some(node) => Ok(address(&node)),
             None => Err(Error::internal(format!("the record of datanode {id} was not found"))),
         };

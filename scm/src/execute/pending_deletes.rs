@@ -42,8 +42,8 @@ impl Sweep {
     }
 
     fn read(&mut self, scm: &Scm, limit: usize) -> Result<bool> {
-        let store = scm.log.store();
-        for (scanned, deletion) in deleted_block::scan(&*store, self.through).map_err(storage_error)?.enumerate() {
+        let view = scm.log.view();
+        for (scanned, deletion) in deleted_block::scan(&view, self.through).map_err(storage_error)?.enumerate() {
             if scanned == limit {
                 return Ok(false);
             }
@@ -56,7 +56,7 @@ impl Sweep {
             }
             let acked = scm.deletes.lock().acked_by(deletion.transaction);
             for id in affected {
-                let container = container::get(&*store, id).map_err(storage_error)?;
+                let container = container::get(&view, id).map_err(storage_error)?;
                 if !container.is_some_and(|container| container.members.iter().all(|member| acked.contains(member))) {
                     self.clean.remove(&id);
                 }

@@ -79,11 +79,11 @@ impl MergeTask {
     /// Sends the command, and returns false if the datanode's queue is full. With `skips_lost` the merge gives up on
     /// blocks that no replica can read.
     fn send(&self, scm: &Scm, leading: LeaderTerm, skips_lost: bool) -> Result<bool> {
-        let (store, container) = (scm.log.store(), &self.container);
+        let (view, container) = (scm.log.view(), &self.container);
         let mut sources = Vec::with_capacity(self.sources.len());
         for (source, _) in &self.sources {
             // The token vouches for all sources, so none may be left out.
-            let record = node::get(&*store, *source).map_err(storage_error)?;
+            let record = node::get(&view, *source).map_err(storage_error)?;
             sources.push(address(
                 &record.ok_or_else(|| Error::internal(format!("the record of datanode {source} was not found")))?,
             ));
@@ -180,7 +180,7 @@ impl Merges {
 }
 
 fn get_as_leader(scm: &Scm, id: ContainerId) -> Result<(LeaderTerm, Container)> {
-    let found = container::get(&*scm.log.store(), id).map_err(storage_error)?;
+    let found = container::get(&scm.log.view(), id).map_err(storage_error)?;
     let not_yet = || Error::new(ErrorCode::Unavailable, "this SCM has only just become the leader; try again");
     scm.leadership.current().zip(found).ok_or_else(not_yet)
 }

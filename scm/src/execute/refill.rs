@@ -48,7 +48,7 @@ async fn tick(scm: &Scm) -> Result<()> {
     }
     let (now_ms, size) = (scm.now_ms(), scm.config.container_size.get());
     let mut refills: Vec<(ContainerId, u64)> = Vec::new();
-    for container in container::in_phase(&*scm.log.store(), Phase::Spent, None).map_err(storage_error)? {
+    for container in container::in_phase(&scm.log.view(), Phase::Spent, None).map_err(storage_error)? {
         let reported = scm.observed.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();
         refills.extend(plan(&container, reported, now_ms, size).map(|used| (container.id, used)));
     }

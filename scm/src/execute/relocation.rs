@@ -45,7 +45,7 @@ pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64) -> Result<M
     let mut targets = Targets::new(scm.candidates(&[])?, &replicator.in_flight);
     let cluster = ClusterView::new(scm, leading, now, settings, &targets.nodes)?;
     // If there are many containers, check a random range of them as a sample.
-    let last = Sequence::Container.last(&*scm.log.store()).map_err(storage_error)?;
+    let last = Sequence::Container.last(&scm.log.view()).map_err(storage_error)?;
     let after = scm.env.rng.below(last.saturating_sub(DRY_RUN_CHECKS_MAX as u64) + 1);
     let batch = CheckBatch {
         ids: replicator.moving.keys().copied().collect(),

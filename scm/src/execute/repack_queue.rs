@@ -75,7 +75,7 @@ impl RepackQueue {
     /// Runs the checks that are due. Returns the containers that have no blocks left.
     pub fn check_due(&mut self, scm: &Scm, now_ms: u64) -> Result<Vec<ContainerId>> {
         if now_ms.abs_diff(self.reviewed_ms) >= REVIEW_INTERVAL_MS {
-            let page = packing::page(&*scm.log.store(), self.review_cursor, REVIEW_STEP).map_err(storage_error)?;
+            let page = packing::page(&scm.log.view(), self.review_cursor, REVIEW_STEP).map_err(storage_error)?;
             self.review_cursor = page.get(REVIEW_STEP - 1).map(|packing| packing.container);
             self.reviewed_ms = now_ms;
             page.iter().for_each(|packing| self.mark_changed(packing.container, now_ms));
@@ -140,10 +140,10 @@ impl RepackQueue {
 
 /// Returns the packing of an original container and the packed container that serves its reads, if there is one.
 pub(super) fn read_packed(scm: &Scm, id: ContainerId) -> Result<Option<(Packing, Container)>> {
-    let store = scm.log.store();
-    let Some(packing) = packing::get(&*store, id).map_err(storage_error)? else { return Ok(None) };
+    let view = scm.log.view();
+    let Some(packing) = packing::get(&view, id).map_err(storage_error)? else { return Ok(None) };
     let Some(packed) = packing.packed else { return Ok(None) };
-    Ok(container::get(&*store, packed).map_err(storage_error)?.map(|packed| (packing, packed)))
+    Ok(container::get(&view, packed).map_err(storage_error)?.map(|packed| (packing, packed)))
 }
 
 /// Returns the number of blocks in a packed container, or `None` if it is not closed and complete.

@@ -266,7 +266,7 @@ impl Replicator {
             return Ok(());
         }
         // An admin who decommissions or removes a datanode does not expect it back.
-        let (mut nodes, removed) = (node::all(&*scm.log.store()).map_err(storage_error)?, scm.removed_datanodes()?);
+        let (mut nodes, removed) = (node::all(&scm.log.view()).map_err(storage_error)?, scm.removed_datanodes()?);
         nodes.retain(|node| !removed.contains(&node.id) && !states.operational_states.contains_key(&node.id));
         let topology = scm.topology.lock();
         let members: Vec<RackMember<'_>> = {
@@ -512,7 +512,7 @@ impl Replicator {
     }
 
     fn address(&self, node: DatanodeId) -> Result<Option<NodeAddress>> {
-        Ok(node::get(&*self.scm.log.store(), node).map_err(storage_error)?.as_ref().map(address))
+        Ok(node::get(&self.scm.log.view(), node).map_err(storage_error)?.as_ref().map(address))
     }
 
     /// Returns the datanodes from which `target` should build shard `target_shard` (0 for a full replica), the best

@@ -51,7 +51,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 
 /// Reloads the table, or runs the script if the datanodes' host names have changed since its last run.
 async fn refresh(scm: &Arc<Scm>, history: &mut History) -> Result<()> {
-    let nodes = node::all(&*scm.log.store()).map_err(storage_error)?;
+    let nodes = node::all(&scm.log.view()).map_err(storage_error)?;
     if let Some(path) = &scm.config.topology_table {
         let in_table = |error: Error| error.context(format!("topology table `{}`", path.display()));
         let table = read_table(scm, path).await.map_err(in_table)?;
@@ -105,7 +105,7 @@ fn summarize(problems: &[String]) -> String {
 fn install(scm: &Scm, topology: Topology) -> Result<()> {
     if *scm.topology.lock() != topology {
         tracing::info!("the topology has changed");
-        let nodes = node::all(&*scm.log.store()).map_err(storage_error)?;
+        let nodes = node::all(&scm.log.view()).map_err(storage_error)?;
         // ORDER: lock in the same order as registration, so that a datanode that registers concurrently gets its new
         // location.
         let mut current = scm.topology.lock();

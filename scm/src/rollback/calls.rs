@@ -67,7 +67,7 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
     }
     Ok(wire::MarksCompared {
         marks: Some(current_marks(scm)?),
-        om_delete_sequence: Sequence::OmDelete.last(&*scm.log.store()).map_err(storage_error)?,
+        om_delete_sequence: Sequence::OmDelete.last(&scm.log.view()).map_err(storage_error)?,
         scm_recovering: scm_behind.as_deref().is_some_and(is_recovering),
         scm_behind: scm_behind.unwrap_or_default(),
         datanodes_pending,
@@ -78,16 +78,16 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
 pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
     scm.log.read_barrier().await?;
     let scm_behind = check_behind(scm).await?.unwrap_or_default();
-    let store = scm.log.store();
-    let mut datanodes = Vec::new();
-    for (id, mark) in update_affected(scm).await? {
-        let address = node::get(&*store, id).map_err(storage_error)?.as_ref().map(address);
+    let rolled_back = update_affected(scm).await?;
+    let (view, mut datanodes) = (scm.log.view(), Vec::new());
+    for (id, mark) in rolled_back {
+        let address = node::get(&view, id).map_err(storage_error)?.as_ref().map(address);
         datanodes.push(wire::RolledBackNode { address, detected_ms: mark.rolled_back_ms });
     }
     let affected = scm.witnesses.0.lock().affected.clone();
     let is_om_witnessed = !scm.witnesses.0.lock().om_unverified.is_empty();
     Ok(wire::RollbackReport {
-        knows_om: is_om_witnessed || marks::om(&*store).map_err(storage_error)?.sequence != 0,
+        knows_om: is_om_witnessed || marks::om(&view).map_err(storage_error)?.sequence != 0,
         unrecorded_containers: count_unrecorded(scm, !scm_behind.is_empty()).await?,
         unadoptable: adopter::unadoptable(scm, UNADOPTABLE_LISTED_MAX).into_iter().map(ContainerId::get).collect(),
         scm_behind,
@@ -99,14 +99,14 @@ pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
 
 /// Counts the containers that have blocks but no record. Only a rollback of the SCM leaves any.
 async fn count_unrecorded(scm: &Scm, is_behind: bool) -> Result<u64> {
-    let store = scm.log.store();
-    if !is_behind && TIMELINE.head(&*store).map_err(storage_error)?.recovery == 0 {
+    if !is_behind && TIMELINE.head(&scm.log.view()).map_err(storage_error)?.recovery == 0 {
         return Ok(0);
     }
     let mut reported = scm.observed.lock().replicas.reported_containers();
+    let view = scm.log.view();
     let scan = tokio::task::spawn_blocking(move || {
         reported.sort_unstable();
-        let unrecorded = container::get_many(&*store, &reported).filter(|found| !matches!(found, Ok((_, Some(_)))));
+        let unrecorded = container::get_many(&view, &reported).filter(|found| !matches!(found, Ok((_, Some(_)))));
         unrecorded.map(|found| found.map(|(id, _)| id)).collect::<ozone_kvstore::Result<Vec<_>>>()
     });
     let scanned =
@@ -138,10 +138,10 @@ pub(crate) async fn accept(scm: &Scm, request: &wire::AcceptRollback) -> Result<
 
 /// Counts the deleted blocks that keep their space until a datanode reports their container, whose record was lost.
 pub(crate) fn count_waiting_deletes(scm: &Scm, request: &wire::QueueDeletes) -> Result<()> {
-    let store = scm.log.store();
-    let last_lost = Recovery::read(&*store).map_err(storage_error)?.last_container;
+    let view = scm.log.view();
+    let last_lost = Recovery::read(&view).map_err(storage_error)?.last_container;
     for blocks in request.containers.iter().filter(|blocks| blocks.container <= last_lost) {
-        if container::get(&*store, container_id(blocks.container)?).map_err(storage_error)?.is_none() {
+        if container::get(&view, container_id(blocks.container)?).map_err(storage_error)?.is_none() {
             let count = blocks.ranges.iter().map(|range| u64::from(range.count)).sum();
             counter!("ozone_scm_unrecorded_deletes_total").increment(count);
         }

@@ -137,7 +137,7 @@ impl Witnesses {
 /// lack any of it.
 pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
     // If the tables cannot be read, the SCM stays suspended until `review` can read them and reports the error.
-    if matches!(evidence.missing_from(&*scm.log.store(), scm.log.status().term), Ok(None)) {
+    if matches!(evidence.missing_from(&scm.log.view(), scm.log.status().term), Ok(None)) {
         return;
     }
     let mut state = scm.witnesses.0.lock();
@@ -168,7 +168,7 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, stream: u64, report: &
         let incarnation =
             scm.observed.lock().nodes.get(node).filter(|seen| seen.stream == stream).map(|seen| seen.incarnation);
         let om = Mark::from(marks.marks.and_then(|marks| marks.om));
-        let is_stored = || marks::om(&*scm.log.store()).is_ok_and(|stored| stored.includes(om));
+        let is_stored = || marks::om(&scm.log.view()).is_ok_and(|stored| stored.includes(om));
         let is_unverified = report.register.is_some() && !is_stored();
         let mut state = scm.witnesses.0.lock();
         state.om_unverified.extend(is_unverified.then_some((node, om)));
@@ -183,7 +183,7 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, stream: u64, report: &
     // A replica is evidence too, also from a datanode that has no marks.
     evidence.seen.container = evidence.seen.container.max(container);
     observe(scm, Witness::Datanode(node), evidence);
-    match Sequence::Container.last(&*scm.log.store()) {
+    match Sequence::Container.last(&scm.log.view()) {
         Ok(last) => scm.witnesses.0.lock().container_floor = last,
         Err(error) => tracing::warn!(%error, "failed to read the container sequence"),
     }
@@ -193,8 +193,8 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, stream: u64, report: &
 /// message with the cause and the admin's next step.
 pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let mut state = scm.witnesses.0.lock();
-    let (store, term) = (scm.log.store(), scm.log.status().term);
-    let recovery = Recovery::read(&*store).map_err(storage_error)?;
+    let (view, term) = (scm.log.view(), scm.log.status().term);
+    let recovery = Recovery::read(&view).map_err(storage_error)?;
     if recovery.is_running() {
         scm.leadership.suspend(true);
     }
@@ -202,7 +202,7 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
         return Ok(Some(AWAITING_REPORTS.to_owned()));
     }
     while let Some((witness, evidence)) = state.ahead.first_key_value() {
-        if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage_error)? {
+        if let Some(missing) = evidence.missing_from(&view, term).map_err(storage_error)? {
             let witness = match witness {
                 Witness::Om => witness.to_string(),
                 Witness::Datanode(id) => format!("{witness} (address {})", scm.datanode_address(*id)),
@@ -234,10 +234,10 @@ pub(crate) async fn check_behind(scm: &Scm) -> Result<Option<String>> {
     // Only evidence from before the barrier proves a rollback. Later evidence may refer to commands after the barrier.
     let before = scm.witnesses.0.lock().ahead.clone();
     scm.log.read_barrier().await?;
-    let (store, term) = (scm.log.store(), scm.log.status().term);
-    let mut is_behind = Recovery::read(&*store).map_err(storage_error)?.is_running();
+    let (view, term) = (scm.log.view(), scm.log.status().term);
+    let mut is_behind = Recovery::read(&view).map_err(storage_error)?.is_running();
     for evidence in before.values() {
-        is_behind |= evidence.missing_from(&*store, term).map_err(storage_error)?.is_some();
+        is_behind |= evidence.missing_from(&view, term).map_err(storage_error)?.is_some();
     }
     let cause = review(scm)?.filter(|_| is_behind);
     if is_behind {
@@ -277,14 +277,13 @@ pub(crate) async fn require_current(scm: &Scm) -> Result<()> {
 
 /// Returns the SCM's own marks, and its stored mark of the OM.
 pub(crate) fn current_marks(scm: &Scm) -> Result<Marks> {
-    let store = scm.log.store();
-    let store = store.snapshot();
+    let view = scm.log.view();
     let read = || {
         Ok(Marks {
-            scm: TIMELINE.head(&*store)?.into(),
-            om: marks::om(&*store)?.into(),
-            container: Sequence::Container.last(&*store)?,
-            delete_transaction: Sequence::DeleteTransaction.last(&*store)?,
+            scm: TIMELINE.head(&view)?.into(),
+            om: marks::om(&view)?.into(),
+            container: Sequence::Container.last(&view)?,
+            delete_transaction: Sequence::DeleteTransaction.last(&view)?,
         })
     };
     read().map_err(storage_error)
@@ -293,5 +292,5 @@ pub(crate) fn current_marks(scm: &Scm) -> Result<Marks> {
 /// Returns whether the cluster has datanodes and none has registered with this process yet.
 fn datanodes_pending(scm: &Scm) -> Result<bool> {
     let any_reported = scm.observed.lock().nodes.iter().any(|(_, node)| node.has_full_report);
-    Ok(!any_reported && !node::all(&*scm.log.store()).map_err(storage_error)?.is_empty())
+    Ok(!any_reported && !node::all(&scm.log.view()).map_err(storage_error)?.is_empty())
 }

@@ -105,7 +105,7 @@ impl Monitor {
             return Ok(());
         }
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
-        let has_lost_state = Recovery::read(&*self.scm.log.store()).map_err(storage_error)?.last_container > 0;
+        let has_lost_state = Recovery::read(&self.scm.log.view()).map_err(storage_error)?.last_container > 0;
         for (node, stream) in self.scm.queues.nodes() {
             // Its old marks show that a datanode's replicas predate the recovery, so it keeps them until the adoption.
             if has_lost_state && !self.scm.adoptions.is_examined(node, stream) {
@@ -158,8 +158,8 @@ impl Monitor {
 
 /// Recomputes the affected containers if the list of rolled-back datanodes has changed, and returns that list.
 pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMark)>> {
-    let store = scm.log.store();
-    let rolled_back = marks::rolled_back(&*store).map_err(storage_error)?;
+    let view = scm.log.view();
+    let rolled_back = marks::rolled_back(&view).map_err(storage_error)?;
     let nodes: BTreeMap<DatanodeId, u64> = rolled_back.iter().map(|(id, mark)| (*id, mark.last_container)).collect();
     let previous = scm.witnesses.0.lock().affected.nodes.clone();
     if nodes == previous {
@@ -171,7 +171,7 @@ pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMa
             "datanode started on older files; its replicas are repaired from the others"
         );
     }
-    let affected = tokio::task::spawn_blocking(move || find_affected(&*store, nodes))
+    let affected = tokio::task::spawn_blocking(move || find_affected(&view, nodes))
         .await
         .map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?
         .map_err(storage_error)?;

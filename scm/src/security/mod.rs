@@ -79,13 +79,12 @@ impl From<Failure> for Error {
 
 /// Runs `read` on a consistent view of the applied tables.
 fn read<T>(scm: &Scm, read: impl FnOnce(&dyn Read) -> std::result::Result<T, Failure>) -> Result<T> {
-    let store = scm.log.store();
-    let view = store.snapshot();
-    Ok(read(&*view)?)
+    let view = scm.log.view();
+    Ok(read(&view)?)
 }
 
 fn secrets(scm: &Scm) -> Result<Secrets> {
-    Secrets::read(&*scm.log.store()).map_err(storage_error)
+    Secrets::read(&scm.log.view()).map_err(storage_error)
 }
 
 /// Makes a change. Nothing is logged if the applied tables show that it is invalid or has no effect, so the caller must

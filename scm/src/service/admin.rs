@@ -30,7 +30,7 @@ pub(super) const CONTAINERS_MAX: usize = 1000;
 const SCANNED_MAX: usize = 10_000;
 
 pub(crate) fn registered_nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
-    let all = node::all(&*scm.log.store()).map_err(storage_error)?;
+    let all = node::all(&scm.log.view()).map_err(storage_error)?;
     Ok(all.into_iter().map(|node| (node.id, node)).collect())
 }
 
@@ -53,11 +53,11 @@ pub(super) fn describe_container(
     }
     drop(observed);
     info.replicas.sort_by(|a, b| a.address.as_ref().map(|a| &a.datanode).cmp(&b.address.as_ref().map(|b| &b.datanode)));
-    let store = scm.log.store();
+    let view = scm.log.view();
     if container.state >= ContainerState::Deleting
         && let Some(packed) =
-            packing::get(&*store, container.id).map_err(storage_error)?.and_then(|packing| packing.packed)
-        && let Some(packed) = container::get(&*store, packed).map_err(storage_error)?
+            packing::get(&view, container.id).map_err(storage_error)?.and_then(|packing| packing.packed)
+        && let Some(packed) = container::get(&view, packed).map_err(storage_error)?
     {
         info.packed = Some(Box::new(self::describe_container(scm, nodes, &packed)?));
     }
@@ -71,7 +71,7 @@ pub(super) async fn get_containers(scm: &Scm, request: &wire::GetContainers) -> 
     let mut list = wire::ContainerList::default();
     for id in &request.containers {
         let id = container_id(*id)?;
-        let found = container::get(&*scm.log.store(), id).map_err(storage_error)?;
+        let found = container::get(&scm.log.view(), id).map_err(storage_error)?;
         let missing = || Error::new(ErrorCode::ContainerNotFound, format!("container {id} does not exist"));
         list.containers.push(describe_container(scm, &nodes, &found.ok_or_else(missing)?)?);
     }
@@ -215,13 +215,13 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
     scm.log.read_barrier().await?;
     let nodes = registered_nodes(scm)?;
     let mut list = wire::ContainerList { last_seen: request.after, ..Default::default() };
-    let store = scm.log.store();
+    let view = scm.log.view();
     let all: Box<dyn Iterator<Item = _> + '_> = match state.map(phases).unwrap_or_default() {
-        [] => Box::new(container::scan(&*store, request.after).map_err(storage_error)?),
+        [] => Box::new(container::scan(&view, request.after).map_err(storage_error)?),
         phases => {
             let mut indexed = Vec::new();
             for phase in phases {
-                indexed.extend(container::in_phase(&*store, *phase, None).map_err(storage_error)?);
+                indexed.extend(container::in_phase(&view, *phase, None).map_err(storage_error)?);
             }
             indexed.retain(|container| container.id.get() > request.after);
             indexed.sort_unstable_by_key(|container| container.id);
@@ -266,7 +266,7 @@ pub(super) fn exit_safe_mode(scm: &Scm) -> wire::SafeModeReply {
 
 pub(crate) async fn replication_status(scm: &Scm) -> Result<wire::ReplicationReport> {
     let stopped = !scm.repair_settings().await?.repair_enabled;
-    let in_phase = container::count_phases(&*scm.log.store()).map_err(storage_error)?;
+    let in_phase = container::count_phases(&scm.log.view()).map_err(storage_error)?;
     let count_in_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();
     let rolled_back = scm.witnesses.affected_containers();
     let report = scm.replication_report.lock();

@@ -64,7 +64,7 @@ pub(super) fn command(
         count -= count % even as u32;
     }
 
-    let mut open = container::in_phase(&*scm.log.store(), Phase::Filling, Some(replication)).map_err(storage_error)?;
+    let mut open = container::in_phase(&scm.log.view(), Phase::Filling, Some(replication)).map_err(storage_error)?;
     let members_min = replication.replicas().min(usable.len());
     open.retain(|container| {
         container.large_blocks == large_blocks
@@ -141,9 +141,9 @@ fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) 
     if error.code != ErrorCode::InsufficientDatanodes {
         return Ok(error);
     }
-    let store = scm.log.store();
-    let out_of_service = operational_state::all(&*store).map_err(storage_error)?;
-    let mut registered = node::all(&*store).map_err(storage_error)?;
+    let view = scm.log.view();
+    let out_of_service = operational_state::all(&view).map_err(storage_error)?;
+    let mut registered = node::all(&view).map_err(storage_error)?;
     registered
         .retain(|node| !out_of_service.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
     let (is_any_awaited, connected) = {

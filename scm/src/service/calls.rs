@@ -79,7 +79,7 @@ impl RequestHandler {
     fn admit(&self, required: RequiredCaller, call: &IncomingCall) -> Result<()> {
         if let Some(subject) = call.peer.certificate() {
             // The tables have a revocation before this process's TLS configuration does.
-            require_unrevoked(&*self.0.log.store(), &subject.id)?;
+            require_unrevoked(&self.0.log.view(), &subject.id)?;
         }
         let reloaded = self.0.config.updates.latest();
         authorize(required, &call.peer, &call.user, &reloaded.as_deref().unwrap_or(&self.0.config).admins)

@@ -194,7 +194,7 @@ async fn register(
         .as_ref()
         .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
     let node = parse_registration(scm, authenticator, connection, register)?;
-    let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
+    let stored = node::get(&scm.log.view(), node.id).map_err(storage_error)?;
     let is_new_host = stored.is_none_or(|stored| stored.host != node.host);
     super::advertised::check("datanode", &node.host, connection.address, is_new_host).await?;
     wait_until_recorded(scm, connection, &node).await?;
@@ -221,10 +221,10 @@ async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node
     let deadline = Instant::now() + RECORD_TIMEOUT;
     let [mut pause, pause_max] = POLL_DELAYS;
     loop {
-        let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
+        let stored = node::get(&scm.log.view(), node.id).map_err(storage_error)?;
         if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored)
             && is_bound(scm, connection, node.id)?
-            && !node::is_removed(&*scm.log.store(), node.id).map_err(storage_error)?
+            && !node::is_removed(&scm.log.view(), node.id).map_err(storage_error)?
         {
             return Ok(());
         }
@@ -250,7 +250,7 @@ async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node
 /// Returns whether the datanode is bound to the connection's certificate ID, or the connection has no certificate.
 fn is_bound(scm: &Scm, connection: &ConnectionInfo, node: DatanodeId) -> Result<bool> {
     let Some(subject) = &connection.certificate else { return Ok(true) };
-    let binding = Binding::current(&*scm.log.store(), node).map_err(storage_error)?;
+    let binding = Binding::current(&scm.log.view(), node).map_err(storage_error)?;
     Ok(binding.is_some_and(|binding| binding.id == subject.id))
 }
 
@@ -341,7 +341,7 @@ impl Scm {
         rollback::observe_report(self, node, stream, &report);
         let replicas = parse_replicas(self, node, &report.containers);
         let part = ReportRange::from_report(&report);
-        let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));
+        let last_container = part.map(|_| Sequence::Container.last(&self.log.view()));
         let last_container = last_container.transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the container sequence");
             Some(0)

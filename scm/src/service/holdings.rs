@@ -40,10 +40,9 @@ pub(super) async fn get(scm: &Arc<Scm>, request: &wire::GetHoldings) -> Result<w
 }
 
 fn describe(scm: &Scm, ids: &[ContainerId], want_original: bool) -> Result<Vec<wire::Holdings>> {
-    let (nodes, removed, store) = (registered_nodes(scm)?, scm.removed_datanodes()?, scm.log.store());
-    // One snapshot, because a repacking changes the container and drops the recorded deletes together.
-    let view = store.snapshot();
-    let mut deleted = pending_deletes(&*view, ids).map_err(storage_error)?;
+    // One view, because a repacking changes the container and drops the recorded deletes together.
+    let (nodes, removed, view) = (registered_nodes(scm)?, scm.removed_datanodes()?, scm.log.view());
+    let mut deleted = pending_deletes(&view, ids).map_err(storage_error)?;
     let (mut list, mut bytes) = (Vec::new(), 0);
     for id in ids {
         let deleted = deleted.remove(id).unwrap_or_default();
@@ -52,13 +51,13 @@ fn describe(scm: &Scm, ids: &[ContainerId], want_original: bool) -> Result<Vec<w
             break;
         }
         let mut holdings = wire::Holdings { container: id.get(), deleted: deleted.into(), ..Default::default() };
-        match container::get(&*view, *id).map_err(storage_error)? {
+        match container::get(&view, *id).map_err(storage_error)? {
             Some(record) => {
                 holdings.next_local = record.next_local;
                 if want_original {
-                    holdings.original = original(&*view, &record).map_err(storage_error)?.map_or(0, ContainerId::get);
+                    holdings.original = original(&view, &record).map_err(storage_error)?.map_or(0, ContainerId::get);
                 }
-                let stored_in = stored_in(&*view, record).map_err(storage_error)?;
+                let stored_in = stored_in(&view, record).map_err(storage_error)?;
                 let removed_members = stored_in.members.iter().filter(|member| removed.contains(member));
                 holdings.removed_members = removed_members.map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
                 holdings.stored_in = Some(describe_container(scm, &nodes, &stored_in)?);

@@ -49,7 +49,7 @@ pub(super) fn registered(scm: &Scm, id: &[u8]) -> Result<DatanodeId> {
     let id = datanode_id(id)?;
     let not_found =
         || Error::new(ErrorCode::EntityNotFound, format!("datanode {id} not found: it has never registered"));
-    node::get(&*scm.log.store(), id).map_err(storage_error)?.map(|_| id).ok_or_else(not_found)
+    node::get(&scm.log.view(), id).map_err(storage_error)?.map(|_| id).ok_or_else(not_found)
 }
 
 /// Returns the datanodes whose reports are up to date, each with how long this SCM has seen it running.
@@ -72,10 +72,10 @@ pub(super) async fn scan<T: Default + Send + 'static>(
     scm.log.read_barrier().await?;
     let scm = scm.clone();
     let task = tokio::task::spawn_blocking(move || {
-        let (store, uptimes, now_ms) = (scm.log.store(), responsive(&scm), scm.now_ms());
+        let (view, uptimes, now_ms) = (scm.log.view(), responsive(&scm), scm.now_ms());
         let stale = scm.stale_datanodes(scm.env.clock.boot())?;
         let mut state = T::default();
-        for container in container::scan(&*store, 0).map_err(storage_error)? {
+        for container in container::scan(&view, 0).map_err(storage_error)? {
             let container = container.map_err(storage_error)?;
             if container.state >= ContainerState::Deleting {
                 continue;
@@ -161,7 +161,7 @@ pub(super) async fn remove(scm: &Arc<Scm>, request: &wire::RemoveNode) -> Result
     if is_connected {
         return refuse("it is running; decommission it and stop it first".to_owned());
     }
-    let state = operational_state::get(&*scm.log.store(), node).map_err(storage_error)?;
+    let state = operational_state::get(&scm.log.view(), node).map_err(storage_error)?;
     let is_dead = scm.env.clock.boot().saturating_sub(last_heartbeat) >= scm.health_timeouts().dead;
     if !is_dead && state != OperationalState::Decommissioned {
         return refuse("it is neither DEAD nor DECOMMISSIONED, so it may only be restarting".to_owned());
@@ -183,6 +183,6 @@ pub(super) async fn remove(scm: &Arc<Scm>, request: &wire::RemoveNode) -> Result
         scm.log.propose(None, Command::RemoveNode { node }).await?;
         tracing::info!(datanode = %node, address = %scm.datanode_address(node), "an admin removed a datanode");
     }
-    let binding = Binding::current(&*scm.log.store(), node).map_err(storage_error)?;
+    let binding = Binding::current(&scm.log.view(), node).map_err(storage_error)?;
     Ok(wire::RemovedNode { certificate_id: binding.map(|it| it.id).unwrap_or_default(), needed_by: Some(needed_by) })
 }

@@ -24,7 +24,7 @@ pub(crate) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wi
     let mut waits = if request.waits { decommission_status::blockers(scm).await? } else { BTreeMap::new() };
     let nodes = registered_nodes(scm)?;
     let operations: BTreeMap<DatanodeId, OperationalState> =
-        operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
+        operational_state::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect();
     let removed = scm.removed_datanodes()?;
     let now = scm.env.clock.boot();
     let timeouts = scm.health_timeouts();
@@ -99,14 +99,14 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
         }
     };
     scm.log.read_barrier().await?;
-    let store = scm.log.store();
+    let view = scm.log.view();
     let mut nodes = Vec::with_capacity(request.nodes.len());
     for id in &request.nodes {
         let id = datanode_id(id)?;
-        if node::get(&*store, id).map_err(storage_error)?.is_none() {
+        if node::get(&view, id).map_err(storage_error)?.is_none() {
             return Err(Error::invalid(format!("datanode {id} not found: it has never registered")));
         }
-        let from = operational_state::get(&*store, id).map_err(storage_error)?;
+        let from = operational_state::get(&view, id).map_err(storage_error)?;
         let to = match (from, to) {
             // Change only the end of the maintenance window. The datanode may already be offline, and could then not
             // complete ENTERING_MAINTENANCE a second time.
@@ -117,7 +117,7 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
         };
         nodes.push((id, from, to));
     }
-    drop(store);
+    drop(view);
     scm.log.propose(None, Command::SetOperationalState { nodes }).await.map(|_| ())
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn has_silent_datanode(scm: &Arc<Scm>) -> Result<bool> {
     scm.log.read_barrier().await?;
     let (nodes, removed) = (registered_nodes(scm)?, scm.removed_datanodes()?);
     let operations: BTreeMap<DatanodeId, OperationalState> =
-        operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
+        operational_state::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect();
     let (now, timeouts, observed) = (scm.env.clock.boot(), scm.health_timeouts(), scm.observed.lock());
     // A datanode that has just disconnected still counts as healthy.
     let is_reporting = |node: &ObservedNode| node.stream != 0 && node.health(now, &timeouts) == NodeHealth::Healthy;

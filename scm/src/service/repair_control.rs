@@ -73,8 +73,8 @@ pub(super) async fn balancer_status(
 }
 
 fn describe_moves(scm: &Scm, moves: &Moves) -> Result<Vec<wire::ReplicaMove>> {
-    let store = scm.log.store();
-    let address_of = |id| node::get(&*store, id).map_err(storage_error).map(|node| node.as_ref().map(address));
+    let view = scm.log.view();
+    let address_of = |id| node::get(&view, id).map_err(storage_error).map(|node| node.as_ref().map(address));
     let to_wire = |(container, moved): (&ContainerId, &Move)| {
         let (from, to) = (address_of(moved.from)?, address_of(moved.to)?);
         Ok(wire::ReplicaMove { container: container.get(), bytes: moved.bytes, from, to })

@@ -44,10 +44,10 @@ pub(super) struct Knowledge {
 impl Knowledge {
     /// Reads the current state. ORDER: call this before reading the health report, which may then only be newer.
     pub fn read(scm: &Scm) -> Result<Self> {
-        let (store, removed) = (scm.log.store(), scm.removed_datanodes()?);
+        let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
         let mut nodes = Vec::new();
-        for node in node::all(&*store).map_err(storage_error)?.into_iter().filter(|node| !removed.contains(&node.id)) {
-            let operation = operational_state::get(&*store, node.id).map_err(storage_error)?;
+        for node in node::all(&view).map_err(storage_error)?.into_iter().filter(|node| !removed.contains(&node.id)) {
+            let operation = operational_state::get(&view, node.id).map_err(storage_error)?;
             nodes.push((node, operation));
         }
         let now = scm.env.clock.boot();
@@ -92,7 +92,7 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
         repair_waits = nodes::describe_waits(repair_blockers(scm).await?, &admin::registered_nodes(scm)?);
         repair = Some(repair_progress(scm)?);
     }
-    let rolled_back = tables::marks::rolled_back(&*scm.log.store()).map_err(storage_error)?;
+    let rolled_back = tables::marks::rolled_back(&scm.log.view()).map_err(storage_error)?;
     let rolled_back = knowledge.nodes.iter().filter(|(node, _)| rolled_back.iter().any(|(id, _)| *id == node.id));
     let now = scm.env.clock.boot();
     let backup_warning = scm.backup_warning.lock().clone().unwrap_or_default();
@@ -129,7 +129,7 @@ fn allocation_error(scm: &Scm, now: Duration) -> Result<String> {
 }
 
 fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
-    let condition = Condition::get(&*scm.log.store(), events::REPAIR).map_err(storage_error)?;
+    let condition = Condition::get(&scm.log.view(), events::REPAIR).map_err(storage_error)?;
     let (progress, rack_deadline) = {
         let report = scm.replication_report.lock();
         (report.progress, report.rack_outages.first_deadline())
@@ -162,7 +162,7 @@ pub(super) fn current_capacity(scm: &Scm, knowledge: &Knowledge) -> Sample {
 
 /// Returns the last `limit` stored samples, oldest first, and then the current values.
 pub(super) fn capacity_samples(scm: &Scm, knowledge: &Knowledge, limit: usize) -> Result<Vec<wire::CapacitySample>> {
-    let stored = Sample::latest(&*scm.log.store(), u64::MAX, limit).map_err(storage_error)?;
+    let stored = Sample::latest(&scm.log.view(), u64::MAX, limit).map_err(storage_error)?;
     let mut samples = vec![current_capacity(scm, knowledge)];
     for (_, sample) in stored {
         // A repair of the group's time can leave samples that are out of order.
@@ -181,13 +181,13 @@ pub(super) fn capacity_samples(scm: &Scm, knowledge: &Knowledge, limit: usize) -
 
 /// Returns the certificates of admins, and of roles that this leader has seen, that expire soon.
 fn expiring_certificates(scm: &Scm) -> Result<Vec<wire::ExpiringCertificate>> {
-    let (store, now_ms) = (scm.log.store(), scm.now_ms());
+    let (view, now_ms) = (scm.log.view(), scm.now_ms());
     let mut expiring = Vec::new();
-    for (id, Holder { role, latest, .. }) in Holder::all(&*store).map_err(storage_error)? {
+    for (id, Holder { role, latest, .. }) in Holder::all(&view).map_err(storage_error)? {
         let is_admin = role == CertificateRole::Admin.name();
         if expires_soon(&latest, is_admin, now_ms)
             && (is_admin || scm.security.has_polled(&id))
-            && Revocation::get(&*store, &id).map_err(storage_error)?.is_none()
+            && Revocation::get(&view, &id).map_err(storage_error)?.is_none()
         {
             expiring.push(wire::ExpiringCertificate { id, role, not_after_ms: latest.not_after_ms });
         }

@@ -55,10 +55,10 @@ async fn record(scm: &Scm, leader: &mut (u64, String)) -> Result<()> {
         *scm.observations.om_leader.lock() = (0, None);
     }
     let knowledge = Knowledge::read(scm)?;
-    let recorded = Condition::states(&*scm.log.store()).map_err(storage_error)?;
+    let recorded = Condition::states(&scm.log.view()).map_err(storage_error)?;
     let mut transitions = events::transitions(&recorded, &facts(scm, &knowledge, leader.clone()));
     transitions.truncate(TRANSITIONS_MAX);
-    let last = Sample::latest(&*scm.log.store(), u64::MAX, 1).map_err(storage_error)?;
+    let last = Sample::latest(&scm.log.view(), u64::MAX, 1).map_err(storage_error)?;
     let is_due = last.first().is_none_or(|(_, last)| last.time_ms / HOUR_MS != scm.now_ms() / HOUR_MS);
     let sample = (is_due && knowledge.is_confirmed()).then(|| current_capacity(scm, &knowledge));
     let sample = sample.filter(|sample| sample.capacity > 0);
@@ -108,7 +108,7 @@ pub(crate) async fn list_events(scm: &Scm, request: &wire::ListEvents) -> Result
     scm.log.read_barrier().await?;
     let before = if request.before == 0 { u64::MAX } else { request.before };
     let limit = if request.limit == 0 { Event::KEPT as usize } else { request.limit as usize };
-    let rows = Event::latest(&*scm.log.store(), before, limit.saturating_add(1)).map_err(storage_error)?;
+    let rows = Event::latest(&scm.log.view(), before, limit.saturating_add(1)).map_err(storage_error)?;
     let truncated = rows.len() > limit;
     let to_wire = |(id, Event { time_ms, kind, severity, message }): (u64, Event)| wire::ClusterEvent {
         id,

@@ -158,13 +158,13 @@ impl Dispatcher {
         if !om.can_run_background_work().await {
             return Ok((Vec::new(), Step::After(LEADER_POLL_MS)));
         }
-        let (store, first) = (om.log.store(), self.next_bucket);
+        let (view, first) = (om.log.view(), self.next_bucket);
         let (buckets, targets) = scan(move || {
-            let buckets = match buckets_with_events(&*store, first)? {
-                buckets if buckets.is_empty() && first != 0 => buckets_with_events(&*store, 0)?,
+            let buckets = match buckets_with_events(&view, first)? {
+                buckets if buckets.is_empty() && first != 0 => buckets_with_events(&view, 0)?,
                 buckets => buckets,
             };
-            Ok((buckets, targets_with_events(&*store)?))
+            Ok((buckets, targets_with_events(&view)?))
         })
         .await?;
         self.next_bucket = buckets.last().map_or(0, |bucket| bucket.get() + 1);

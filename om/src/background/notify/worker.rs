@@ -65,9 +65,9 @@ impl Worker {
             return Ok(Step::Idle);
         }
         let partitions = if let Sink::Kafka(producer) = &self.sink { producer.partition_count() } else { 1 };
-        let (store, target, now) = (om.log.store(), self.target.clone(), om.env.clock.boot());
+        let (view, target, now) = (om.log.view(), self.target.clone(), om.env.clock.boot());
         let (Round { batches, queued, retry_in }, mut backlog) =
-            scan(move || Ok((backlog.next_round(&*store.snapshot(), &target, partitions, now)?, backlog))).await?;
+            scan(move || Ok((backlog.next_round(&view, &target, partitions, now)?, backlog))).await?;
         self.queued.set(queued as f64);
         let step = match retry_in {
             _ if !batches.is_empty() => Step::Again,
