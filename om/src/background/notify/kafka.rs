@@ -12,6 +12,7 @@ use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode};
 use rskafka::BackoffConfig;
 use rskafka::chrono::DateTime;
+use rskafka::client::error::ProtocolError;
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
 use rskafka::client::{self, Client, ClientBuilder, SaslConfig};
 use rskafka::record::Record;
@@ -118,11 +119,11 @@ impl Producer {
         };
         let mut outcomes = Outcome::Postponed.for_all(batches);
         if std::mem::replace(&mut self.partition_count, connection.partition_count) == connection.partition_count {
-            let mut by_partition: BTreeMap<usize, (Vec<Record>, Vec<&mut Outcome>)> = BTreeMap::new();
+            let mut by_partition: BTreeMap<usize, (Requests, Vec<&mut Outcome>)> = BTreeMap::new();
             for (batch, outcomes) in batches.iter().zip(&mut outcomes) {
                 for (event, outcome) in batch.events.iter().zip(outcomes) {
                     let (records, outcomes) = by_partition.entry(event.partition).or_default();
-                    records.push(record(&batch.queue, event));
+                    records.push(record(&batch.queue, event), batch.isolates_events());
                     outcomes.push(outcome);
                 }
             }
@@ -142,15 +143,15 @@ impl Producer {
         Ok(outcomes)
     }
 
-    /// Produces records to one partition in order, and sets their outcomes. Returns the partition's client unless a
-    /// request failed.
+    /// Produces records to one partition in order, and sets their outcomes. The records after a rejected request stay
+    /// postponed. Returns the partition's client unless a request failed.
     async fn produce(
         &self,
         (client, topic): (&Client, &str),
         index: usize,
         cached: Option<PartitionClient>,
-        records: Vec<Record>,
-        outcomes: Vec<&mut Outcome>,
+        requests: Requests,
+        mut outcomes: Vec<&mut Outcome>,
     ) -> Option<(usize, PartitionClient)> {
         let mut delivered = 0;
         let produce = async {
@@ -158,19 +159,27 @@ impl Producer {
                 Some(partition) => partition,
                 None => self.request(client.partition_client(topic, index as i32, UnknownTopicHandling::Error)).await?,
             };
-            for request in split_by_size(records) {
-                let count = request.len();
-                self.request(partition.produce(request, Compression::NoCompression)).await?;
-                delivered += count;
+            for request in requests.all {
+                let sent = delivered..delivered + request.len();
+                let produce = async {
+                    match partition.produce(request, Compression::NoCompression).await {
+                        Ok(_) => Ok(Outcome::Delivered),
+                        Err(error) if is_rejection(&error) => Ok(Outcome::Rejected(self.error(error))),
+                        Err(error) => Err(error),
+                    }
+                };
+                let outcome = self.request(produce).await?;
+                outcomes[sent.clone()].iter_mut().for_each(|slot| **slot = outcome.clone());
+                if outcome != Outcome::Delivered {
+                    break;
+                }
+                delivered = sent.end;
             }
             Ok::<_, Error>(partition)
         };
         let result = produce.await.map_err(|error| error.context(format_args!("partition {index}")));
-        for (position, outcome) in outcomes.into_iter().enumerate() {
-            *outcome = match &result {
-                Err(error) if position >= delivered => Outcome::Failed(error.clone()),
-                _ => Outcome::Delivered,
-            };
+        if let Err(error) = &result {
+            outcomes[delivered..].iter_mut().for_each(|slot| **slot = Outcome::Failed(error.clone()));
         }
         result.ok().map(|partition| (index, partition))
     }
@@ -247,19 +256,31 @@ fn record(queue: &QueueRow, event: &QueuedEvent) -> Record {
     }
 }
 
-/// Splits records into requests of about [`REQUEST_BYTES_MAX`] bytes.
-fn split_by_size(records: Vec<Record>) -> Vec<Vec<Record>> {
-    let (mut requests, mut bytes) = (Vec::<Vec<Record>>::new(), 0);
-    for record in records {
-        let size = record.approximate_size();
-        match requests.last_mut().filter(|_| bytes < REQUEST_BYTES_MAX) {
+/// Returns whether the broker has refused the records themselves.
+fn is_rejection(error: &client::error::Error) -> bool {
+    use ProtocolError::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
+    let client::error::Error::ServerError { protocol_error, .. } = error else { return false };
+    matches!(protocol_error, InvalidRecord | InvalidTimestamp | MessageTooLarge | RecordListTooLarge)
+}
+
+/// The records for one partition, divided into requests of about [`REQUEST_BYTES_MAX`] bytes.
+#[derive(Default)]
+struct Requests {
+    all: Vec<Vec<Record>>,
+    /// The number of bytes that the last request can still take.
+    free_bytes: usize,
+}
+
+impl Requests {
+    fn push(&mut self, record: Record, is_isolated: bool) {
+        let size = if is_isolated { REQUEST_BYTES_MAX } else { record.approximate_size() };
+        match self.all.last_mut().filter(|_| self.free_bytes > 0 && !is_isolated) {
             Some(request) => request.push(record),
             None => {
-                requests.push(vec![record]);
-                bytes = 0;
+                self.all.push(vec![record]);
+                self.free_bytes = REQUEST_BYTES_MAX;
             }
         }
-        bytes += size;
+        self.free_bytes = self.free_bytes.saturating_sub(size);
     }
-    requests
 }

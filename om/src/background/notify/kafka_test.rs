@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ozone_common::env::Env;
 use parking_lot::Mutex;
@@ -9,10 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::backlog::Outcome;
+use super::backlog::{Backlog, Outcome};
 use super::kafka::{Producer, murmur2, parse, partition_of};
 use super::settings::{KafkaTopic, Mechanism};
-use super::test_support::Queues;
+use super::test_support::{Queues, TARGET};
 
 const PARTITIONS: usize = 3;
 const PRODUCE: i16 = 0;
@@ -20,6 +21,8 @@ const METADATA: i16 = 3;
 const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
+const MESSAGE_TOO_LARGE: u8 = 10;
+const NOT_ENOUGH_REPLICAS: u8 = 19;
 
 /// The state of a broker that is the only host of the topic `events`.
 #[derive(Default)]
@@ -61,9 +64,13 @@ impl Broker {
                 // Skip the null transactional ID, acks, timeout, topic count, topic name and partition count.
                 let partition = body[2 + 2 + 4 + 4 + 8 + 4..][..4].to_vec();
                 let index = usize::from(partition[3]);
-                let rejects = self.rejecting == Some(index);
-                self.produced.extend((!rejects).then(|| (index, body.to_vec())));
-                let outcome = [partition, vec![0, if rejects { 19 } else { 0 }], vec![0; 8], vec![0xff; 8]].concat();
+                let code = match body.windows(5).any(|bytes| bytes == b"large") {
+                    true => MESSAGE_TOO_LARGE,
+                    false if self.rejecting == Some(index) => NOT_ENOUGH_REPLICAS,
+                    false => 0,
+                };
+                self.produced.extend((code == 0).then(|| (index, body.to_vec())));
+                let outcome = [partition, vec![0, code], vec![0; 8], vec![0xff; 8]].concat();
                 [number(1), text("events"), number(1), outcome, number(0)].concat()
             }
         }
@@ -151,6 +158,23 @@ async fn a_leaderless_or_rejecting_partition_fails_alone_and_recovers() {
         let containing = produced.iter().filter(|(_, body)| body.windows(key.len()).any(|bytes| bytes == key));
         assert_eq!(containing.map(|(index, _)| *index).collect::<Vec<_>>(), [partition_of(&key, PARTITIONS)]);
     }
+}
+
+#[tokio::test]
+async fn a_record_that_the_broker_refuses_is_the_only_one_left() {
+    let (address, _) = start(Broker::default()).await;
+    let (mut producer, env) = (Producer::new(format!("{address}/events").as_str().into()), Env::system());
+    let (mut backlog, mut queues) = (Backlog::default(), Queues::new());
+    queues.add(1, "large");
+    (0..30).for_each(|number| queues.add(1, &format!("k{number}")));
+    for now in (0..12).map(Duration::from_secs) {
+        let batches = backlog.next_round(&queues.store, TARGET, producer.partition_count(), now).unwrap().batches;
+        for (batch, outcomes) in batches.iter().zip(producer.send(&batches, &env).await.unwrap()) {
+            queues.remove(backlog.settle(batch, &outcomes, now, 0).delivered);
+        }
+    }
+    let left = queues.batches(1).remove(0).events;
+    assert_eq!(Vec::from_iter(left.iter().map(|event| &event.row.event.key[..])), [b"large"]);
 }
 
 #[tokio::test]

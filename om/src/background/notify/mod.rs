@@ -5,7 +5,10 @@
 //! the target has accepted it. It is therefore delivered at least once, and the events of a key are delivered in order.
 
 mod backlog;
+#[cfg(test)]
+mod backlog_test;
 mod credentials;
+mod held;
 mod kafka;
 #[cfg(test)]
 mod kafka_test;
@@ -109,7 +112,7 @@ pub(super) fn report_dropped(bucket: BucketId, target: Option<&str>, count: u64,
     let (warnings, cause) = match reason {
         DropReason::QueueFull => (&WARNINGS[0], "the queue is full"),
         DropReason::BucketDeleted => (&WARNINGS[1], "the bucket was deleted before its events were dispatched"),
-        DropReason::Expired => (&WARNINGS[2], "the target is failing and the events are more than a day old"),
+        DropReason::Expired => (&WARNINGS[2], "the target fails or rejects the events, which are more than a day old"),
         DropReason::Denied => (&WARNINGS[3], "the target's `volumes` do not include the bucket's volume"),
     };
     if let Some(suppressed) = warnings.pass() {

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use http::header::{self, HeaderValue};
 use http::uri::{Parts, Scheme};
-use http::{Request, Uri};
+use http::{Request, StatusCode, Uri};
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode};
 use ozone_http_client::{BodyLimit, Client};
@@ -105,18 +105,39 @@ impl Endpoint {
         Ok(Self { uri: url.uri, authorization, client, loaded: Instant::now() })
     }
 
-    async fn post(&self, message: Vec<u8>) -> Result<(), Error> {
+    /// Posts a message. `keeps_order` is the argument of [`is_rejection`].
+    async fn post(&self, message: Vec<u8>, keeps_order: bool) -> Outcome {
         let failed = |cause: String| {
             let server = self.uri.authority().map_or("", |authority| authority.as_str());
             Error::new(ErrorCode::Unavailable, format!("failed to post to the webhook at {server}: {cause}"))
         };
+        match self.status_of_post(message).await {
+            Ok(status) if status.is_success() => Outcome::Delivered,
+            Ok(status) => {
+                let error = failed(format!("the server responded with {status}"));
+                if is_rejection(status, keeps_order) { Outcome::Rejected(error) } else { Outcome::Failed(error) }
+            }
+            Err(cause) => Outcome::Failed(failed(cause)),
+        }
+    }
+
+    async fn status_of_post(&self, message: Vec<u8>) -> Result<StatusCode, String> {
         let mut request = Request::post(&self.uri).header(header::CONTENT_TYPE, JSON);
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        let request = request.body(message.into()).map_err(|error| failed(error.to_string()))?;
-        let status = self.client.send(request).await.map_err(|error| failed(error.to_string()))?.status();
-        if status.is_success() { Ok(()) } else { Err(failed(format!("the server responded with {status}"))) }
+        let request = request.body(message.into()).map_err(|error| error.to_string())?;
+        Ok(self.client.send(request).await.map_err(|error| error.to_string())?.status())
+    }
+}
+
+/// Returns whether `status` can be due to the content of a request. A status that just as well means an outage counts
+/// only if the webhook need not keep the order of different keys.
+fn is_rejection(status: StatusCode, keeps_order: bool) -> bool {
+    match status.as_u16() {
+        401 | 405 | 407 | 408 | 421 | 425 | 426 | 429 => false,
+        403 | 404 | 500 => !keeps_order,
+        _ => status.is_client_error(),
     }
 }
 
@@ -152,7 +173,8 @@ impl Sender {
         };
         let outcomes = join_all(batches.iter().map(|batch| round.send(batch))).await;
         let has_failed = outcomes.iter().flatten().any(|outcome| outcome.error().is_some());
-        self.is_behind = !has_failed && started.elapsed() > SEQUENTIAL_TIME;
+        let is_down = outcomes.iter().flatten().any(|outcome| matches!(outcome, Outcome::Failed(_)));
+        self.is_behind = !is_down && started.elapsed() > SEQUENTIAL_TIME;
         self.endpoint = (!has_failed).then_some(endpoint);
         Ok(outcomes)
     }
@@ -172,7 +194,8 @@ impl Round<'_> {
     /// Sends a batch until a request fails or the round ends. An event is sent only after the receiver has accepted
     /// the earlier events of its key.
     async fn send(&self, batch: &Batch) -> Vec<Outcome> {
-        let requests: Vec<_> = batch.events.chunks(self.webhook.records_per_request as usize).collect();
+        let records_max = if batch.isolates_events() { 1 } else { self.webhook.records_per_request as usize };
+        let requests: Vec<_> = batch.events.chunks(records_max).collect();
         let predecessors = predecessors(&requests);
         let mut outcomes = vec![Outcome::Postponed; requests.len()];
         let (mut waiting, mut in_flight) = (Vec::from_iter(0..requests.len()), FuturesUnordered::new());
@@ -191,7 +214,7 @@ impl Round<'_> {
             tokio::select! {
                 finished = in_flight.next() => {
                     let Some((index, outcome)) = finished else { break };
-                    if outcome != Outcome::Delivered {
+                    if matches!(outcome, Outcome::Failed(_) | Outcome::Postponed) {
                         waiting.clear();
                     }
                     outcomes[index] = outcome;
@@ -207,8 +230,7 @@ impl Round<'_> {
         if Instant::now() >= self.deadline {
             return Outcome::Postponed;
         }
-        let result = self.endpoint.post(message::encode(&batch.queue, events)).await;
-        result.map_or_else(Outcome::Failed, |()| Outcome::Delivered)
+        self.endpoint.post(message::encode(&batch.queue, events), self.webhook.concurrency == 1).await
     }
 }
 
@@ -282,6 +304,26 @@ mod tests {
         let failed: Vec<_> = outcomes.iter().map(|outcome| outcome.error().is_some()).collect();
         assert_eq!(failed, [true, false, true, true, false]);
         assert!(!outcomes.contains(&Outcome::Delivered));
+    }
+
+    #[tokio::test]
+    async fn a_rejection_postpones_only_the_later_events_of_its_key() {
+        let (receiver, env) = (Receiver::bind().await, Env::system());
+        let mut sender = Sender::new(Webhook { concurrency: 1, ..receiver.url().as_str().into() });
+        let batches = batches(&["a", "a", "b"]);
+        let receive = async { [receiver.respond(422).await.message, receiver.respond(200).await.message] };
+        let (outcomes, [_, second]) = tokio::join!(sender.send(&batches, &env), receive);
+        assert_eq!(second["Key"], "bucket1/b");
+        assert!(matches!(outcomes.unwrap()[0][..], [Outcome::Rejected(_), Outcome::Postponed, Outcome::Delivered]));
+    }
+
+    #[test]
+    fn only_statuses_that_can_depend_on_the_event_are_rejections() {
+        let rejections = |keeps_order| {
+            let statuses = [301, 400, 401, 403, 404, 413, 422, 429, 500, 502, 503].into_iter();
+            Vec::from_iter(statuses.filter(|code| is_rejection(StatusCode::from_u16(*code).unwrap(), keeps_order)))
+        };
+        assert_eq!((rejections(false), rejections(true)), (vec![400, 403, 404, 413, 422, 500], vec![400, 413, 422]));
     }
 
     #[tokio::test]

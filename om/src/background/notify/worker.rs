@@ -7,7 +7,7 @@ use metrics::{Counter, Gauge, counter, gauge};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 
-use super::backlog::{Backlog, Batch, Outcome, Round};
+use super::backlog::{Backlog, Batch, Outcome, Round, Settled};
 use super::{accepts_volume, kafka, report_dropped, scan, webhook};
 use crate::background::Step;
 use crate::config::Config;
@@ -82,13 +82,13 @@ impl Worker {
         let (mut rows, mut dropped) = (Vec::new(), Vec::new());
         for (batch, outcomes) in allowed.iter().zip(outcomes) {
             self.record(batch, &outcomes);
-            let (delivered, expired) = backlog.settle(batch, &outcomes, now, expiry_ms);
+            let Settled { delivered, expired } = backlog.settle(batch, &outcomes, now, expiry_ms);
             dropped.push((batch.bucket, expired.len(), DropReason::Expired));
             rows.extend(delivered.into_iter().chain(expired));
         }
         for batch in &denied {
             dropped.push((batch.bucket, batch.events.len(), DropReason::Denied));
-            rows.extend(backlog.settle(batch, &vec![Outcome::Delivered; batch.events.len()], now, expiry_ms).0);
+            rows.extend(backlog.settle(batch, &vec![Outcome::Delivered; batch.events.len()], now, expiry_ms).delivered);
         }
         if !rows.is_empty() {
             om.log.propose_internal(Command::RemoveEvents { rows }).await?;
@@ -118,7 +118,8 @@ impl Worker {
     /// Updates the metrics and logs a failure.
     fn record(&self, batch: &Batch, outcomes: &[Outcome]) {
         self.delivered.increment(outcomes.iter().filter(|outcome| **outcome == Outcome::Delivered).count() as u64);
-        let Some(error) = outcomes.iter().find_map(Outcome::error) else { return };
+        let mut results = batch.events.iter().zip(outcomes);
+        let Some((event, error)) = results.find_map(|(event, outcome)| Some((event, outcome.error()?))) else { return };
         self.failures.increment(1);
         if let Some(suppressed) = self.warnings.pass() {
             tracing::warn!(
@@ -127,6 +128,7 @@ impl Worker {
                 volume = batch.queue.volume,
                 bucket = batch.queue.bucket,
                 bucket_id = %batch.bucket,
+                key = ?String::from_utf8_lossy(&event.row.event.key),
                 queued = batch.queue.length,
                 suppressed,
                 "failed to deliver event notifications; retrying"
