@@ -2,8 +2,8 @@
 //! requests with server access logging").
 //!
 //! The gateway buffers log lines and writes them as objects every few minutes, on behalf of the bucket's owner. As in
-//! S3, delivery is best effort: a gateway that is killed loses its buffered lines, and if the log cannot be written for
-//! a long time, new lines are dropped and counted.
+//! S3, delivery is best effort: a gateway that is killed loses its buffered lines. If the buffer is full, lines are
+//! dropped and counted, first those of logs that cannot be written.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -26,6 +26,8 @@ use crate::route::percent_decode;
 const BUFFERED_MAX: usize = 16 << 20;
 /// Size in bytes at which a bucket's buffered lines are flushed early.
 const FLUSH_SIZE: usize = 1 << 20;
+/// Bytes that are freed at a time in a full buffer, so that most lines need no search for a batch to cut.
+const EVICTION_SIZE: usize = 64 << 10;
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// Query parameters that would let a reader of the log replay a request or decrypt an object.
@@ -67,13 +69,51 @@ pub(crate) struct Batch {
     pub started_ms: u64,
     /// The log lines, each ending in a newline.
     pub text: String,
+    /// Whether the last attempt to write the batch failed.
+    pub has_failed: bool,
+}
+
+#[derive(Default)]
+struct Buffer {
+    /// The batches, keyed by `volume/bucket`.
+    batches: HashMap<String, Batch>,
+    /// The size of all batches, in bytes.
+    size: usize,
+    /// The bytes that were added to batches without a failure since the last flush.
+    added: usize,
+}
+
+impl Buffer {
+    /// Drops lines if the buffer exceeds [`BUFFERED_MAX`], and returns their number. They are the newest lines of the
+    /// largest batch that has failed, or else of the largest batch.
+    fn evict(&mut self) -> usize {
+        if self.size <= BUFFERED_MAX {
+            return 0;
+        }
+        let (target_size, mut dropped) = (BUFFERED_MAX - EVICTION_SIZE, 0);
+        while self.size > target_size
+            && let Some(batch) = self
+                .batches
+                .values_mut()
+                .filter(|it| !it.text.is_empty())
+                .max_by_key(|it| (it.has_failed, it.text.len()))
+        {
+            let kept = &batch.text.as_bytes()[..batch.text.len().saturating_sub(self.size - target_size)];
+            let end = kept.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
+            dropped += batch.text[end..].lines().count();
+            self.size -= batch.text.len() - end;
+            batch.text.truncate(end);
+            batch.text.shrink_to(end + end / 2);
+        }
+        self.batches.retain(|_, batch| !batch.text.is_empty());
+        dropped
+    }
 }
 
 /// A buffer of log lines that have not been written yet.
 pub(crate) struct AccessLog {
-    /// The batches, keyed by `volume/bucket`.
-    batches: Mutex<HashMap<String, Batch>>,
-    /// Notified when a batch is large enough to be flushed.
+    buffer: Mutex<Buffer>,
+    /// Notified when a batch, or all of them together, are large enough to be flushed.
     pub flush_needed: Notify,
     dropped: Counter,
 }
@@ -144,9 +184,9 @@ fn or_dash(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
 }
 
-/// Returns a user's name as one field. A federated name may contain spaces, which separate the fields.
-fn user_field(name: &str) -> String {
-    or_dash(name).replace(char::is_whitespace, "%20")
+/// Returns a user's text as one field without quotes around it. Spaces separate the fields, and quotes group them.
+fn bare_field(text: &str) -> String {
+    or_dash(text).replace(char::is_whitespace, "%20").replace('"', "%22")
 }
 
 impl LogEntry<'_> {
@@ -159,13 +199,13 @@ impl LogEntry<'_> {
         writeln!(
             out,
             "{} {} [{day:02}/{month}/{year}:{hour:02}:{minute:02}:{second:02} +0000] {} {} {} {} {} \"{}\" {} {} {sent} - {} {} \"{}\" \"{}\" - - {signature} - {auth_type} {} - - -",
-            user_field(self.owner),
+            bare_field(self.owner),
             self.bucket,
             self.client.to_canonical(),
-            user_field(self.user),
+            bare_field(self.user),
             self.request_id,
             self.operation,
-            or_dash(self.key),
+            bare_field(self.key),
             self.request_line,
             self.status,
             or_dash(self.error),
@@ -173,7 +213,7 @@ impl LogEntry<'_> {
             self.duration_ms,
             or_dash(&referer),
             or_dash(&agent),
-            or_dash(&host),
+            bare_field(&host),
         )
         .expect("writing to a String does not fail");
     }
@@ -183,44 +223,65 @@ impl AccessLog {
     /// Creates an empty buffer.
     pub fn new() -> Self {
         let dropped = counter!("ozone_s3g_access_log_lines_dropped_total");
-        Self { batches: Mutex::default(), flush_needed: Notify::new(), dropped }
+        Self { buffer: Mutex::default(), flush_needed: Notify::new(), dropped }
     }
 
-    /// Appends a line to its bucket's batch, or drops the line if the buffer is full.
+    /// Appends a line to its bucket's batch.
     pub fn record(&self, entry: &LogEntry<'_>, destination: &om::Logging) {
-        let mut batches = self.batches.lock();
-        let buffered: usize = batches.values().map(|batch| batch.text.len()).sum();
-        if buffered > BUFFERED_MAX {
-            return self.dropped.increment(1);
-        }
-        let batch = batches.entry(batch_key(entry.volume, entry.bucket)).or_insert_with(|| Batch {
+        let buffer = &mut *self.buffer.lock();
+        let batch = buffer.batches.entry(batch_key(entry.volume, entry.bucket)).or_insert_with(|| Batch {
             volume: entry.volume.into(),
             bucket: entry.bucket.to_owned(),
             owner: entry.owner.to_owned(),
             destination: destination.clone(),
             started_ms: entry.time_ms,
             text: String::new(),
+            has_failed: false,
         });
-        entry.write(&mut batch.text);
-        if batch.text.len() >= FLUSH_SIZE {
-            self.flush_needed.notify_one();
+        if batch.has_failed && batch.owner == entry.owner && batch.destination != *destination {
+            (batch.destination, batch.has_failed) = (destination.clone(), false);
         }
+        let previous_size = batch.text.len();
+        entry.write(&mut batch.text);
+        let line_size = batch.text.len() - previous_size;
+        buffer.size += line_size;
+        if !batch.has_failed {
+            buffer.added += line_size;
+            if batch.text.len() >= FLUSH_SIZE || buffer.added >= BUFFERED_MAX / 2 {
+                self.flush_needed.notify_one();
+            }
+        }
+        self.dropped.increment(buffer.evict() as u64);
     }
 
-    /// Removes and returns all batches, so that the caller can write them.
-    pub fn take(&self) -> Vec<Batch> {
-        self.batches.lock().drain().map(|(_, batch)| batch).collect()
+    /// Removes and returns the batches, so that the caller can write them. Those that have failed before come last, and
+    /// only if `include_failed` is set.
+    pub fn take(&self, include_failed: bool) -> Vec<Batch> {
+        let buffer = &mut *self.buffer.lock();
+        let taken = buffer.batches.extract_if(|_, batch| include_failed || !batch.has_failed);
+        let mut taken: Vec<Batch> = taken.map(|(_, batch)| batch).collect();
+        buffer.size -= taken.iter().map(|batch| batch.text.len()).sum::<usize>();
+        buffer.added = 0;
+        taken.sort_by_key(|batch| batch.has_failed);
+        taken
     }
 
     /// Requeues a batch that could not be written, ahead of any lines that were recorded in the meantime.
     pub fn requeue(&self, batch: Batch) {
-        let mut batches = self.batches.lock();
+        let buffer = &mut *self.buffer.lock();
+        buffer.size += batch.text.len();
         let key = batch_key(&batch.volume, &batch.bucket);
-        let batch = match batches.remove(&key) {
+        let batch = match buffer.batches.remove(&key) {
             Some(newer) => Batch { text: [&*batch.text, &*newer.text].concat(), started_ms: batch.started_ms, ..newer },
             None => batch,
         };
-        batches.insert(key, batch);
+        buffer.batches.insert(key, Batch { has_failed: true, ..batch });
+        self.dropped.increment(buffer.evict() as u64);
+    }
+
+    /// Counts the lines of a batch that will not be written.
+    pub fn discard(&self, batch: &Batch) {
+        self.dropped.increment(batch.text.lines().count() as u64);
     }
 }
 
@@ -246,6 +307,8 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+
+    use futures::FutureExt;
 
     use super::*;
 
@@ -295,7 +358,7 @@ mod tests {
         let log = AccessLog::new();
         let destination = om::Logging { prefix: "logs/".into(), ..om::Logging::default() };
         log.record(&entry(&headers, "bucket"), &destination);
-        let batch = log.take().pop().unwrap();
+        let batch = log.take(true).pop().unwrap();
         assert_eq!(
             batch.text,
             "alice bucket [06/Nov/1994:08:49:37 +0000] 192.0.2.1 - ID GetObject a%20b \"GET /bucket/a%20b HTTP/1.1\" 404 NoSuchKey 113 - 7 7 \
@@ -311,16 +374,58 @@ mod tests {
     fn buffer_is_bounded_and_preserves_order() {
         let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
         log.record(&entry(&headers, "a"), &destination);
-        let first = log.take().pop().unwrap();
+        let first = log.take(true).pop().unwrap();
         let length = first.text.len();
         log.record(&LogEntry { request_id: "LATER", ..entry(&headers, "a") }, &destination);
         log.requeue(first);
-        let both = log.take().pop().unwrap();
+        let both = log.take(true).pop().unwrap();
         assert!(both.text.find(" ID ").unwrap() < both.text.find(" LATER ").unwrap());
         for _ in 0..2 * BUFFERED_MAX / length {
             log.record(&entry(&headers, "a"), &destination);
         }
-        let buffered: usize = log.take().iter().map(|batch| batch.text.len()).sum();
+        let buffered: usize = log.take(true).iter().map(|batch| batch.text.len()).sum();
         assert!(buffered <= BUFFERED_MAX + length);
+    }
+
+    #[test]
+    fn a_request_cannot_add_fields() {
+        let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("a b"))]);
+        let (forged, plain) = (LoggedHeaders::from_headers(&headers), LoggedHeaders::default());
+        let separators = |entry: LogEntry<'_>| {
+            let mut line = String::new();
+            entry.write(&mut line);
+            line.replace(|character| !" \"\n".contains(character), "")
+        };
+        let forged = LogEntry { key: "a\"b", user: "c \"d\n", ..entry(&forged, "bucket") };
+        assert_eq!(separators(forged), separators(entry(&plain, "bucket")));
+    }
+
+    #[test]
+    fn undeliverable_logs_neither_displace_nor_flush_other_logs() {
+        let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
+        let key = "k".repeat(8 << 10);
+        let record = |bucket: &str, lines: usize| {
+            (0..lines).for_each(|_| log.record(&LogEntry { key: &key, ..entry(&headers, bucket) }, &destination));
+        };
+        // Each of these batches is smaller than the one that must survive.
+        let broken: Vec<_> = (0..100).map(|number| format!("broken{number}")).collect();
+        broken.iter().for_each(|bucket| record(bucket, 1));
+        log.take(true).into_iter().for_each(|batch| log.requeue(batch));
+        broken.iter().for_each(|bucket| record(bucket, 30));
+        record("healthy", 100);
+        assert!(log.flush_needed.notified().now_or_never().is_none());
+        assert!(log.buffer.lock().size <= BUFFERED_MAX);
+        let lines = |batches: Vec<Batch>| Vec::from_iter(batches.iter().map(|batch| batch.text.lines().count()));
+        assert_eq!(lines(log.take(false)), [100]);
+
+        let repaired = om::Logging { bucket: "new".into(), ..om::Logging::default() };
+        log.record(&entry(&headers, &broken[0]), &repaired);
+        assert_eq!(Vec::from_iter(log.take(false).into_iter().map(|batch| batch.destination)), [repaired]);
+        assert!(log.take(true).iter().all(|batch| batch.text.ends_with('\n')));
+        assert_eq!(log.buffer.lock().size, 0);
+
+        // Many small logs together are flushed before they fill the buffer.
+        broken.iter().for_each(|bucket| record(bucket, 11));
+        assert!(log.flush_needed.notified().now_or_never().is_some());
     }
 }

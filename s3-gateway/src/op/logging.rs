@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_md5::md5;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
@@ -27,6 +29,8 @@ const ROOT: &str = "BucketLoggingStatus";
 const DELIVERY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// LIMIT: how long undeliverable log lines are retried. After that they are dropped to free the buffer for other lines.
 const BATCH_TTL: Duration = Duration::from_secs(60 * 60);
+/// LIMIT: maximum number of logs that are written concurrently. A slow target bucket occupies only one of them.
+const DELIVERIES_MAX: usize = 16;
 const DATE_SOURCES: [&str; 2] = ["EventTime", "DeliveryTime"];
 
 /// Parses a logging configuration. Returns `None` if it disables logging.
@@ -104,26 +108,28 @@ impl<B: Backend> Gateway<B> {
 
     /// Delivers buffered log lines periodically, when the buffer is full, and once more at shutdown.
     pub(crate) async fn deliver_logs(self: Arc<Self>, shutdown: CancellationToken) {
+        let mut ticks = tokio::time::interval_at(Instant::now() + DELIVERY_INTERVAL, DELIVERY_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let is_shutting_down = tokio::select! {
-                () = shutdown.cancelled() => true,
-                () = self.access_log.flush_needed.notified() => false,
-                () = tokio::time::sleep(DELIVERY_INTERVAL) => false,
+            let (is_shutting_down, include_failed) = tokio::select! {
+                () = shutdown.cancelled() => (true, true),
+                () = self.access_log.flush_needed.notified() => (false, false),
+                _ = ticks.tick() => (false, true),
             };
-            for batch in self.access_log.take() {
-                if let Err(error) = self.deliver_batch(&batch).await {
-                    let will_retry =
-                        self.env.clock.now_ms().saturating_sub(batch.started_ms) < BATCH_TTL.as_millis() as u64;
-                    tracing::warn!(%error, bucket = batch.bucket, to = batch.destination.bucket, will_retry, "failed to deliver an access log");
-                    if will_retry {
-                        self.access_log.requeue(batch);
-                    }
-                }
-            }
+            let batches = stream::iter(self.access_log.take(include_failed));
+            batches.for_each_concurrent(DELIVERIES_MAX, |batch| self.deliver_or_requeue(batch)).await;
             if is_shutting_down {
                 return;
             }
         }
+    }
+
+    async fn deliver_or_requeue(&self, batch: Batch) {
+        let Err(error) = self.deliver_batch(&batch).await else { return };
+        let will_retry = self.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
+        let (bucket, to) = (&batch.bucket, &batch.destination.bucket);
+        tracing::warn!(%error, bucket, to, will_retry, "failed to deliver an access log");
+        if will_retry { self.access_log.requeue(batch) } else { self.access_log.discard(&batch) }
     }
 
     async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
@@ -218,7 +224,7 @@ mod tests {
             headers: &headers,
         };
         gateway.access_log.record(&line, &om::Logging { bucket: "logs".into(), ..om::Logging::default() });
-        let batch = gateway.access_log.take().pop().unwrap();
+        let batch = gateway.access_log.take(true).pop().unwrap();
         gateway.deliver_batch(&batch).await.unwrap();
         let key = fixture.backend.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
         let log = fixture.send(call("GET", format!("/logs/{}", String::from_utf8_lossy(&key)))).await.ok();
