@@ -245,18 +245,23 @@ fn large_and_empty_values_round_trip(store: &dyn Store) {
 }
 
 fn snapshots_ignore_later_writes(store: &dyn Store) {
-    let [rows, queue, ..] = TABLES.map(|(table, _)| table);
+    let [rows, queue, _, resident] = TABLES.map(|(table, _)| table);
     let mut batch = Batch::new();
     batch.put(rows, "k", "old");
+    batch.put(resident, "k", "old");
     batch.put(queue, "k", "old");
     store.write(&batch).unwrap();
     let snapshot = store.snapshot();
+    assert_eq!(snapshot.get(resident, b"k").unwrap().as_deref(), Some(&b"old"[..]));
     let mut batch = Batch::new();
     batch.put(rows, "k", "new");
+    batch.put(resident, "k", "new");
     batch.delete_range(queue, "", "z");
     store.write(&batch).unwrap();
     store.flush().unwrap();
     assert_eq!(snapshot.get(rows, b"k").unwrap().as_deref(), Some(&b"old"[..]));
+    assert_eq!(snapshot.get(resident, b"k").unwrap().as_deref(), Some(&b"old"[..]));
+    assert_eq!(store.snapshot().get(resident, b"k").unwrap().as_deref(), Some(&b"new"[..]));
     assert_eq!(snapshot.scan_prefix(queue, b"", Bound::Unbounded).unwrap().count(), 1);
     assert_eq!(store.scan_prefix(queue, b"", Bound::Unbounded).unwrap().count(), 0);
 }

@@ -24,7 +24,7 @@ const CHECKPOINT_FILE: &str = "rows.mem";
 const MAGIC: &[u8; 8] = b"O3MEMKV1";
 
 struct State {
-    current: BTreeMap<Table, Arc<Map>>,
+    current: Arc<BTreeMap<Table, Arc<Map>>>,
     durable: BTreeMap<Table, Map>,
     /// The batches written since the last flush, oldest first.
     pending: Vec<Batch>,
@@ -34,7 +34,7 @@ struct State {
 impl State {
     fn new(durable: BTreeMap<Table, Map>) -> Self {
         let current = durable.iter().map(|(table, rows)| (*table, Arc::new(rows.clone()))).collect();
-        Self { current, durable, pending: Vec::new(), pending_bytes: 0 }
+        Self { current: Arc::new(current), durable, pending: Vec::new(), pending_bytes: 0 }
     }
 
     /// Applies the first `count` pending batches to the durable rows.
@@ -157,7 +157,7 @@ impl Store for MemStore {
             find_table(&state.current, op.table(), "write a batch")?;
         }
         for op in &batch.ops {
-            if let Some(rows) = state.current.get_mut(&op.table()) {
+            if let Some(rows) = Arc::make_mut(&mut state.current).get_mut(&op.table()) {
                 apply(Arc::make_mut(rows), op);
             }
             state.pending_bytes += op.size() as u64;
@@ -197,7 +197,7 @@ impl Store for MemStore {
     }
 }
 
-struct Snapshot(BTreeMap<Table, Arc<Map>>);
+struct Snapshot(Arc<BTreeMap<Table, Arc<Map>>>);
 
 impl Read for Snapshot {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {

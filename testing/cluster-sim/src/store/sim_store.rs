@@ -2,6 +2,7 @@
 //!
 //! - A flush can also start by itself, in a background thread. Closing the store flushes it.
 //! - After a flush fails, writes fail too: until there is space again, or else until the store is reopened.
+//! - Other threads may run before each read, as on a machine with several cores.
 //! - A damaged file is noticed by some later read, by a compaction, or when the store is opened.
 
 use std::io::{self, IoSlice};
@@ -9,6 +10,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::env::{DirectoryLock, Disk};
@@ -26,6 +28,9 @@ const FILES_MAX: usize = 8;
 const FLUSH_PROBABILITY: f64 = 0.005;
 /// The probability that a read reaches a damaged part of a file.
 const DETECTION_PROBABILITY: f64 = 0.02;
+/// The probability that a thread is preempted before a read.
+const PREEMPTION_PROBABILITY: f64 = 1.0 / 32.0;
+const PREEMPTION_MAX: Duration = Duration::from_millis(4);
 /// The free space that a store needs, beyond its unflushed writes, to resume after the disk was full.
 const RESUME_BYTES: u64 = 1 << 20;
 
@@ -213,7 +218,14 @@ impl Shared {
         Ok(())
     }
 
+    fn maybe_preempt(&self) {
+        if ozone_sim_os::is_running() && self.random.chance(PREEMPTION_PROBABILITY) {
+            std::thread::sleep(self.random.log_duration(Duration::from_micros(1)..=PREEMPTION_MAX));
+        }
+    }
+
     fn check_readable(&self) -> Result<()> {
+        self.maybe_preempt();
         let has_new_damage = self.device.damage_count() != self.verified_damage.load(Ordering::Relaxed);
         if has_new_damage && self.random.chance(DETECTION_PROBABILITY) {
             return self.files.try_lock().map_or(Ok(()), |files| self.verify_files(&files.manifest));
@@ -282,6 +294,24 @@ impl Read for SimStore {
     }
 }
 
+/// A snapshot whose reads can be preempted and can notice damage, like those of the store.
+struct Snapshot<'a> {
+    shared: &'a Shared,
+    rows: Box<dyn Read + 'a>,
+}
+
+impl Read for Snapshot<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
+        self.shared.check_readable()?;
+        self.rows.get(table, key)
+    }
+
+    fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
+        self.shared.check_readable()?;
+        self.rows.scan(table, start, end, direction)
+    }
+}
+
 impl Store for SimStore {
     fn write(&self, batch: &Batch) -> Result<()> {
         let shared = &self.shared;
@@ -308,7 +338,7 @@ impl Store for SimStore {
     }
 
     fn snapshot(&self) -> Box<dyn Read + '_> {
-        self.shared.rows.snapshot()
+        Box::new(Snapshot { shared: &self.shared, rows: self.shared.rows.snapshot() })
     }
 
     fn checkpoint(&self, path: &Path) -> Result<()> {
