@@ -27,8 +27,10 @@ use crate::executor::Executor;
 
 /// LIMIT: the maximum number of checkpoints of a member. Each keeps compacted files from being deleted.
 const CHECKPOINTS_MAX: usize = 4;
-/// A checkpoint is dropped if it was not used during one such interval.
-const IDLE_INTERVAL: Duration = Duration::from_secs(300);
+/// A checkpoint is dropped once it has not been used for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// At the limit, a checkpoint that has not been used for this long gives way to a new one.
+const YIELD_AFTER: Duration = Duration::from_secs(30);
 /// LIMIT: the maximum size of a chunk, in bytes.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// The disk space that a checkpoint needs in addition to the store's flush, in bytes.
@@ -42,14 +44,21 @@ pub(super) struct Exports {
     dirs: GroupDirs,
     cluster: [u8; 16],
     slots: Arc<Semaphore>,
-    open: Mutex<BTreeMap<u64, Arc<Export>>>,
+    open: Mutex<BTreeMap<u64, OpenExport>>,
+}
+
+/// A checkpoint that a backup may still use.
+struct OpenExport {
+    export: Arc<Export>,
+    /// The boot time of the last request.
+    used_at: Duration,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// A checkpoint's directory, which is removed when this is dropped.
 struct Directory {
     path: PathBuf,
     dirs: GroupDirs,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl Drop for Directory {
@@ -63,7 +72,6 @@ impl Drop for Directory {
 struct Export {
     directory: Directory,
     files: Vec<SnapshotFile>,
-    was_used: AtomicBool,
     is_released: AtomicBool,
     verdict: OnceLock<Result<()>>,
 }
@@ -105,11 +113,25 @@ impl Exports {
         Self { env: env.clone(), dirs, cluster, slots, open: Mutex::default() }
     }
 
-    fn create(&self, store: &dyn Store) -> Result<CheckpointReply> {
-        let slot = self.slots.clone().try_acquire_owned().map_err(|_| {
-            let text = format!("{CHECKPOINTS_MAX} backups are running or were interrupted in the last 10 minutes");
+    /// Takes a free slot, or else that of the checkpoint that has been idle the longest. If its backup is still
+    /// running, it fails at its next request.
+    fn take_slot(&self) -> Result<OwnedSemaphorePermit> {
+        if self.slots.available_permits() == 0 {
+            let oldest = self.open.lock().iter().map(|(id, open)| (open.used_at, *id)).min();
+            if let Some((_, id)) = oldest.filter(|(at, _)| self.env.clock.boot().saturating_sub(*at) >= YIELD_AFTER) {
+                tracing::warn!("dropping the checkpoint of an interrupted backup for a new one");
+                self.release(id);
+            }
+        }
+        self.slots.clone().try_acquire_owned().map_err(|_| {
+            let seconds = YIELD_AFTER.as_secs();
+            let text = format!("{CHECKPOINTS_MAX} backups are running or were interrupted in the last {seconds} s");
             Error::new(ErrorCode::LimitExceeded, text)
-        })?;
+        })
+    }
+
+    fn create(&self, store: &dyn Store) -> Result<CheckpointReply> {
+        let slot = self.take_slot()?;
         let (disk, root, id) = (&self.env.disk, self.dirs.path(), self.env.rng.next_u64());
         // A checkpoint flushes the store, and a store whose flush fails accepts no more writes.
         let available = disk.space(root).map_err(|error| io_error(root, &error))?.available;
@@ -117,7 +139,7 @@ impl Exports {
             let text = format!("the disk of `{}` is too full for a checkpoint", root.display());
             return Err(Error::new(ErrorCode::DiskFull, text).with_retry(RetryClass::Never));
         }
-        let directory = Directory { path: self.dirs.export(id), dirs: self.dirs.clone(), _slot: slot };
+        let directory = Directory { path: self.dirs.export(id), dirs: self.dirs.clone() };
         let path = directory.path.clone();
         store.checkpoint(&path).map_err(StopReason::from)?;
         let layout = Position::read(store).map_err(StopReason::from)?.map_or(FIRST_LAYOUT, |position| position.layout);
@@ -130,26 +152,26 @@ impl Exports {
         let export = Arc::new(Export {
             directory,
             files: files.clone(),
-            was_used: AtomicBool::new(true),
             is_released: AtomicBool::new(false),
             verdict: OnceLock::new(),
         });
         let verified = export.clone();
         let thread = std::thread::Builder::new().name("backup-verify".into());
         thread.spawn(move || verified.verify()).map_err(StopReason::Thread)?;
-        self.open.lock().insert(id, export);
+        self.open.lock().insert(id, OpenExport { export, used_at: self.env.clock.boot(), _slot: slot });
         let cluster = Bytes::copy_from_slice(&self.cluster);
         Ok(CheckpointReply { checkpoint: id, cluster, files, layout, ..CheckpointReply::default() })
     }
 
     fn get(&self, id: u64) -> Result<Arc<Export>> {
-        let export = self.open.lock().get(&id).cloned().ok_or_else(|| {
+        let mut all = self.open.lock();
+        let open = all.get_mut(&id).ok_or_else(|| {
             Error::invalid(
                 "the checkpoint no longer exists: it was idle, or its manager restarted or became unreachable",
             )
         })?;
-        export.was_used.store(true, Ordering::Relaxed);
-        Ok(export)
+        open.used_at = self.env.clock.boot();
+        Ok(open.export.clone())
     }
 
     fn read(&self, read: &ReadCheckpoint) -> Result<CheckpointReply> {
@@ -164,9 +186,9 @@ impl Exports {
     }
 
     fn release(&self, id: u64) -> CheckpointReply {
-        let export = self.open.lock().remove(&id);
-        if let Some(export) = export {
-            export.is_released.store(true, Ordering::Relaxed);
+        let open = self.open.lock().remove(&id);
+        if let Some(open) = open {
+            open.export.is_released.store(true, Ordering::Relaxed);
         }
         CheckpointReply::default()
     }
@@ -190,18 +212,16 @@ impl Export {
 
 /// Releases a checkpoint whose backup was interrupted.
 async fn release_when_idle(exports: Weak<Exports>, id: u64) {
+    let mut idle = Duration::ZERO;
     loop {
-        tokio::time::sleep(IDLE_INTERVAL).await;
+        tokio::time::sleep(IDLE_TIMEOUT - idle).await;
         let Some(exports) = exports.upgrade() else { return };
-        let was_used = exports.open.lock().get(&id).map(|export| export.was_used.swap(false, Ordering::Relaxed));
-        match was_used {
-            None => return,
-            Some(true) => {}
-            Some(false) => {
-                tracing::warn!("dropping the checkpoint of an interrupted backup");
-                drop(tokio::task::spawn_blocking(move || exports.release(id)));
-                return;
-            }
+        let Some(used_at) = exports.open.lock().get(&id).map(|open| open.used_at) else { return };
+        idle = exports.env.clock.boot().saturating_sub(used_at);
+        if idle >= IDLE_TIMEOUT {
+            tracing::warn!("dropping the checkpoint of an interrupted backup");
+            drop(tokio::task::spawn_blocking(move || exports.release(id)));
+            return;
         }
     }
 }
@@ -218,6 +238,7 @@ async fn blocking(work: impl FnOnce() -> Result<CheckpointReply> + Send + 'stati
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::ManualClock;
     use ozone_kvstore::rocks::{RocksOptions, RocksStore};
 
     use super::super::GROUP_TABLES;
@@ -225,12 +246,29 @@ mod tests {
 
     #[test]
     fn checkpoints_are_limited_and_leave_no_files() {
-        let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let (root, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::default()));
+        let env = Env { clock: clock.clone(), ..Env::system() };
         let dirs = GroupDirs::new(env.disk.clone(), root.path().to_owned());
         drop(dirs.prepare().unwrap());
         let store = RocksStore::open(&root.path().join("store"), &GROUP_TABLES, &RocksOptions::default()).unwrap();
         let exports = Exports::new(&env, dirs.clone(), [7; 16]);
+        // The verifying threads hold the other references.
+        let await_verification = || {
+            while exports.open.lock().values().any(|open| Arc::strong_count(&open.export) > 1) {
+                std::thread::yield_now();
+            }
+        };
         let created: Vec<_> = (0..CHECKPOINTS_MAX).map(|_| exports.create(&store).unwrap()).collect();
+        clock.advance(YIELD_AFTER.as_millis() as u64 - 1);
+        assert_eq!(exports.create(&store).unwrap_err().code, ErrorCode::LimitExceeded);
+
+        // Only the last backup was interrupted, so only its checkpoint gives way.
+        let (interrupted, running) = created.split_last().unwrap();
+        assert!(running.iter().all(|reply| exports.get(reply.checkpoint).is_ok()));
+        await_verification();
+        clock.advance(1);
+        exports.create(&store).unwrap();
+        assert!(exports.get(interrupted.checkpoint).is_err());
         assert_eq!(exports.create(&store).unwrap_err().code, ErrorCode::LimitExceeded);
 
         let CheckpointReply { checkpoint, files, .. } = created[0].clone();
@@ -239,10 +277,7 @@ mod tests {
         assert!(read(current, 0).unwrap().data.starts_with(b"MANIFEST-"));
         assert!(read(current, files[current].size).is_err() && read(files.len(), 0).is_err());
 
-        // The verifying threads hold the other references.
-        while exports.open.lock().values().any(|export| Arc::strong_count(export) > 1) {
-            std::thread::yield_now();
-        }
+        await_verification();
         assert!(matches!(exports.get(checkpoint).unwrap().verdict.get(), Some(Ok(()))));
         exports.release(checkpoint);
         assert!(read(current, 0).is_err());
