@@ -46,7 +46,7 @@ pub(crate) fn complete_since(env: &Env, data: &Path, volumes: &[VolumeReport], i
     if encode(since) == found {
         return Ok(Some(since));
     }
-    env.disk.write_atomic(&path, encode(since).as_bytes()).map_err(failed)?;
+    state_file::write(&*env.disk, &path, encode(since).as_bytes()).map_err(failed)?;
     Ok(Some(since))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn complete_since(env: &Env, data: &Path, volumes: &[VolumeReport], i
 /// # Errors
 /// Fails if the file cannot be written.
 pub(crate) fn reset(env: &Env, data: &Path) -> Result<()> {
-    let written = env.disk.write_atomic(&data.join(FILE), format!("{HEADER}\n").as_bytes());
+    let written = state_file::write(&*env.disk, &data.join(FILE), format!("{HEADER}\n").as_bytes());
     written.map_err(|error| Error::invalid(format!("datanode directory `{}`: {error}", data.display())))
 }
 
@@ -83,7 +83,9 @@ mod tests {
             media: None,
             capacity_bytes: 1,
             used_bytes: 0,
+            dead_bytes: 0,
             available_bytes: 1,
+            repack_bytes: 1,
             failed: failed.map(str::to_owned),
             scan: Default::default(),
             compaction_lag: Default::default(),

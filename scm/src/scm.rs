@@ -16,6 +16,8 @@ use crate::execute::adopter::Adoptions;
 use crate::execute::delete_tracker::DeleteTracker;
 use crate::execute::disk_commands::DiskCommands;
 use crate::execute::health_check::HealthReport;
+use crate::execute::live_blocks::Responses;
+use crate::execute::packer::AcceptedLoss;
 use crate::execute::queue::Queues;
 use crate::handover::OmContact;
 use crate::leadership::LeaderTerm;
@@ -80,6 +82,9 @@ pub(crate) struct Scm {
     pub deletes: Mutex<DeleteTracker>,
     /// The original container of each packed container that this leader is having written.
     pub packing_origins: Mutex<BTreeMap<ContainerId, ContainerId>>,
+    /// The packed containers whose loss an admin has accepted, until they are repacked.
+    pub accepted_losses: Mutex<BTreeMap<ContainerId, AcceptedLoss>>,
+    pub live_blocks: Responses,
     pub queues: Queues,
     pub disk_commands: DiskCommands,
     /// The most recently loaded topology. Lock it before `observed`.
@@ -165,6 +170,8 @@ impl Scm {
             full_reports: Semaphore::new(1),
             deletes: Mutex::default(),
             packing_origins: Mutex::default(),
+            accepted_losses: Mutex::default(),
+            live_blocks: Responses::default(),
             queues: Queues::default(),
             disk_commands: DiskCommands::default(),
             topology: Mutex::default(),
@@ -343,11 +350,13 @@ impl Scm {
 #[cfg(test)]
 mod tests {
     use ozone_common::env::{Clock, ManualClock};
+    use ozone_common::peer::PROOF_SKEW_MAX_MS;
     use ozone_kvstore::Batch;
+    use ozone_proto::scm::v1::NodeReport;
 
     use super::*;
     use crate::log_test::LocalLog;
-    use crate::test_support::{config, secret};
+    use crate::test_support::{config, empty_report, secret};
 
     #[test]
     fn safe_mode_has_a_reason_until_it_ends() {
@@ -368,6 +377,22 @@ mod tests {
         assert_eq!(scm.safe_mode_reasons(), ["all rules are satisfied; waiting for the next check"]);
         scm.update_safe_mode();
         assert!(scm.safe_mode_reasons().is_empty());
+    }
+
+    #[test]
+    fn datanode_is_suspect_while_its_clock_is_far_ahead() {
+        let (clock, wakeups) = (Arc::new(ManualClock::at(1_800_000_000_000)), Arc::new(Wakeups::default()));
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let env = Env { clock: clock.clone(), ..Env::system() };
+        let scm = Scm::new(config(), secret().cluster, env, log, wakeups).unwrap();
+        let (id, limit_ms) = (DatanodeId::from_bytes([1; 16]), PROOF_SKEW_MAX_MS as i64);
+        let stream = scm.observed.lock().nodes.register(id, [1; 16], clock.boot());
+        for (error_ms, is_suspect) in [(limit_ms, false), (limit_ms + 1, true), (0, false), (-100 * limit_ms, false)] {
+            clock.advance(60_000);
+            let report = NodeReport { clock_ms: scm.now_ms().saturating_add_signed(error_ms), ..empty_report() };
+            assert!(scm.process_report(id, stream, report));
+            assert_eq!(scm.candidates(&[]).unwrap()[0].suspect, is_suspect, "{error_ms}");
+        }
     }
 
     #[test]

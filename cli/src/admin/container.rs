@@ -43,7 +43,8 @@ pub enum Command {
     },
     /// Accept the permanent loss of a container's missing blocks, and stop reporting them
     ///
-    /// If the container has no blocks left, the SCM deletes it, including any replicas that come back later.
+    /// If the container has no blocks left, the SCM deletes it, including any replicas that come back later. The
+    /// remaining blocks of a packed container are moved to a new one.
     AcceptLoss {
         /// Confirm that the missing blocks cannot be recovered
         #[arg(long, required = true)]
@@ -167,9 +168,15 @@ impl Command {
             }
             Self::AcceptLoss { containers, .. } => {
                 let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
-                connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
-                for id in containers {
-                    output.line(format_args!("loss accepted: container {id} now counts as complete"))?;
+                let list = connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
+                for info in list.containers {
+                    let outcome = match info.packed.is_some() || info.replication.starts_with("EC-PACKED") {
+                        true => {
+                            "is being replaced by its remaining blocks; repeat this if the SCM leader changes first"
+                        }
+                        false => "now counts as complete",
+                    };
+                    output.line(format_args!("loss accepted: container {} {outcome}", info.id))?;
                 }
                 Ok(())
             }

@@ -18,6 +18,8 @@ const PAGE_SIZE: u32 = 256;
 pub struct Candidates {
     /// Closed containers of which no datanode reports a block.
     without_blocks: Vec<u64>,
+    /// Packed containers of which no datanode reports a block, each with the original container that keys name.
+    packed: Vec<(u64, u64)>,
     /// Containers that the SCM could not adopt after it lost their records.
     without_record: Vec<u64>,
 }
@@ -28,18 +30,23 @@ impl Candidates {
     /// # Errors
     /// The SCM's error.
     pub async fn list(scm: &Scm, context: impl Fn() -> CallContext) -> Result<Self, Error> {
-        // Keys refer to the original container, so a check does not show whether a packed one is needed.
-        let is_candidate = |info: &&ContainerInfo| {
-            !info.replication.starts_with("EC-PACKED") && info.replicas.iter().all(|replica| replica.blocks == 0)
-        };
+        let is_empty = |info: &ContainerInfo| info.state == "CLOSED" && info.replicas.iter().all(|it| it.blocks == 0);
         let without_record = scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable;
-        let (mut without_blocks, mut after) = (Vec::new(), 0);
+        let (mut without_blocks, mut packed, mut after) = (Vec::new(), Vec::new(), 0);
         loop {
-            let request = ListContainers { after, limit: PAGE_SIZE, state: "CLOSED".into(), ..Default::default() };
+            let request = ListContainers { after, limit: PAGE_SIZE, ..Default::default() };
             let page = scm.list_containers(&context(), request).await?;
-            without_blocks.extend(page.containers.iter().filter(is_candidate).map(|info| info.id));
+            for info in &page.containers {
+                match info.packed.as_deref() {
+                    Some(stored_in) if is_empty(stored_in) => packed.push((stored_in.id, info.id)),
+                    None if is_empty(info) && !info.replication.starts_with("EC-PACKED") => {
+                        without_blocks.push(info.id)
+                    }
+                    _ => {}
+                }
+            }
             if !page.truncated {
-                return Ok(Self { without_blocks, without_record });
+                return Ok(Self { without_blocks, packed, without_record });
             }
             after = page.last_seen;
         }
@@ -47,18 +54,20 @@ impl Candidates {
 
     /// Returns whether there is no candidate.
     pub const fn is_empty(&self) -> bool {
-        self.without_blocks.is_empty() && self.without_record.is_empty()
+        self.without_blocks.is_empty() && self.packed.is_empty() && self.without_record.is_empty()
     }
 
     /// Returns the IDs of all candidates.
     pub fn ids(&self) -> Vec<u64> {
-        [&self.without_blocks[..], &self.without_record].concat()
+        let packed = self.packed.iter().map(|(id, _)| id);
+        self.without_blocks.iter().chain(packed).chain(&self.without_record).copied().collect()
     }
 
-    /// Returns the request that starts the check. Containers without a record may hold the data of keys that the OM has
-    /// lost, so the OM then refuses while it is behind or holds the blocks of a restore.
+    /// Returns the request that starts the check. Containers without a record, and later packings of a packed one, may
+    /// hold the data of keys that the OM has lost, so the OM then refuses while it is behind or holds a restore.
     pub fn check_request(&self) -> StartFsck {
-        StartFsck { precedes_deletion: !self.without_record.is_empty(), ..StartFsck::default() }
+        let precedes_deletion = !self.without_record.is_empty() || !self.packed.is_empty();
+        StartFsck { precedes_deletion, ..StartFsck::default() }
     }
 
     /// Returns the candidates that no key needs, according to the check that [`Self::check_request`] started.
@@ -84,7 +93,9 @@ impl Candidates {
         if totals.lost_blocks + totals.unavailable_blocks + totals.suspect_blocks == 0 {
             ids.extend(self.without_record);
         }
-        ids.retain(|id| checked.containers.iter().all(|found| found.container != *id));
+        let has_findings = |id: u64| checked.containers.iter().any(|found| found.container == id);
+        ids.retain(|id| !has_findings(*id));
+        ids.extend(self.packed.iter().filter(|(_, original)| !has_findings(*original)).map(|(id, _)| id));
         Ok(ids)
     }
 }
@@ -109,7 +120,7 @@ mod tests {
     use super::*;
 
     fn candidates() -> Candidates {
-        Candidates { without_blocks: vec![1, 2, 3], without_record: vec![4] }
+        Candidates { without_blocks: vec![1, 2, 3], packed: Vec::new(), without_record: vec![4] }
     }
 
     #[test]
@@ -126,6 +137,18 @@ mod tests {
         };
         assert_eq!(candidates().unneeded(&check(1, 0)).unwrap(), [1, 3]);
         assert!(candidates().unneeded(&check(2, 0)).is_err() && candidates().unneeded(&check(1, 1)).is_err());
+    }
+
+    #[test]
+    fn packed_container_is_needed_if_its_original_has_findings() {
+        let candidates = Candidates { packed: vec![(11, 1), (12, 2)], ..Candidates::default() };
+        let checked = FsckStatus {
+            totals: Some(FsckTotals { containers_with_findings: 1, lost_blocks: 1, ..FsckTotals::default() }),
+            containers: vec![FsckContainer { container: 2, lost_blocks: 1, ..FsckContainer::default() }],
+            ..FsckStatus::default()
+        };
+        assert!(candidates.check_request().precedes_deletion && candidates.ids() == [11, 12]);
+        assert_eq!(candidates.unneeded(&checked).unwrap(), [11]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::replica_state::{Phase, Replica};
 use crate::segment::read::RecordReader;
 use crate::segment::verify::{Verifier, VerifyDepth};
 use crate::store::CorruptBlock;
+use crate::store::shard::update_headroom;
 use crate::volume::DiskVolume;
 use crate::volume::pressure::Pressure;
 use crate::volume::tasks::PendingTasks;
@@ -28,6 +29,8 @@ use crate::volume::tasks::PendingTasks;
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval between checks that the disk is still mounted.
 const PRESENCE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between updates of the space that is kept for repacking.
+const HEADROOM_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between checks of free space and of closing replicas.
 const TICK: Duration = Duration::from_secs(1);
 /// Delay before retrying work that failed because the disk was full.
@@ -58,6 +61,8 @@ pub(crate) struct MaintenanceWorker {
     probed_at: Duration,
     /// The time of the last check that the disk is still mounted.
     present_at: Duration,
+    /// The time at which the headroom is next updated.
+    headroom_due: Duration,
 }
 
 /// Returns whether a short deadline is still ahead. One that is more than an hour ahead came from a wrong clock.
@@ -85,6 +90,7 @@ impl MaintenanceWorker {
             discarded,
             probed_at,
             present_at: probed_at,
+            headroom_due: Duration::ZERO,
         }
     }
 
@@ -162,6 +168,10 @@ impl MaintenanceWorker {
         // This also covers corruption that only a read has encountered.
         if volume.index.is_corrupt() {
             return Err(volume.error("the block index is corrupt; `ozone admin datanode disk enable` rebuilds it"));
+        }
+        if now >= self.headroom_due {
+            self.headroom_due = now + HEADROOM_INTERVAL;
+            update_headroom(&self.shared, volume);
         }
         volume.refresh_space(now).map_err(|error| volume.error(format_args!("failed to query free space: {error}")))?;
         if now.saturating_sub(self.probed_at) >= PROBE_INTERVAL {

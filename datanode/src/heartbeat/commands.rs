@@ -10,8 +10,8 @@ use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{
-    CloseContainer, DeleteBlocks, DeleteReplica, DiskCommand, DiskResult, Marks, NodeMarks, PackContainer,
-    ReplicaDescription, ReplicaLabel, ReplicateContainer,
+    CloseContainer, CountLiveBlocks, DeleteBlocks, DeleteReplica, DiskCommand, DiskResult, Marks, NodeMarks,
+    PackContainer, ReplicaDescription, ReplicaLabel, ReplicateContainer,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -40,6 +40,8 @@ pub(crate) struct CommandExecutor {
     /// leader resends those of the old one. The key includes the containers, because the SCM can resend a transaction
     /// with more containers if this datanode has received another replica in the meantime.
     running_deletes: Mutex<BTreeMap<(u64, Vec<u64>), Vec<Arc<Subscriber>>>>,
+    /// Held while the term or the marks are written, so that a data directory that hangs blocks only one thread.
+    storing: tokio::sync::Mutex<()>,
     /// Held while labels are written.
     labeling: Mutex<()>,
     replicator: Arc<Replicator>,
@@ -69,6 +71,7 @@ impl CommandExecutor {
             clock,
             permits,
             running_deletes: Mutex::default(),
+            storing: tokio::sync::Mutex::default(),
             labeling: Mutex::default(),
             replicator,
             tasks,
@@ -97,8 +100,8 @@ impl CommandExecutor {
     /// Stores the managers' latest marks.
     pub fn store_marks(self: &Arc<Self>, term: u64, marks: Marks, permit: OwnedSemaphorePermit) {
         let executor = self.clone();
-        self.tasks.spawn_blocking(move || {
-            if let Err(error) = executor.marks.update(marks, term, &executor.term) {
+        self.tasks.spawn(async move {
+            if let Err(error) = executor.store_state(move |it| it.marks.update(marks, term, &it.term)).await {
                 executor.record_failure("store marks", Subject::Term(term), &error);
             }
             drop(permit);
@@ -182,6 +185,18 @@ impl CommandExecutor {
             };
             if let Err(error) = pack.await {
                 executor.record_failure("pack", Subject::Container(command.container), &error);
+            }
+        });
+    }
+
+    /// Counts the live blocks of a packed container, and responds on `subscriber`'s stream. Needs no permit, because
+    /// the replicator has its own limits.
+    pub fn count_live_blocks(self: &Arc<Self>, command: CountLiveBlocks, subscriber: Arc<Subscriber>) {
+        let executor = self.clone();
+        self.tasks.spawn(async move {
+            match executor.replicator.count_live_blocks(&command).await {
+                Ok(counted) => subscriber.add_live_blocks(counted),
+                Err(error) => executor.record_failure("count blocks", Subject::Container(command.container), &error),
             }
         });
     }
@@ -301,9 +316,14 @@ impl CommandExecutor {
             return Ok(());
         }
         // Accepting a new term writes to the disk.
-        let executor = self.clone();
-        let admitted = tokio::task::spawn_blocking(move || executor.term.admit(term)).await;
-        admitted.map_err(|error| Error::internal(format!("failed to check a command's term: {error}")))?
+        self.store_state(move |executor| executor.term.admit(term)).await
+    }
+
+    /// Runs `write`, which blocks on the data directory.
+    async fn store_state(self: &Arc<Self>, write: impl FnOnce(&Self) -> Result<()> + Send + 'static) -> Result<()> {
+        let (_storing, executor) = (self.storing.lock().await, self.clone());
+        let written = tokio::task::spawn_blocking(move || write(&executor)).await;
+        written.map_err(|error| Error::internal(format!("failed to update a state file: {error}")))?
     }
 
     fn record_failure(&self, command: &'static str, subject: Subject, error: &Error) {

@@ -124,6 +124,7 @@ impl Subscription {
         drop(state);
         let (corrupt, delete_acks) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.delete_acks));
         let descriptions = std::mem::take(&mut pending.descriptions);
+        let live_blocks = std::mem::take(&mut pending.live_blocks);
         pending.volumes_changed = false;
         // ORDER: the SCM acts on a result, so it must first have the changes that the command caused.
         let mut disk_results = Vec::new();
@@ -138,10 +139,13 @@ impl Subscription {
             capacity: volume.capacity_bytes,
             used: volume.used_bytes,
             available: volume.available_bytes,
+            repack_space: volume.repack_bytes,
             failed: volume.failed.is_some(),
             media: Media::from(volume.media) as i32,
             path: volume.path.display().to_string(),
             scan_behind: volume.failed.is_none() && volume.scan.is_behind,
+            dead_bytes: volume.dead_bytes,
+            failure: volume.failed.unwrap_or_default(),
         });
         NodeReport {
             volumes: volumes.collect(),
@@ -154,6 +158,7 @@ impl Subscription {
             copying: self.hub.replicator.in_progress().into_iter().map(ContainerId::get).collect(),
             packed: self.hub.replicator.packed().into_iter().map(ContainerId::get).collect(),
             descriptions,
+            live_blocks,
             ..replicas
         }
     }
@@ -178,6 +183,12 @@ impl Subscriber {
     /// Queues the description of a replica that the SCM requested.
     pub fn add_description(&self, description: wire::ReplicaDescription) {
         self.pending.lock().descriptions.push(description);
+        self.changed.notify_one();
+    }
+
+    /// Queues a count of live blocks that the SCM requested.
+    pub fn add_live_blocks(&self, counted: wire::LiveBlocks) {
+        self.pending.lock().live_blocks.push(counted);
         self.changed.notify_one();
     }
 

@@ -23,6 +23,7 @@ pub(super) struct PendingReport {
     pub corrupt: BTreeMap<BlockId, String>,
     pub delete_acks: BTreeSet<u64>,
     pub descriptions: Vec<wire::ReplicaDescription>,
+    pub live_blocks: Vec<wire::LiveBlocks>,
     pub volumes_changed: bool,
     pub disk_results: Vec<wire::DiskResult>,
     /// During a full report, the last container ID that was sent, or 0 at the start.
@@ -46,6 +47,7 @@ impl PendingReport {
             && self.corrupt.is_empty()
             && self.delete_acks.is_empty()
             && self.descriptions.is_empty()
+            && self.live_blocks.is_empty()
             && !self.volumes_changed
             && self.disk_results.is_empty()
     }

@@ -201,7 +201,7 @@ impl Reporter {
         let mut send = |report: NodeReport, slot: mpsc::Permit<'_, NodeReport>| {
             sequence += 1;
             self.metrics.reports.increment(1);
-            slot.send(NodeReport { sequence, ..report });
+            slot.send(NodeReport { sequence, clock_ms: self.env.clock.now_ms(), ..report });
         };
         let mut next_heartbeat = Instant::now() + heartbeat;
         let (mut marks, mut has_new_marks) = (self.executor.watch_marks(), false);
@@ -236,6 +236,9 @@ impl Reporter {
                         }
                         Some(Command::Replicate(replicate)) => self.executor.replicate(term, replicate),
                         Some(Command::Pack(pack)) => self.executor.pack(term, pack),
+                        Some(Command::CountLiveBlocks(count)) => {
+                            self.executor.count_live_blocks(count, subscription.subscriber.clone());
+                        }
                         Some(Command::DeleteReplica(delete)) => self.executor.remove(term, delete, permit),
                         Some(Command::Marks(marks)) => self.executor.store_marks(term, marks, permit),
                         Some(Command::Label(command)) => self.executor.label(command.labels, permit),

@@ -15,7 +15,7 @@ use crate::format::record::{Header, Kind, SEGMENT_HEADER_BYTES};
 use crate::format::row::{CountsRow, SegmentRow, container_key_ranges, id_hash};
 use crate::index::digest::compute_digest;
 use crate::index::index_error;
-use crate::replica_state::{Phase, Replica, Segment};
+use crate::replica_state::{FileSpace, Phase, Replica, Segment};
 use crate::segment::scan::{ExpectedSegment, ScanResult, is_ended, scan};
 use crate::segment::{rewrite_in_place, write_end};
 use crate::volume::DiskVolume;
@@ -42,7 +42,8 @@ pub(super) fn open_replica(
     now_ms: u64,
 ) -> Result<Arc<Replica>, Error> {
     let replica = Arc::new(Replica::new(id, volume.number, dir, manifest.epoch, manifest.members()));
-    replica.state.lock().label = label::state(label::load(&*volume.disk, &replica.dir, id).as_ref());
+    let label = label::load(&*volume.disk, &replica.dir, id);
+    replica.state.lock().set_label(label.as_ref());
     let mut recovery = Recovery {
         volume,
         replica: &replica,
@@ -60,6 +61,7 @@ pub(super) fn open_replica(
         }
     }
     recovery.check_missing()?;
+    volume.account(&replica);
     let manifest = recovery.manifest;
     let unhealthy = manifest.corruption();
     {
@@ -174,7 +176,7 @@ impl Recovery<'_> {
             for number in self.files.keys().chain(rows.keys()) {
                 let paged = self.files.get(number).copied().unwrap_or(false);
                 let row = rows.get(number).copied().unwrap_or_default();
-                totals.segments.insert(*number, Segment { paged, active: false, row });
+                totals.segments.insert(*number, Segment { paged, active: false, row, file: FileSpace::default() });
                 totals.next_segment = totals.next_segment.max(number + 1);
             }
         }
@@ -230,6 +232,10 @@ impl Recovery<'_> {
         let io_error = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
         let path = replica.segment_path(number, paged);
         let file = volume.disk.open(&path, false).map_err(|error| io_error("open a segment", error))?;
+        let measure = || {
+            let space = FileSpace::measure(&*file).map_err(|error| io_error("get the size of a segment", error));
+            space.map(|space| volume.update_segment(replica, number, |segment| segment.file = space))
+        };
         let expected = ExpectedSegment { container: replica.id, segment: number, paged };
         let dropped = self.deferred.dropped_blocks();
         let is_dead = |block| Ok(dropped.contains(block) || volume.index.is_deleted(block).map_err(ScanError)?);
@@ -239,7 +245,7 @@ impl Recovery<'_> {
         if scanned.is_unreadable {
             // Leave the segment unchanged, and keep the rest of the volume in use.
             self.corruptions.extend(scanned.corruptions);
-            volume.add_used(file.allocated().map_err(|error| io_error("get the size of a segment", error))?);
+            measure()?;
             self.apply_or_defer(scanned.records)?;
             return Ok(Some(scanned.valid_end.max(row.applied)));
         }
@@ -259,7 +265,7 @@ impl Recovery<'_> {
             return Ok(Some(0));
         }
         let end = self.end_segment(&*file, expected, &scanned, row)?;
-        volume.add_used(file.allocated().map_err(|error| io_error("get the size of a segment", error))?);
+        measure()?;
         self.corruptions.extend(scanned.corruptions);
         if !scanned.records.is_empty() {
             tracing::info!(

@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     /// The load to which replication, drains and the disk balancer yield.
     pub client_load: Arc<ClientLoad>,
     pub slots: RwLock<Vec<VolumeSlot>>,
-    /// The threads that close released volumes, each with the volume's directory.
+    /// The threads that close released volumes or failed to open one, each with the volume's directory.
     pub(super) closing: Mutex<Vec<(PathBuf, JoinHandle<()>)>>,
     pub changes: ChangeLog,
     pub sync_seconds: Histogram,
@@ -121,16 +121,27 @@ impl Shared {
         self.volumes().any(|volume| volume.removed.contains(container))
     }
 
-    /// Returns the replica for a write, creating it like [`Shared::get_or_create`] if that is safe.
+    /// Returns the replica for a write, creating it like [`Shared::create_replica`] if that is safe.
     ///
     /// # Errors
     /// `ContainerNotOpen` if the replica was removed, may be on an offline volume, or is being imported. Otherwise, the
-    /// same as [`Shared::get_or_create`].
+    /// same as [`Shared::create_replica`].
     pub(crate) fn replica_for_write(
         &self,
         id: ContainerId,
         epoch: u32,
         new: NewReplica<'_>,
+    ) -> Result<Arc<Replica>, Error> {
+        self.replica_for_write_on(id, epoch, new, || self.candidate_volumes(id))
+    }
+
+    /// Works like [`Shared::replica_for_write`], but creates the replica on one of the `candidates`.
+    pub(crate) fn replica_for_write_on(
+        &self,
+        id: ContainerId,
+        epoch: u32,
+        new: NewReplica<'_>,
+        candidates: impl FnOnce() -> Vec<Arc<DiskVolume>>,
     ) -> Result<Arc<Replica>, Error> {
         let replica = match self.get(id) {
             Some(replica) => replica,
@@ -143,7 +154,7 @@ impl Shared {
                 let text = format!("container {id} may be on a disk volume that could not be opened");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
-            None => self.get_or_create(id, epoch, new)?,
+            None => self.create_replica(id, epoch, new, candidates())?,
         };
         // Only client writes list members; replication does not.
         if !new.members.is_empty() {
@@ -160,9 +171,12 @@ impl Shared {
         Ok(replica)
     }
 
-    /// Removes a replica from the registry.
-    pub(crate) fn unregister(&self, container: ContainerId) {
-        self.replicas.write().remove(&container);
+    /// Removes a replica from the registry. After a hang of its disk, its container may have another, which stays.
+    pub(crate) fn unregister(&self, replica: &Arc<Replica>) {
+        let mut replicas = self.replicas.write();
+        if replicas.get(&replica.id).is_some_and(|current| Arc::ptr_eq(current, replica)) {
+            replicas.remove(&replica.id);
+        }
     }
 
     /// Registers a replica, replacing any previous replica of its container.
@@ -210,22 +224,8 @@ impl Shared {
         self.has_unopened_volume() && self.clock.boot().saturating_sub(self.started) < MISSING_VOLUME_GRACE
     }
 
-    /// Returns a container's replica, creating it in memory if needed. Its first record creates it on disk.
-    ///
-    /// # Errors
-    /// `DiskFull` if no healthy volume has free space, `VolumeFailed` if all volumes have failed, and `InvalidArgument`
-    /// if a member ID is invalid.
-    pub(crate) fn get_or_create(
-        &self,
-        id: ContainerId,
-        epoch: u32,
-        new: NewReplica<'_>,
-    ) -> Result<Arc<Replica>, Error> {
-        self.get(id).map_or_else(|| self.create_replica(id, epoch, new, self.candidate_volumes(id)), Ok)
-    }
-
-    /// Works like [`Shared::get_or_create`] for a replica that will only receive deletes or be closed. Such a replica
-    /// may use the reserved space, so full volumes qualify.
+    /// Returns a container's replica, creating it in memory if it will only receive deletes or be closed. Such a
+    /// replica may use the reserved space, so full volumes qualify.
     ///
     /// # Errors
     /// `VolumeFailed` if all volumes have failed, and `InvalidArgument` if a member ID is invalid.
@@ -251,10 +251,11 @@ impl Shared {
     }
 
     /// Creates a replica in memory on the best of the `candidates`, or returns the existing replica if there is one by
-    /// now.
+    /// now. Its first record creates it on disk.
     ///
     /// # Errors
-    /// The same as [`Shared::get_or_create`].
+    /// `DiskFull` if there is no candidate, `VolumeFailed` if all volumes have failed, and `InvalidArgument` if a
+    /// member ID is invalid.
     pub(crate) fn create_replica(
         &self,
         id: ContainerId,

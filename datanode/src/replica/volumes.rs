@@ -1,7 +1,7 @@
 //! The disk volumes of the store, which can fail, return, be added and be retired while the datanode runs.
 //!
 //! ```text
-//!  InUse ── fails ──▶ InUse, failed ── released ──▶ Failed ── enabled, replaced or removed ──▶ Retired
+//!  InUse ── fails ──▶ InUse, failed ── released ──▶ Failed ── reopened, replaced or removed ─▶ Retired
 //!    └──────────────── drained ─────────────────────────────────────────────────────────────────▲
 //! ```
 //! A volume's number is the index of its slot. Each opening of a disk gets a new slot, so a replica from an earlier
@@ -12,6 +12,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ozone_common::id::{ContainerId, DiskVolumeId};
@@ -24,7 +25,7 @@ use crate::disk_error::is_transient;
 use crate::replica_state::Replica;
 use crate::throttle;
 use crate::types::{ScanStatus, VolumeReport};
-use crate::volume::DiskVolume;
+use crate::volume::{DiskVolume, IoTracker};
 
 /// Interval between checks for whether a released volume is still referenced.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,6 +42,8 @@ pub(crate) enum VolumeSlot {
         report: VolumeReport,
         /// Whether the volume may have replicas that this process has never seen.
         has_unknown_replicas: bool,
+        /// Has the outcome of the volume's last accesses.
+        io_tracker: Arc<IoTracker>,
     },
     /// The volume was opened again in another slot, or it is no longer a volume of this datanode.
     Retired { path: PathBuf },
@@ -48,19 +51,21 @@ pub(crate) enum VolumeSlot {
 
 impl VolumeSlot {
     /// Returns the slot of a volume that could not be opened.
-    pub(crate) fn unopened(path: PathBuf, reason: String) -> Self {
+    pub(crate) fn unopened(path: PathBuf, reason: String, io_tracker: Arc<IoTracker>) -> Self {
         let report = VolumeReport {
             id: DiskVolumeId::from_bytes([0; 16]),
             path,
             media: None,
             capacity_bytes: 0,
             used_bytes: 0,
+            dead_bytes: 0,
             available_bytes: 0,
+            repack_bytes: 0,
             failed: Some(reason),
             scan: ScanStatus::default(),
             compaction_lag: Duration::ZERO,
         };
-        Self::Failed { report, has_unknown_replicas: true }
+        Self::Failed { report, has_unknown_replicas: true, io_tracker }
     }
 
     fn volume(&self) -> Option<Arc<DiskVolume>> {
@@ -73,7 +78,14 @@ impl VolumeSlot {
     fn report(&self) -> Option<VolumeReport> {
         match self {
             Self::InUse(volume) => Some(volume.report()),
-            Self::Failed { report, .. } => Some(report.clone()),
+            Self::Failed { report, io_tracker, .. } => {
+                let explain = |reason: &String| match (io_tracker.is_interrupted(), io_tracker.error()) {
+                    (false, _) => reason.clone(),
+                    (true, None) => format!("{reason}; it returns by itself once the disk is available"),
+                    (true, Some(error)) => format!("{reason}; it stays out of use after an error: {error}"),
+                };
+                Some(VolumeReport { failed: report.failed.as_ref().map(explain), ..report.clone() })
+            }
             Self::Retired { .. } => None,
         }
     }
@@ -132,6 +144,17 @@ impl Shared {
         self.slots.read().iter().enumerate().filter_map(|(number, slot)| Some((number, slot.report()?))).collect()
     }
 
+    /// Returns the numbers and directories of the failed volumes that may return by themselves.
+    pub(crate) fn interrupted_volumes(&self) -> Vec<(usize, PathBuf)> {
+        let interrupted = |(number, slot): (usize, &VolumeSlot)| match slot {
+            VolumeSlot::Failed { report, io_tracker, .. } if io_tracker.may_return() => {
+                Some((number, report.path.clone()))
+            }
+            _ => None,
+        };
+        self.slots.read().iter().enumerate().filter_map(interrupted).collect()
+    }
+
     /// Unregisters the replicas of a volume that was taken out of use. They may later be replicated to other volumes.
     pub(crate) fn handle_volume_failure(&self, number: usize) {
         let mut replicas = self.replicas.write();
@@ -172,8 +195,10 @@ impl Shared {
     /// milliseconds by another node's clock.
     pub(crate) fn has_all_volumes_since(&self, then_ms: u64) -> bool {
         // ORDER: read the time last, because it is reset before a failed volume is retired.
-        self.has_all_volumes()
-            && self.all_volumes_since_ms.load(Ordering::SeqCst).saturating_add(CLOCK_SKEW_MS) <= then_ms
+        let (has_all, since_ms) = (self.has_all_volumes(), self.all_volumes_since_ms.load(Ordering::SeqCst));
+        // A time in the future comes from a wrong clock, and the true one may precede the loss of a volume.
+        let is_future = then_ms > self.clock.now_ms().saturating_add(CLOCK_SKEW_MS);
+        has_all && since_ms.saturating_add(CLOCK_SKEW_MS) <= then_ms && (since_ms == 0 || !is_future)
     }
 
     pub(super) fn has_all_volumes(&self) -> bool {
@@ -192,7 +217,8 @@ impl Shared {
     /// Closes the files of all failed volumes, so that their disks can be unmounted or opened again.
     pub(crate) fn release_failed_volumes(&self) {
         for volume in self.volumes().filter(|volume| volume.failure().is_some()) {
-            self.release(volume.number, VolumeSlot::Failed { report: volume.report(), has_unknown_replicas: false });
+            let (report, io_tracker) = (volume.report(), volume.io_tracker.clone());
+            self.release(volume.number, VolumeSlot::Failed { report, has_unknown_replicas: false, io_tracker });
         }
     }
 
@@ -229,6 +255,14 @@ impl Shared {
         }
     }
 
+    /// Counts `path` as not closed until `thread`, which failed to open it, has ended. After a timeout, that thread can
+    /// still write to the disk.
+    pub(crate) fn track_failed_open(&self, path: PathBuf, thread: JoinHandle<()>) {
+        let mut closing = self.closing.lock();
+        closing.retain(|(_, thread)| !thread.is_finished());
+        closing.push((path, thread));
+    }
+
     /// Waits for the released volumes to close, because RocksDB aborts if it is still in use when the process exits.
     pub(crate) fn wait_for_released_volumes(&self) {
         for _ in 0..CLOSE_POLLS_MAX {
@@ -240,7 +274,8 @@ impl Shared {
         tracing::warn!("abandoning a failed disk volume at shutdown because it does not close");
     }
 
-    /// Returns whether all volumes that were released at `path` have closed their files.
+    /// Returns whether all volumes that were released at `path` have closed their files, so that none of their
+    /// writes can still arrive.
     pub(crate) fn is_closed(&self, path: &Path) -> bool {
         self.closing.lock().iter().all(|(closing, thread)| closing != path || thread.is_finished())
     }
@@ -248,8 +283,23 @@ impl Shared {
 
 /// Drops the last reference to a volume. That closes its index, which can block on a failing disk.
 fn close_when_unused(mut volume: Arc<DiskVolume>) {
-    while let Err(referenced) = Arc::try_unwrap(volume) {
-        volume = referenced;
+    let tracker = volume.io_tracker.clone();
+    // An operation can trip over an unmount before the periodic check has seen it.
+    let has_cause = tracker.is_interrupted() || tracker.error().or(volume.index.fault()).is_some();
+    if volume.failure().is_some()
+        && !has_cause
+        && let Err(error) = volume.check_present()
+    {
+        tracing::info!(%error, "the disk of a failed volume is missing");
+    }
+    let volume = loop {
+        match Arc::try_unwrap(volume) {
+            Ok(unused) => break unused,
+            Err(referenced) => volume = referenced,
+        }
         std::thread::sleep(CLOSE_POLL_INTERVAL);
+    };
+    if let Some(fault) = volume.index.fault() {
+        tracker.record_error(fault);
     }
 }

@@ -10,19 +10,23 @@
 //! needs both locks takes `state` first.
 
 mod local_set;
+mod space;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::scm::v1::LabelState;
+use ozone_proto::scm::v1::{LabelState, ReplicaLabel};
 use parking_lot::Mutex;
 
 use self::local_set::LocalSet;
+pub(crate) use self::space::{FileSpace, UsedSpace};
 use crate::format::digest::Digest;
+use crate::format::label;
 use crate::format::manifest::Corruption;
 use crate::format::row::{CountsRow, SegmentRow};
 use crate::types::{Durability, ReplicaReport, ReplicaState};
@@ -88,6 +92,8 @@ pub(crate) struct State {
     pub revision: u32,
     /// The state of the label in the replica's directory.
     pub label: LabelState,
+    /// Whether the label identifies the replica as a shard of a packed container.
+    pub is_packed: bool,
 }
 
 /// The in-memory copy of a segment's index row, and its type.
@@ -98,6 +104,7 @@ pub(crate) struct Segment {
     /// Whether a writer thread is appending to the segment.
     pub active: bool,
     pub row: SegmentRow,
+    pub file: FileSpace,
 }
 
 /// A replica's totals and segments. Invariant: the totals equal the sums over the replica's index rows.
@@ -113,6 +120,8 @@ pub(crate) struct Totals {
     pub reported_used: u64,
     /// For each segment that compaction wrote, the bytes that do not count as live although every rewrite keeps them.
     pub overhead: BTreeMap<u32, u64>,
+    /// The replica's share of its disk volume's counters.
+    pub accounted: UsedSpace,
 }
 
 impl Totals {
@@ -120,7 +129,7 @@ impl Totals {
     pub(crate) fn add_segment(&mut self, paged: bool, active: bool) -> u32 {
         let number = self.next_segment;
         self.next_segment += 1;
-        self.segments.insert(number, Segment { paged, active, row: SegmentRow::default() });
+        self.segments.insert(number, Segment { paged, active, row: SegmentRow::default(), file: FileSpace::default() });
         number
     }
 }
@@ -136,6 +145,8 @@ pub(crate) struct Replica {
     pub totals: Mutex<Totals>,
     /// Held while the replica is created on disk or its manifest is rewritten.
     pub manifest_lock: Mutex<()>,
+    /// Whether the replica replaces a packed shard on its volume, and so may use the space for repacking.
+    pub replaces_shard: AtomicBool,
 }
 
 impl Replica {
@@ -159,9 +170,11 @@ impl Replica {
             merged: 0,
             revision: 0,
             label: LabelState::Missing,
+            is_packed: false,
         };
         let totals = Totals { next_segment: 1, ..Totals::default() };
-        Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest_lock: Mutex::new(()) }
+        let (manifest_lock, replaces_shard) = Default::default();
+        Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest_lock, replaces_shard }
     }
 
     /// Creates an empty, importing replica as the target for a copy of this one on another disk volume.
@@ -313,6 +326,11 @@ impl State {
         };
         let text = format!("cannot add blocks to the replica of container {container}: it {reason}");
         Err(Error::new(ErrorCode::ContainerNotOpen, text))
+    }
+
+    /// Records the label that is stored in the replica's directory.
+    pub(crate) fn set_label(&mut self, stored: Option<&ReplicaLabel>) {
+        (self.label, self.is_packed) = (label::state(stored), stored.is_some_and(|stored| stored.origin != 0));
     }
 
     /// Reserves a block id for a write. Returns false if the id was already reserved or deleted.

@@ -14,12 +14,19 @@ pub(super) struct Listing<'a> {
     source: &'a Source<'a>,
     page: VecDeque<StoredBlock>,
     next: Option<u32>,
+    /// Whether the source may have lost blocks.
+    allows_loss: bool,
 }
 
 impl<'a> Listing<'a> {
     /// Creates a listing that starts at the first block.
     pub fn new(source: &'a Source<'a>) -> Self {
-        Self { source, page: VecDeque::new(), next: Some(0) }
+        Self { source, page: VecDeque::new(), next: Some(0), allows_loss: false }
+    }
+
+    /// Creates a listing of the blocks that a source still has, even if it has lost others.
+    pub fn of_remaining(source: &'a Source<'a>) -> Self {
+        Self { allows_loss: true, ..Self::new(source) }
     }
 
     async fn peek(&mut self) -> Result<Option<StoredBlock>> {
@@ -27,7 +34,7 @@ impl<'a> Listing<'a> {
             && let Some(first) = self.next
         {
             let page = self.source.list(first).await?;
-            if page.may_have_lost_blocks {
+            if page.may_have_lost_blocks && !self.allows_loss {
                 let text = format!("container {}: {} may have lost blocks", self.source.container, self.source.target);
                 return Err(Error::new(ErrorCode::Corrupt, text));
             }
@@ -87,6 +94,12 @@ impl<'a> Groups<'a> {
     }
 }
 
+/// Returns whether one of the sorted `ranges` contains `local`.
+pub(super) fn is_excluded(ranges: &[LocalRange], local: u32) -> bool {
+    let before = ranges.partition_point(|range| range.first <= local);
+    before.checked_sub(1).is_some_and(|index| ranges[index].contains(local))
+}
+
 async fn form_group(scheme: Scheme, listings: &mut [Listing<'_>], excluded: &[LocalRange]) -> Result<Option<Group>> {
     let mut group = Group::new(scheme);
     loop {
@@ -100,10 +113,8 @@ async fn form_group(scheme: Scheme, listings: &mut [Listing<'_>], excluded: &[Lo
         }
         let Some((index, stored)) = lowest else { return Ok((!group.blocks().is_empty()).then_some(group)) };
         let local = stored.block.local();
-        let before = excluded.partition_point(|range| range.first <= local);
-        let is_excluded = before.checked_sub(1).is_some_and(|index| excluded[index].contains(local));
         let StoredBlock { epoch, length, crc32c, .. } = stored;
-        if !is_excluded && !group.add(PackedBlock { local, epoch, length, crc32c }) {
+        if !is_excluded(excluded, local) && !group.add(PackedBlock { local, epoch, length, crc32c }) {
             if group.blocks().is_empty() {
                 let text = format!("block {} of {length} bytes cannot be packed", stored.block);
                 return Err(Error::invalid(text));

@@ -9,6 +9,7 @@
 //!
 //!  merge.rs               adds the blocks and deletes of other replicas to a closed one
 //!  pack.rs                rewrites a container of small blocks onto other datanodes, with parity
+//!  live_blocks.rs         counts the blocks that a repacking would keep
 //!  degraded_read.rs       computes a packed block for a reader while its datanode is unavailable
 //!  source.rs              lists and reads the blocks of another datanode
 //! ```
@@ -23,6 +24,7 @@ mod degraded_read;
 mod full_copy;
 mod groups;
 mod incoming;
+mod live_blocks;
 mod merge;
 mod pack;
 mod reconstruct;
@@ -40,7 +42,7 @@ use ozone_common::id::{ClientId, ContainerId, DatanodeId};
 use ozone_common::token::{Claims, Operations, TokenKey};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1::{NodeAddress, Token};
-use ozone_proto::scm::v1::{PackContainer, ReplicateContainer};
+use ozone_proto::scm::v1::{CountLiveBlocks, LiveBlocks, PackContainer, ReplicateContainer};
 use ozone_rpc::Credentials;
 use ozone_rpc::data::{DataClient, DataOptions, Target};
 use parking_lot::Mutex;
@@ -54,7 +56,7 @@ use crate::throttle::BandwidthLimiter;
 
 /// LIMIT: lower and upper bound for concurrent replication tasks. Within them, the limit is one task per disk volume.
 const TASK_LIMIT_BOUNDS: [usize; 2] = [2, 16];
-/// LIMIT: maximum number of concurrent merges. Most merges are short, so they do not queue behind replication tasks.
+/// LIMIT: maximum number of concurrent merges and counts. Most are short, so they do not queue behind replication.
 const MERGES_MAX: usize = 8;
 /// LIMIT: maximum number of recently packed containers that are kept for reports to the SCM.
 const PACKED_MAX: usize = 64;
@@ -182,6 +184,15 @@ impl Replicator {
         }
         self.in_progress.lock().remove(&into);
         outcome
+    }
+
+    /// Counts the blocks of a packed container that are not deleted.
+    ///
+    /// # Errors
+    /// The error of the first source that fails.
+    pub async fn count_live_blocks(&self, command: &CountLiveBlocks) -> Result<LiveBlocks> {
+        let _permit = self.merge_permits.acquire().await.expect("the semaphore is never closed");
+        live_blocks::count(self, command).await
     }
 
     /// Returns the permits of replication and packing tasks, after adding those for new disk volumes.

@@ -20,7 +20,7 @@ use ozone_ec::{Codec, Group, PackedBlock, Scheme};
 use ozone_proto::common::v1::{Durability, Media, NodeAddress};
 use ozone_proto::convert::container_id;
 use ozone_proto::datanode::v1::{
-    AbandonBlock, FinishBlock, OpenBlock, PutSmall, Request, Response, WriteChunk, request, response,
+    AbandonBlock, FinishBlock, NewShard, OpenBlock, PutSmall, Request, Response, WriteChunk, request, response,
 };
 use ozone_proto::scm::v1::PackContainer;
 use ozone_rpc::data::{Connection, ConnectionClass, Target};
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use super::groups::{Groups, Listing};
 use super::source::{CHUNK_TIMEOUT, REQUEST_TIMEOUT, Source, check_missing_were_deleted};
-use super::{OVERLOAD_RETRY_DELAY, Replicator, to_target};
+use super::{OVERLOAD_RETRY_DELAY, Replicator, is_lost, to_target};
 use crate::store::{LocalRange, StoredBlock};
 
 /// LIMIT: maximum number of concurrent block reads, and of concurrent block writes.
@@ -39,6 +39,8 @@ struct Packer<'a> {
     /// One replica with all blocks or, if `has_columns` is set, one source per column in order.
     sources: &'a [Source<'a>],
     has_columns: bool,
+    /// If not empty, the container's loss was accepted, and only these columns have a source.
+    remaining_columns: &'a [u32],
     destination: ContainerId,
     epoch: u32,
     members: Vec<Target>,
@@ -54,7 +56,12 @@ pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Re
     let code = scheme.code();
     let sources = command.sources.iter().map(|address| replicator.source(container, address));
     let sources = sources.collect::<Result<Vec<_>>>()?;
-    let needed = if command.columns { code.data() } else { 1 };
+    let is_salvage = !command.remaining_columns.is_empty();
+    let needed = match command.columns {
+        _ if is_salvage => command.remaining_columns.len(),
+        true => code.data(),
+        false => 1,
+    };
     if sources.len() < needed || command.members.len() != code.shards() {
         let text = format!(
             "cannot pack container {container}: {} sources and {} members do not match the scheme",
@@ -68,6 +75,7 @@ pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Re
         replicator,
         sources,
         has_columns: command.columns,
+        remaining_columns: &command.remaining_columns,
         destination,
         epoch: command.epoch,
         members: command.members.iter().map(to_target).collect::<Result<_>>()?,
@@ -75,10 +83,10 @@ pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Re
         media: command.media(),
         scheme,
     };
-    packer.create_replicas().await?;
+    packer.create_replicas(NewShard { bytes: command.shard_bytes, source: command.container }).await?;
     let excluded: Vec<_> =
         command.without.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect();
-    let listings = sources.iter().map(Listing::new).collect();
+    let listings = sources.iter().map(if is_salvage { Listing::of_remaining } else { Listing::new }).collect();
     let mut groups = Groups::FromBlocks { scheme, listings, excluded: &excluded };
     let (mut missing, mut next) = (Vec::new(), GroupData::new(scheme));
     while let Some(listed) = groups.next().await? {
@@ -101,6 +109,10 @@ pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Re
     }
     packer.write_group(next).await?;
     if missing.is_empty() {
+        return Ok(());
+    }
+    if is_salvage {
+        tracing::warn!(%container, blocks = missing.len(), "left unreadable blocks out of a repacking");
         return Ok(());
     }
     // The original container is deleted after packing, so every missing block must have a tombstone. Columns never have
@@ -133,19 +145,19 @@ impl Packer<'_> {
     }
 
     /// Makes every member create its replica, including members that will receive no block.
-    async fn create_replicas(&self) -> Result<()> {
+    async fn create_replicas(&self, shard: NewShard) -> Result<()> {
         // No real block has this ID.
         let block = self.destination.first_block().get();
         let opening = self.members.iter().map(|target| async move {
             let connection = self.connect(target).await?;
-            self.call(&connection, &self.open_request(block), Bytes::new()).await?;
+            self.call(&connection, &self.open_request(block, Some(shard)), Bytes::new()).await?;
             connection.notify(&new_request(request::Op::AbandonBlock(AbandonBlock { block })));
             Ok::<_, Error>(())
         });
         futures::future::try_join_all(opening).await.map(|_| ())
     }
 
-    fn open_request(&self, block: u64) -> Request {
+    fn open_request(&self, block: u64, new_shard: Option<NewShard>) -> Request {
         new_request(request::Op::OpenBlock(OpenBlock {
             block,
             epoch: self.epoch,
@@ -153,6 +165,7 @@ impl Packer<'_> {
             durability: Durability::Memory as i32, // closing the container makes the data durable
             members: self.member_ids.clone(),
             media: self.media as i32,
+            new_shard,
         }))
     }
 
@@ -164,6 +177,7 @@ impl Packer<'_> {
                 Err(error) if matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted) => {
                     Ok(Err(member.local))
                 }
+                Err(error) if is_lost(&error) && !self.remaining_columns.is_empty() => Ok(Err(member.local)),
                 Err(error) => Err(error),
             }
         });
@@ -184,7 +198,12 @@ impl Packer<'_> {
 
     async fn read(&self, member: PackedBlock) -> Result<Bytes> {
         let column = if self.has_columns { self.scheme.code().column(member.local) } else { 0 };
-        let source = &self.sources[column];
+        let index = match self.remaining_columns {
+            [] => Some(column),
+            remaining => remaining.iter().position(|other| *other as usize == column),
+        };
+        let misplaced = || Error::new(ErrorCode::Corrupt, format!("block {} is in the wrong column", member.local));
+        let source = &self.sources[index.ok_or_else(misplaced)?];
         let block = source.container.block(member.local);
         let block = block.ok_or_else(|| Error::invalid(format!("invalid local block ID {}", member.local)))?;
         let PackedBlock { epoch, length, crc32c, .. } = member;
@@ -247,7 +266,8 @@ impl Packer<'_> {
     async fn put_in_chunks(&self, target: &Target, block: u64, bytes: &Bytes) -> Result<()> {
         let connection = self.connect(target).await?;
         let call = async |request: &Request, payload: Bytes| self.call(&connection, request, payload).await;
-        let Some(response::Op::BlockOpened(opened)) = call(&self.open_request(block), Bytes::new()).await?.op else {
+        let Some(response::Op::BlockOpened(opened)) = call(&self.open_request(block, None), Bytes::new()).await?.op
+        else {
             return Err(Error::internal(format!("{target}: unexpected response to OpenBlock")));
         };
         let step = (opened.window_bytes as usize).min(SMALL_BLOCK_MAX);

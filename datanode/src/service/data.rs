@@ -213,6 +213,15 @@ impl DataService {
         let durability = durability(open.durability)?;
         let mut window = self.windows.open()?;
         let new_replica = NewReplica { members: &open.members, media: open.media().into() };
+        if let Some(shard) = open.new_shard {
+            // Only datanodes issue tokens for a whole container.
+            if claims.count != u32::MAX {
+                let text = format!("invalid token for block {block}: it does not allow packing");
+                return Err(Error::new(ErrorCode::InvalidToken, text));
+            }
+            let source = ContainerId::new(shard.source);
+            self.store.create_shard(block.container(), open.epoch, new_replica, shard.bytes, source)?;
+        }
         let open = store::OpenBlock { block, epoch: open.epoch, new_replica, durability };
         let writer = self.store.open_block(open)?;
         self.metrics.open_blocks.increment(1.0);

@@ -38,7 +38,7 @@ impl Store {
         if is_due && self.shared.is_current(&replica) {
             let saved = label::save(&*volume.disk, &replica.dir, new);
             self.shared.check_write_result(&volume, "label a replica", saved)?;
-            replica.state.lock().label = new_state;
+            replica.state.lock().set_label(Some(new));
             self.shared.changes.record_replica(replica.id);
         }
         Ok(())

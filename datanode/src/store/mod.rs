@@ -28,6 +28,7 @@ mod label;
 mod reader;
 mod replicas;
 mod restore;
+pub(crate) mod shard;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
@@ -151,7 +152,10 @@ impl Store {
     ) -> Result<(), Error> {
         let thread = std::thread::Builder::new().name(name).spawn(work);
         let thread = thread.map_err(|error| Error::internal(format!("failed to start a store thread: {error}")))?;
-        self.threads.lock().push((volume.map(Arc::downgrade), thread));
+        let mut threads = self.threads.lock();
+        // Each opening of a volume has its own threads.
+        threads.retain(|(_, thread)| !thread.is_finished());
+        threads.push((volume.map(Arc::downgrade), thread));
         Ok(())
     }
 
@@ -206,7 +210,7 @@ impl Store {
     ) -> Result<WriteTarget, Error> {
         let replica = self.shared.replica_for_write(block.container(), epoch, new_replica)?;
         let volume = self.shared.volume_of(&replica)?;
-        volume.check_space(length)?;
+        volume.check_space(&replica, length)?;
         Ok((replica, volume))
     }
 

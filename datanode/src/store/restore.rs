@@ -69,7 +69,7 @@ impl Store {
         let check = || {
             verify_checksums(block, &data, &crcs)?;
             let (replica, volume) = self.restore_target(block.container())?;
-            volume.check_space(data.len() as u64)?;
+            volume.check_space(&replica, data.len() as u64)?;
             let mut state = replica.state.lock();
             state.check_restore(replica.id)?;
             state.in_flight += 1;

@@ -132,7 +132,7 @@ impl Writer {
         }
         verify_checksums(block, data, crcs)?;
         let volume = self.shared.volume_of(&self.replica)?;
-        volume.check_space(length)?;
+        volume.check_space(&self.replica, length)?;
         let mut state = self.replica.state.lock();
         self.check_writable(&state)?;
         let mut open = self.open.state.lock();

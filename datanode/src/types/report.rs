@@ -108,8 +108,12 @@ pub struct VolumeReport {
     pub capacity_bytes: u64,
     /// Bytes that replicas use on disk, including deleted data that has not been reclaimed yet.
     pub used_bytes: u64,
+    /// The part of `used_bytes` that holds deleted blocks and waits for compaction.
+    pub dead_bytes: u64,
     /// Bytes available for new data.
     pub available_bytes: u64,
+    /// Bytes available for a shard that replaces one of this volume in a repacking.
+    pub repack_bytes: u64,
     /// Why the volume is out of use, or `None` if it is in use.
     pub failed: Option<String>,
     /// The state of the data scan.

@@ -42,6 +42,7 @@ use ozone_common::reserve::Reserve;
 use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 use self::media::detect_media;
 use self::mount_guard::MountGuard;
@@ -52,7 +53,7 @@ use self::tasks::TaskQueue;
 use self::write_queue::WriteQueue;
 use crate::disk_error::{is_full, is_too_many_open_files};
 use crate::index::{self, Index};
-use crate::replica_state::Replica;
+use crate::replica_state::{Replica, Segment, UsedSpace};
 use crate::types::{Owner, ScanStatus, VolumeConfig, VolumeReport};
 
 /// A function that opens the index tables in a directory, creating them if they do not exist.
@@ -113,15 +114,21 @@ pub(crate) struct DiskVolume {
     pub ignore_delays_until_ms: AtomicU64,
     /// Permits for reads that block on the disk. The semaphore is closed if the disk hangs.
     pub read_permits: Arc<Semaphore>,
-    /// Estimated disk space that all segments occupy, in bytes.
-    pub used: AtomicU64,
+    /// The space of all segment files. Invariant: it is the sum of `Totals::accounted` over the volume's replicas.
+    used: Mutex<UsedSpace>,
     capacity: AtomicU64,
     available: AtomicU64,
+    /// Number of bytes that new data leaves free for a repacking, in addition to `reserved`.
+    pub headroom: AtomicU64,
+    /// Number of bytes that a repacking may write: all free space except half of `reserved`.
+    repack_space: AtomicU64,
     /// Number of bytes that block writes leave free for deletes and the index. `reserve` preallocates the same amount
     /// again, to protect it from other programs.
     reserved: u64,
     reserve: Mutex<Reserve>,
     failed: OnceLock<String>,
+    /// Cancelled once `failed` is set.
+    on_failure: CancellationToken,
     /// Whether an admin is removing the volume, so that it gets no new replicas.
     draining: AtomicBool,
     stopped: AtomicBool,
@@ -178,12 +185,15 @@ impl DiskVolume {
             io_tracker: io_tracker.clone(),
             ignore_delays_until_ms: AtomicU64::new(0),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
-            used: AtomicU64::new(0),
+            used: Mutex::default(),
             capacity: AtomicU64::new(0),
             available: AtomicU64::new(0),
+            headroom: AtomicU64::new(0),
+            repack_space: AtomicU64::new(0),
             reserved: config.reserved_bytes,
             reserve: Mutex::new(reserve),
             failed: OnceLock::new(),
+            on_failure: CancellationToken::new(),
             duplicates: Mutex::default(),
             draining: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
@@ -225,10 +235,11 @@ impl DiskVolume {
         if self.failed.set(reason.to_owned()).is_err() {
             return false;
         }
+        self.on_failure.cancel();
         tracing::error!(
             volume = %self.path.display(),
             reason,
-            "disk volume failed and was taken out of use; this datanode has lost its replicas"
+            "disk volume failed and was taken out of use; its replicas are unavailable"
         );
         metrics::counter!("ozone_datanode_volume_failures_total").increment(1);
         true
@@ -261,7 +272,10 @@ impl DiskVolume {
     /// # Errors
     /// `VolumeFailed` if the disk was unmounted or swapped.
     pub(crate) fn check_present(&self) -> Result<(), Error> {
-        identity::check_present(&*self.disk, &self.path, self.id).map_err(|error| self.error(error))
+        identity::check_present(&*self.disk, &self.path, self.id).map_err(|error| {
+            self.io_tracker.interrupt();
+            self.error(error)
+        })
     }
 
     /// Writes a marker file if the index is corrupt, so that opening the volume again rebuilds the index.
@@ -291,6 +305,12 @@ impl DiskVolume {
             None => Ok(()),
             Some(reason) => Err(self.error(format_args!("out of use after a failure: {reason}"))),
         }
+    }
+
+    /// Waits until the volume fails, and returns its error. cancel-safe.
+    pub(crate) async fn wait_for_failure(&self) -> Error {
+        self.on_failure.cancelled().await;
+        self.error(format_args!("out of use after a failure: {}", self.failure().unwrap_or_default()))
     }
 
     /// Records that a block is being read or written.
@@ -334,12 +354,13 @@ impl DiskVolume {
         self.io_error(attempted, error)
     }
 
-    /// Checks that the volume has space for `bytes` of new data.
+    /// Checks that the volume has space for `bytes` of new data in `replica`.
     ///
     /// # Errors
     /// `DiskFull` if the data would use the reserved space.
-    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
-        let available = self.available.load(Ordering::Relaxed);
+    pub(crate) fn check_space(&self, replica: &Replica, bytes: u64) -> Result<(), Error> {
+        let is_repacking = replica.replaces_shard.load(Ordering::Relaxed);
+        let available = if is_repacking { self.repack_space() } else { self.available() };
         if available >= bytes {
             return Ok(());
         }
@@ -358,6 +379,11 @@ impl DiskVolume {
         self.available.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of bytes available for a shard that replaces a packed shard on this volume.
+    pub(crate) fn repack_space(&self) -> u64 {
+        self.repack_space.load(Ordering::Relaxed)
+    }
+
     /// Returns the size of the volume's file system in bytes.
     pub(crate) fn capacity(&self) -> u64 {
         self.capacity.load(Ordering::Relaxed)
@@ -368,18 +394,24 @@ impl DiskVolume {
         Pressure::classify(self.capacity(), self.available(), self.reserved)
     }
 
-    /// Accounts for `bytes` that were appended to a segment.
-    pub(crate) fn add_used(&self, bytes: u64) {
-        self.used.fetch_add(bytes, Ordering::Relaxed);
+    /// Brings the volume's used space up to date with a replica whose segments have changed. The call is idempotent.
+    pub(crate) fn account(&self, replica: &Replica) {
+        let mut totals = replica.totals.lock();
+        let new = totals.used_space();
+        let old = std::mem::replace(&mut totals.accounted, new);
+        let mut used = self.used.lock();
+        *used = UsedSpace { total: used.total + new.total - old.total, dead: used.dead + new.dead - old.dead };
         // Keep the estimate current until the file system is queried again.
-        let subtract = |available: u64| Some(available.saturating_sub(bytes));
+        let subtract = |available: u64| Some(available.saturating_sub(new.total.saturating_sub(old.total)));
         let _ = self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 
-    /// Accounts for `bytes` of segment space that were freed.
-    pub(crate) fn subtract_used(&self, bytes: u64) {
-        let subtract = |used: u64| Some(used.saturating_sub(bytes));
-        let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+    /// Changes the record of a segment, if the segment still exists, and accounts for its space.
+    pub(crate) fn update_segment(&self, replica: &Replica, number: u32, change: impl FnOnce(&mut Segment)) {
+        if let Some(segment) = replica.totals.lock().segments.get_mut(&number) {
+            change(segment);
+        }
+        self.account(replica);
     }
 
     /// Writes a small file to check that the disk still accepts writes.
@@ -403,7 +435,8 @@ impl DiskVolume {
         self.capacity.store(space.capacity, Ordering::Relaxed);
         // Space that the reserve released for deletes is not available for new data.
         let available = if is_low_on_space { 0 } else { space.available.saturating_sub(self.reserved) };
-        self.available.store(available, Ordering::Relaxed);
+        self.available.store(available.saturating_sub(self.headroom.load(Ordering::Relaxed)), Ordering::Relaxed);
+        self.repack_space.store(space.available.saturating_sub(self.reserved / 2), Ordering::Relaxed);
         Ok(space.available)
     }
 
@@ -444,7 +477,7 @@ impl DiskVolume {
     /// Returns the volume's report for the SCM.
     pub(crate) fn report(&self) -> VolumeReport {
         let failed = self.failure();
-        let used_bytes = self.used.load(Ordering::Relaxed);
+        let UsedSpace { total: used_bytes, dead: dead_bytes } = *self.used.lock();
         VolumeReport {
             id: self.id,
             path: self.path.clone(),
@@ -452,7 +485,9 @@ impl DiskVolume {
             // The free space of a draining volume is neither available nor used.
             capacity_bytes: if self.is_draining() { used_bytes } else { self.capacity() },
             used_bytes,
+            dead_bytes,
             available_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.available() },
+            repack_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.repack_space() },
             failed,
             scan: *self.scan_status.lock(),
             compaction_lag: *self.compaction_lag.lock(),

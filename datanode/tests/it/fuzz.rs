@@ -70,6 +70,7 @@ fn requests(node: ozone_common::id::DatanodeId) -> impl Strategy<Value = (Reques
                     durability,
                     members,
                     media: durability,
+                    new_shard: None,
                 })),
                 2 => Some(request::Op::WriteChunk(WriteChunk {
                     block,

@@ -182,7 +182,7 @@ impl Client {
             token: token(Operations::WRITE, block),
             durability: Durability::Disk as i32,
             members: vec![member(self.target.datanode)],
-            media: 0,
+            ..OpenBlock::default()
         }
     }
 

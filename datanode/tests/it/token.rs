@@ -6,7 +6,7 @@ use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::peer::ClusterSecret;
 use ozone_common::token::{Claims, Operations};
 use ozone_proto::common::v1::Token;
-use ozone_proto::datanode::v1::{OpenBlock, PutSmall, ReadBlock, ReportCorrupt, SealBlock, request};
+use ozone_proto::datanode::v1::{NewShard, OpenBlock, PutSmall, ReadBlock, ReportCorrupt, SealBlock, request};
 use ozone_rpc::Credentials;
 use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions};
 use tokio::time::Instant;
@@ -77,6 +77,19 @@ async fn each_operation_refuses_each_wrong_token() {
         assert_eq!(error.code, ErrorCode::InvalidToken, "{case}: {error}");
     }
     client.assert_block(id, &payload).await;
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn only_a_token_for_the_whole_container_creates_a_packed_shard() {
+    let node = Node::start_new().await;
+    let id = block(1, 1);
+    let open = |token| {
+        let open = OpenBlock { token, new_shard: Some(NewShard::default()), ..node.client.open_request(id) };
+        node.client.call(request::Op::OpenBlock(open), Bytes::new())
+    };
+    assert_error(open(sign(&claims(Operations::WRITE, id))).await, ErrorCode::InvalidToken);
+    open(sign(&Claims { count: u32::MAX, ..claims(Operations::WRITE, id) })).await.unwrap();
     node.stop().await;
 }
 

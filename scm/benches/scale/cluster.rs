@@ -149,7 +149,7 @@ pub fn disks(datanode: usize) -> Vec<DiskVolumeReport> {
         failed: false,
         media: Media::Hdd as i32,
         path: format!("/data{n}"),
-        scan_behind: false,
+        ..Default::default()
     };
     (0..12).map(disk).collect()
 }

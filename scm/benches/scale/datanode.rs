@@ -119,7 +119,7 @@ async fn run_stream(fixture: &Fixture, datanode: usize, replicas: &mut Vec<(u32,
             Some(Command::Refused(refused)) => panic!("the SCM rejected datanode {datanode}: {}", refused.reason),
             // The benchmark has no containers to pack, and the other commands need no action.
             Some(Command::Registered(_) | Command::FullReport(_) | Command::Pack(_) | Command::Marks(_)) => {}
-            Some(Command::Label(_) | Command::Describe(_) | Command::Disk(_)) => {}
+            Some(Command::Label(_) | Command::Describe(_) | Command::Disk(_) | Command::CountLiveBlocks(_)) => {}
             None => {
                 let now = Instant::now();
                 while replicating.front().is_some_and(|(at, ..)| *at <= now) {

@@ -100,9 +100,9 @@ pub enum Command {
         /// The empty containers. For packed blocks, this is the ID of the original container.
         containers: Vec<ContainerId>,
     },
-    /// Moves containers that no key needs from CLOSED to DELETING. Ignores those that take part in a packing.
+    /// Moves containers that no key needs from CLOSED to DELETING. Ignores those of a packing in progress.
     DeleteUnreferenced {
-        /// The containers to delete.
+        /// The containers to delete. For packed blocks, this is the ID of the packed container.
         containers: Vec<ContainerId>,
     },
     /// Moves containers that have no reported replica left from DELETING to DELETED.

@@ -156,15 +156,21 @@ pub(super) fn set_marks(view: &dyn Read, updates: Vec<(ContainerId, Option<Mark>
 }
 
 pub(super) fn delete_unreferenced(view: &dyn Read, now_ms: u64, ids: Vec<ContainerId>) -> Result<Outcome> {
-    // The ID of a container that was packed stands for the packed one, whose blocks may well be needed.
-    let mut unpacked = Vec::new();
+    let (mut unneeded, mut origins) = (Vec::new(), Vec::new());
     for id in ids {
-        unpacked.extend(packing::get(view, id)?.is_none().then_some(id));
+        let Some(container) = container::get(view, id)?.filter(|it| it.state == ContainerState::Closed) else {
+            continue;
+        };
+        if !matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
+            unneeded.extend(packing::get(view, id)?.is_none().then_some(id));
+        } else if let Some(Packing { container: origin, next: None, .. }) = packing::of_packed(view, id)? {
+            unneeded.push(id);
+            origins.push(origin);
+        }
     }
-    update_each(view, &unpacked, |container| {
-        let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
-        (container.state == ContainerState::Closed && !is_packed).then(|| container.to_deleting(now_ms))
-    })
+    let mut outcome = update_each(view, &unneeded, |container| Some(container.to_deleting(now_ms)))?;
+    origins.iter().for_each(|origin| packing::remove(&mut outcome.rows, *origin));
+    Ok(outcome.with_hint(Hint::Packings(origins)))
 }
 
 pub(super) fn mark_deleted(view: &dyn Read, ids: &[ContainerId]) -> Result<Outcome> {

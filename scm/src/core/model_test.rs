@@ -162,6 +162,9 @@ enum Step {
     DeleteEmptied {
         container: u64,
     },
+    DeleteUnreferenced {
+        container: u64,
+    },
     MarkDeleted {
         container: u64,
     },
@@ -198,6 +201,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (1..8u64, nodes()).prop_map(|(container, members)| Step::Pack { container, members }),
         6 => (1..8u64, prop::sample::select(steps)).prop_map(|(container, step)| Step::AdvancePacking { container, step }),
         1 => (1..8u64).prop_map(|container| Step::DeleteEmptied { container }),
+        1 => (1..8u64).prop_map(|container| Step::DeleteUnreferenced { container }),
         1 => (1..12u64).prop_map(|container| Step::MarkDeleted { container }),
         1 => Just(Step::Flush),
         1 => any::<u64>().prop_map(|seed| Step::Crash { seed }),
@@ -406,6 +410,10 @@ fn run_step(group: &mut FakeGroup, model: &mut Model, run_step: &Step) {
         Step::DeleteEmptied { container } => {
             let containers = vec![ContainerId::new(*container).unwrap()];
             group.run(Command::DeleteEmptied { containers }).reply.unwrap();
+        }
+        Step::DeleteUnreferenced { container } => {
+            let containers = vec![ContainerId::new(*container).unwrap()];
+            group.run(Command::DeleteUnreferenced { containers }).reply.unwrap();
         }
         Step::MarkDeleted { container } => {
             let containers = vec![ContainerId::new(*container).unwrap()];

@@ -9,6 +9,7 @@ pub mod disk_commands;
 pub mod health_check;
 mod in_flight;
 pub mod labeler;
+pub mod live_blocks;
 pub mod packer;
 #[cfg(test)]
 mod packer_test;
@@ -17,6 +18,7 @@ pub mod queue;
 pub mod reconcile;
 pub mod refill;
 pub mod relocation;
+mod repack_obstacles;
 mod repack_queue;
 mod repair_queue;
 pub mod replicator;

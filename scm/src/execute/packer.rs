@@ -28,9 +28,10 @@ use tokio_util::sync::CancellationToken;
 use crate::core::Command;
 use crate::core::packing::Step;
 use crate::execute::labeler;
+use crate::execute::live_blocks::Count;
 use crate::execute::pending_deletes::Sweep;
 use crate::execute::reconcile::observed_replicas;
-use crate::execute::repack_queue::{RepackQueue, read_packed};
+use crate::execute::repack_queue::{ATTEMPTS_MAX, RepackQueue, read_packed};
 use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::observe::nodes::ObservedNode;
@@ -38,7 +39,8 @@ use crate::observe::replica_map::ReportedReplica;
 use crate::plan::compare::Comparison;
 use crate::plan::container_close::elapsed_ms;
 use crate::plan::marks;
-use crate::plan::placement::choose_members;
+use crate::plan::packing::{Obstacle, Request, ShardSpace, place, remaining_columns, with_overhead};
+use crate::plan::placement::Candidate;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node;
@@ -56,7 +58,7 @@ const PACKINGS_MIN: usize = 4;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// LIMIT: maximum number of deleted block ranges in one command. Further deleted blocks are packed as if they were
 /// live.
-const RANGES_MAX: usize = 1 << 20;
+pub(super) const RANGES_MAX: usize = 1 << 20;
 /// Minimum bytes in a container to pack. For less data, the overhead of up to nine shard replicas exceeds the savings.
 const USED_MIN: u64 = 1 << 20;
 
@@ -88,6 +90,26 @@ struct ActivePacking {
     source_token: Option<u32>,
     /// Whether the source is a packed container.
     is_repacking: bool,
+    /// Whether only the remaining blocks of a lost source are packed.
+    is_salvage: bool,
+}
+
+/// An admin's acceptance that a packed container has lost blocks. A new leader does not know of it.
+pub(crate) struct AcceptedLoss {
+    /// The leader's term.
+    pub term: u64,
+    /// The columns that still had blocks, none of which may be left out.
+    pub columns: Vec<u32>,
+}
+
+/// The outcome of an attempt to begin a packing.
+enum Attempt {
+    /// The packing has begun, or can begin once the running ones have finished.
+    Proceeds,
+    /// It is not known yet whether the packing can begin.
+    Waits,
+    /// The packing cannot begin. Each of its shards would need this many bytes.
+    Blocked(Obstacle, u64),
 }
 
 pub(super) struct Packer {
@@ -96,6 +118,8 @@ pub(super) struct Packer {
     term: u64,
     /// Packings in progress, by the ID of the original container.
     active: BTreeMap<ContainerId, ActivePacking>,
+    /// The members of the packings that this leader began, with the bytes that each member needs.
+    promised: BTreeMap<ContainerId, (Vec<DatanodeId>, u64)>,
     /// The containers of the current page that are due for their first packing.
     due: Vec<ContainerId>,
     /// The last container of that page, unless it was the last page.
@@ -112,13 +136,14 @@ pub(super) fn concurrency_max(datanodes: usize, disks: usize) -> usize {
 
 impl Packer {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
-        let (active, due, page_end, sweep, repacks) = Default::default();
-        Self { scm, term: 0, active, due, page_end, sweep, repacks }
+        let (active, promised, due, page_end, sweep, repacks) = Default::default();
+        Self { scm, term: 0, active, promised, due, page_end, sweep, repacks }
     }
 
     pub(super) async fn tick(&mut self) -> Result<()> {
         let Some(leading) = self.scm.leadership.current() else {
             self.scm.metrics.repack_lag.set(0.0);
+            self.scm.observations.repack_obstacles.lock().clear();
             return Ok(());
         };
         if self.scm.observed.lock().safe_mode.is_on() {
@@ -133,20 +158,25 @@ impl Packer {
         }
         let now_ms = self.scm.now_ms();
         self.scm.wakeups.take_for_packer().into_iter().for_each(|id| self.repacks.mark_changed(id, now_ms));
+        self.repacks.counts.begin_iteration(leading.term);
         let emptied = self.repacks.check_due(&self.scm, now_ms)?;
         self.scm.metrics.repack_lag.set(Duration::from_millis(self.repacks.lag_ms(now_ms)));
         if !is_enabled {
+            self.scm.observations.repack_obstacles.lock().clear();
             return Ok(());
         }
         for containers in emptied.chunks(PAGE_MAX) {
             self.scm.log.propose(None, Command::DeleteEmptied { containers: containers.to_vec() }).await?;
+            containers.iter().for_each(|id| self.repacks.forget(&self.scm, *id));
         }
         // Repackings have priority for half of the slots, so that neither kind of packing starves the other.
         let limit = self.concurrency_max()?;
         let repacking = self.active.values().filter(|active| active.is_repacking).count();
         self.begin_repackings(leading, limit.min(self.active.len() + (limit / 2).saturating_sub(repacking))).await?;
         self.begin_first_packings(leading, limit).await?;
-        self.begin_repackings(leading, limit).await
+        self.begin_repackings(leading, limit).await?;
+        *self.scm.observations.repack_obstacles.lock() = self.repacks.obstacles.describe(now_ms);
+        Ok(())
     }
 
     /// Finds the packings that are in progress or have deleted blocks. This is the only scan of all packings in a term,
@@ -158,11 +188,14 @@ impl Packer {
         let all = all.map_err(storage_error)?;
         *self = Self { term: leading.term, ..Self::new(self.scm.clone()) };
         self.scm.packing_origins.lock().clear();
+        self.scm.accepted_losses.lock().retain(|_, accepted| accepted.term == leading.term);
+        self.scm.live_blocks.clear();
         let (since, now_ms) = (self.scm.env.clock.boot(), self.scm.now_ms());
         for packing in all {
             if packing.next.is_some() {
                 let is_repacking = packing.packed.is_some();
-                self.active.insert(packing.container, ActivePacking { since, source_token: None, is_repacking });
+                let active = ActivePacking { since, source_token: None, is_repacking, is_salvage: false };
+                self.active.insert(packing.container, active);
             }
             if packing.deleted > 0 {
                 self.repacks.mark_changed(packing.container, now_ms);
@@ -189,8 +222,14 @@ impl Packer {
             }
             tracing::info!(container = %id, packed_container = %target, ?step, "advancing the packing of small blocks");
             self.scm.log.propose(None, Command::AdvancePacking { container: id, target, step }).await?;
-            if step == Step::Activate {
-                self.end(id);
+            match (step, packing.packed) {
+                (Step::Activate, source) => {
+                    self.scm.accepted_losses.lock().retain(|packed, _| Some(*packed) != source);
+                    self.end(id);
+                    self.repacks.forget(&self.scm, id);
+                }
+                (Step::Abort, Some(packed)) => self.repacks.obstacles.record_failure(id, packed, self.scm.now_ms()),
+                _ => {}
             }
         }
         Ok(())
@@ -199,6 +238,7 @@ impl Packer {
     /// Frees the slot of a packing that is no longer in progress.
     fn end(&mut self, id: ContainerId) {
         self.active.remove(&id);
+        self.promised.remove(&id);
         self.scm.packing_origins.lock().retain(|_, origin| *origin != id);
         self.repacks.mark_changed(id, self.scm.now_ms());
     }
@@ -213,10 +253,18 @@ impl Packer {
 
     /// Begins repackings until `limit` packings are in progress.
     async fn begin_repackings(&mut self, leading: LeaderTerm, limit: usize) -> Result<()> {
-        for _ in self.active.len()..limit {
-            let Some(id) = self.repacks.take_ready(self.scm.now_ms()) else { break };
-            if let Some((_, packed)) = read_packed(&self.scm, id)?.filter(|_| !self.active.contains_key(&id)) {
-                self.begin(leading, &self.get(id)?, Some(packed), 0).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let now_ms = self.scm.now_ms();
+            let ready = if self.active.len() < limit { self.repacks.take_ready(now_ms) } else { None };
+            let Some(id) = ready else { break };
+            let must_wait = self.active.contains_key(&id) || self.repacks.obstacles.is_backing_off(id, now_ms);
+            let Some((packing, packed)) = read_packed(&self.scm, id)?.filter(|_| !must_wait) else { continue };
+            match self.begin(leading, &self.get(id)?, Some((&packing, &packed)), 0).await? {
+                Attempt::Proceeds => self.repacks.obstacles.unblock(id),
+                Attempt::Waits => {}
+                Attempt::Blocked(obstacle, bytes) => {
+                    self.repacks.obstacles.block(id, packed.id, obstacle, bytes, now_ms)
+                }
             }
         }
         Ok(())
@@ -239,6 +287,9 @@ impl Packer {
         // A source that restarted or gained blocks meanwhile may have been read while it was incomplete.
         if active.source_token != Some(Comparison { container: &source, replicas: &replicas }.token()) {
             return Ok(Some(Step::Abort));
+        }
+        if active.is_salvage {
+            return Ok(Some(if accepted_columns(&self.scm, &source).is_some() { Step::Activate } else { Step::Abort }));
         }
         Ok(self.source_token(&source).map(|_| Step::Activate))
     }
@@ -269,6 +320,7 @@ impl Packer {
         {
             let container = self.get(id)?;
             if clean.contains(&id) && self.is_ready_to_pack(&container) {
+                // A container that cannot be packed keeps its full replicas, which is safe.
                 self.begin(leading, &container, None, through).await?;
             }
         }
@@ -326,8 +378,52 @@ impl Packer {
         is_waiting && is_idle && is_complete(&self.scm, container) && are_identical()
     }
 
-    /// Opens a target container and tells a datanode to write the small blocks of `container` to it. Does nothing if
-    /// the packing cannot begin now.
+    /// Chooses the members of the container into which `from` is packed. Returns them with the size of a shard.
+    fn choose_members(
+        &mut self,
+        replication: Replication,
+        from: &Container,
+        packing: Option<&Packing>,
+    ) -> Result<std::result::Result<(Vec<DatanodeId>, u64), Attempt>> {
+        let (scm, columns) = (&self.scm, replication.readable_from() as u64);
+        let candidates = scm.candidates(&[])?;
+        let (nodes, shard_bytes) = {
+            let seen = scm.observed.lock();
+            let sizes = seen.replicas.get(from.id).map(|(_, replica)| with_overhead(replica.used, replica.blocks()));
+            let with_space = |node: Candidate| (node, seen.nodes.get(node.id).map(shard_space).unwrap_or_default());
+            let divisor = if packing.is_some() { 1 } else { columns };
+            (Vec::from_iter(candidates.into_iter().map(with_space)), sizes.max().unwrap_or(0) / divisor)
+        };
+        let replaces = packing.map(|_| &from.members[..]);
+        let mut request =
+            Request { replication, shard_bytes, replaces, min_free_space: scm.config.min_free_space.get() };
+        let (mut promised, nothing) = (BTreeMap::<DatanodeId, u64>::new(), BTreeMap::new());
+        for (members, bytes) in self.promised.values() {
+            members.iter().for_each(|member| *promised.entry(*member).or_default() += bytes);
+        }
+        let mut random_below = |n| scm.env.rng.below(n);
+        // The size of the old shards is an upper bound. A count tells how much smaller the new ones are. It also helps
+        // after a failure, because the shard may have to stay on a fuller volume than the one that placement assumed.
+        if let Some(packing) = packing
+            && (self.repacks.obstacles.has_failed(packing.container)
+                || place(request, &nodes, &nothing, &mut random_below) == Err(Obstacle::NoSpace))
+        {
+            match self.repacks.counts.get(scm, packing, from, scm.now_ms())? {
+                Count::AtMost(it) => request.shard_bytes = with_overhead(it.parity_bytes, it.live / columns),
+                Count::Pending => return Ok(Err(Attempt::Waits)),
+                Count::Unknown => {}
+            }
+        }
+        Ok(match place(request, &nodes, &promised, &mut random_below) {
+            Ok(members) => Ok((members, request.shard_bytes)),
+            Err(_) => Err(match place(request, &nodes, &nothing, &mut random_below) {
+                Ok(_) => Attempt::Proceeds,
+                Err(obstacle) => Attempt::Blocked(obstacle, request.shard_bytes),
+            }),
+        })
+    }
+
+    /// Opens a target container and tells a datanode to write the small blocks of `container` to it.
     ///
     /// When repacking, the blocks are read from `packed`. Otherwise the caller has verified that no delete up to
     /// `clean_through` is pending.
@@ -335,26 +431,30 @@ impl Packer {
         &mut self,
         leading: LeaderTerm,
         container: &Container,
-        packed: Option<Container>,
+        packed: Option<(&Packing, &Container)>,
         clean_through: u64,
-    ) -> Result<()> {
-        let from = packed.as_ref().unwrap_or(container);
+    ) -> Result<Attempt> {
+        let (packing, from) = packed.map_or((None, container), |(packing, packed)| (Some(packing), packed));
         let (Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme)) = from.replication.redundancy else {
-            return Ok(());
+            return Ok(Attempt::Waits);
         };
         let replication = Replication { redundancy: Redundancy::EcPacked(scheme), ..from.replication };
-        let Some(source_token) = self.source_token(from) else { return Ok(()) };
-        let Ok(mut usable) = self.scm.usable_datanodes(replication, &[])? else { return Ok(()) };
-        // The reports do not show the running packings yet, so a burst of them would choose the same datanodes.
-        usable.iter_mut().for_each(|node| node.open_replicas = 0);
-        let members = choose_members(replication, &usable, &mut |n| self.scm.env.rng.below(n));
+        let (source_token, remaining) = match (self.source_token(from), accepted_columns(&self.scm, from)) {
+            (Some(token), _) => (token, Vec::new()),
+            (None, Some((token, columns))) => (token, columns),
+            (None, None) => return Ok(Attempt::Blocked(Obstacle::ShardMissing, 0)),
+        };
+        let (members, shard_bytes) = match self.choose_members(replication, from, packing)? {
+            Ok(placed) => placed,
+            Err(attempt) => return Ok(attempt),
+        };
         // The writer is a member of the source, because it has the blocks or most of them. A random choice lets a retry
         // use another member.
-        let holders: Vec<DatanodeId> =
-            from.members.iter().copied().filter(|node| usable.iter().any(|usable| usable.id == *node)).collect();
+        let mut holders = self.scm.candidates(&[])?;
+        holders.retain(|node| node.healthy && from.has_member(node.id));
         let writer = self.scm.env.rng.below(holders.len().max(1) as u64) as usize;
-        let Some(writer) = holders.get(writer).copied().filter(|_| members.len() == replication.replicas()) else {
-            return Ok(());
+        let Some(writer) = holders.get(writer).map(|node| node.id).or(packing.and(members.first().copied())) else {
+            return Ok(Attempt::Waits);
         };
         let (mut excluded, mut last_transaction) =
             packing::deleted_ranges(&self.scm.log.view(), container.id).map_err(storage_error)?;
@@ -364,7 +464,7 @@ impl Packer {
         }
         let begin = Command::BeginPacking {
             container: container.id,
-            members,
+            members: members.clone(),
             excluded_through: last_transaction,
             clean_through,
         };
@@ -375,24 +475,28 @@ impl Packer {
                 since: self.scm.env.clock.boot(),
                 source_token: Some(source_token),
                 is_repacking: packed.is_some(),
+                is_salvage: !remaining.is_empty(),
             },
         );
+        self.promised.insert(container.id, (members, shard_bytes));
         let target = match self.scm.log.propose(None, begin).await {
             Ok(reply) => decode_opened_container(reply)?,
             // The container's latest deletes are still in flight.
-            Err(error) if error.code == ErrorCode::Unavailable => return Ok(()),
+            Err(error) if error.code == ErrorCode::Unavailable => return Ok(Attempt::Waits),
             Err(error) => return Err(error),
         };
         let id = ContainerId::new(target.id)
             .ok_or_else(|| Error::internal("the reply to BeginPacking has no container ID"))?;
         self.scm.packing_origins.lock().insert(id, container.id);
-        let sources = match packed.is_some() {
-            true => self.addresses(&from.members[..scheme.code().data()])?,
-            false => self.addresses(&[writer])?,
+        let (remaining_columns, remaining_holders): (Vec<u32>, Vec<DatanodeId>) = remaining.into_iter().unzip();
+        let sources = match packed {
+            None => vec![writer],
+            Some(_) if remaining_holders.is_empty() => from.members[..scheme.code().data()].to_vec(),
+            Some(_) => remaining_holders,
         };
         let command = PackContainer {
             container: from.id.get(),
-            sources,
+            sources: addresses(&self.scm, &sources)?,
             columns: packed.is_some(),
             into: target.id,
             epoch: target.epoch,
@@ -400,23 +504,48 @@ impl Packer {
             scheme: scheme.to_string(),
             media: Media::from(replication.media) as i32,
             without: excluded.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect(),
+            shard_bytes,
+            remaining_columns,
         };
         let is_sent = self.scm.queues.send(writer, leading.term, node_command::Command::Pack(command));
         tracing::info!(
             container = %container.id, source = %from.id, packed_container = %id, datanode = %writer,
             address = %self.scm.datanode_address(writer), is_sent, "packing small blocks"
         );
-        Ok(())
+        Ok(Attempt::Proceeds)
     }
+}
 
-    fn addresses(&self, nodes: &[DatanodeId]) -> Result<Vec<NodeAddress>> {
-        let view = self.scm.log.view();
-        let address_of = |id: &DatanodeId| match node::get(&view, *id).map_err(storage_error)? {
-            Some(node) => Ok(address(&node)),
-            None => Err(Error::internal(format!("the record of datanode {id} was not found"))),
-        };
-        nodes.iter().map(address_of).collect()
+/// Returns the addresses of datanodes.
+pub(super) fn addresses(scm: &Scm, nodes: &[DatanodeId]) -> Result<Vec<NodeAddress>> {
+    let view = scm.log.view();
+    let address_of = |id: &DatanodeId| match node::get(&view, *id).map_err(storage_error)? {
+        Some(node) => Ok(address(&node)),
+        None => Err(Error::internal(format!("the record of datanode {id} was not found"))),
+    };
+    nodes.iter().map(address_of).collect()
+}
+
+fn shard_space(node: &ObservedNode) -> ShardSpace {
+    let working = || node.volumes.iter().filter(|volume| !volume.failed);
+    ShardSpace {
+        new: working().map(|volume| volume.available).max().unwrap_or(0),
+        replacing: working().map(|volume| volume.repack_space).max().unwrap_or(0),
     }
+}
+
+/// If an admin has accepted the loss of a packed container, returns the token of its replicas and its remaining
+/// columns, unless one of those is offline now. The acceptance ends if the lost shards return.
+pub(super) fn accepted_columns(scm: &Scm, packed: &Container) -> Option<(u32, Vec<(u32, DatanodeId)>)> {
+    let accepted = scm.accepted_losses.lock().get(&packed.id)?.columns.clone();
+    let replicas = observed_replicas(&scm.observed.lock(), packed.id, &BTreeSet::new());
+    let comparison = Comparison { container: packed, replicas: &replicas };
+    let Some(columns) = remaining_columns(comparison) else {
+        scm.accepted_losses.lock().remove(&packed.id);
+        return None;
+    };
+    let has_all = accepted.iter().all(|accepted| columns.iter().any(|(column, _)| column == accepted));
+    has_all.then(|| (comparison.token(), columns))
 }
 
 /// Returns whether every member has a closed replica, and each packed shard has the blocks that the mark records.

@@ -6,9 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ozone_common::env::{Env, ManualClock};
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_kvstore::Batch;
-use ozone_proto::scm::v1::{ContainerReplicaReport, NodeReport, ReplicaState};
+use ozone_proto::scm::v1::node_command::Command as NodeCommand;
+use ozone_proto::scm::v1::{
+    ContainerReplicaReport, CountLiveBlocks, DiskVolumeReport, LiveBlocks, NodeReport, PackContainer, ReplicaState,
+};
+use tokio::sync::mpsc;
 
 use super::packer::{Packer, concurrency_max};
+use super::queue::Outgoing;
+use super::reconcile::{accept_loss, delete_unreferenced};
 use crate::core::Command;
 use crate::core::packing::Step;
 use crate::log::{ReplicatedLog, Wakeups};
@@ -24,6 +30,7 @@ use crate::test_support::{config, empty_report, secret};
 
 /// The time at which [`LocalLog`] executes commands, to within a second.
 const START_MS: u64 = 1_000_000;
+const MIB: u64 = 1 << 20;
 const DAY_MS: u64 = 86_400_000;
 /// The blocks in each shard of a packed container, which has three shards with data.
 const SHARD_BLOCKS: u32 = 100;
@@ -63,6 +70,8 @@ struct Fixture {
     packer: Packer,
     lag_seconds: Arc<AtomicU64>,
     om_sequence: u64,
+    /// The commands to all datanodes.
+    commands: mpsc::Receiver<Outgoing>,
 }
 
 impl Fixture {
@@ -101,6 +110,7 @@ impl Fixture {
         let lag_seconds = Arc::new(AtomicU64::new(0));
         Arc::get_mut(&mut scm).unwrap().metrics.repack_lag = metrics::Gauge::from_arc(lag_seconds.clone());
         assert!(crate::leadership::refresh(&scm).await);
+        let (queue, commands) = mpsc::channel(1000);
         for n in 1..=5 {
             let replica = |(container, used): &(Container, u64)| ContainerReplicaReport {
                 container: container.id.get(),
@@ -114,10 +124,11 @@ impl Fixture {
             let containers =
                 stored.iter().filter(|(container, _)| container.has_member(node(n))).map(replica).collect();
             let stream = scm.observed.lock().nodes.register(node(n), [1; 16], scm.env.clock.boot());
+            scm.queues.open(node(n), stream, queue.clone());
             assert!(scm.process_report(node(n), stream, NodeReport { full: true, containers, ..empty_report() }));
         }
         scm.observed.lock().safe_mode.force_exit();
-        Self { packer: Packer::new(scm.clone()), scm, log, lag_seconds, om_sequence: 0 }
+        Self { packer: Packer::new(scm.clone()), scm, log, lag_seconds, om_sequence: 0, commands }
     }
 
     /// Deletes `count` more blocks of an original container.
@@ -137,6 +148,48 @@ impl Fixture {
         self.packer.tick().await.unwrap();
         let all = packing::all(&*self.log.store()).unwrap();
         all.iter().filter(|packing| packing.next.is_some()).map(|packing| packing.container.get()).collect()
+    }
+
+    fn report(&self, n: u32, report: NodeReport) {
+        assert!(self.scm.process_report(node(n), self.scm.queues.stream(node(n)).unwrap(), report));
+    }
+
+    /// Leaves no datanode space for new data, and each `repack_space` for repacking.
+    fn fill_disks(&self, repack_space: u64) {
+        let volumes = vec![DiskVolumeReport { capacity: 1 << 40, repack_space, ..Default::default() }];
+        (1..=5).for_each(|n| self.report(n, NodeReport { volumes: volumes.clone(), ..Default::default() }));
+    }
+
+    /// Makes datanodes report that they have no replicas.
+    fn wipe(&self, nodes: &[u32]) {
+        nodes.iter().for_each(|n| self.report(*n, NodeReport { full: true, ..empty_report() }));
+    }
+
+    fn next_command(&mut self) -> NodeCommand {
+        self.commands.try_recv().unwrap().unwrap().command.unwrap()
+    }
+
+    fn next_pack(&mut self) -> PackContainer {
+        let NodeCommand::Pack(command) = self.next_command() else { panic!("expected a pack command") };
+        command
+    }
+
+    /// Responds to the next command, which must be a count, and returns it.
+    fn count(&mut self, stored: u32, live: u64, parity_bytes: u64) -> CountLiveBlocks {
+        let NodeCommand::CountLiveBlocks(command) = self.next_command() else { panic!("expected a count command") };
+        self.scm.live_blocks.receive(vec![LiveBlocks { id: command.id, stored: stored.into(), live, parity_bytes }]);
+        command
+    }
+
+    fn is_deleted(&self, n: u64) -> bool {
+        let view = self.log.store();
+        let is_deleting = container::get(&*view, id(PACKED + n)).unwrap().unwrap().state == ContainerState::Deleting;
+        assert_eq!(packing::get(&*view, id(n)).unwrap().is_none(), is_deleting);
+        is_deleting
+    }
+
+    fn obstacles(&self) -> String {
+        self.scm.observations.repack_obstacles.lock().join("; ")
     }
 
     fn lag_days(&self) -> u64 {
@@ -225,4 +278,134 @@ async fn containers_that_are_too_small_are_read_one_page_per_iteration() {
     for expected in [&[][..], &[], &[2501]] {
         assert_eq!(fixture.tick(DAY_MS).await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_container_without_live_blocks_is_deleted_without_space_or_all_shards() {
+    const ALL: u32 = 3 * SHARD_BLOCKS;
+    for (lost, stored, live, uses_parity, is_deleted) in [
+        (&[][..], ALL, 0, false, true),
+        (&[4, 5], ALL, 0, false, true),
+        (&[1, 2, 3, 4], ALL, 0, true, true),
+        // Some of the deleted IDs were never written.
+        (&[], ALL, 1, false, false),
+        // A source was rolled back.
+        (&[], ALL - 1, 0, false, false),
+    ] {
+        let mut fixture = Fixture::new(1, &[]).await;
+        fixture.wipe(lost);
+        fixture.fill_disks(0);
+        fixture.delete(1, ALL).await;
+        fixture.tick(0).await;
+        assert_eq!(fixture.count(stored, live, 1000).parity, uses_parity);
+        assert!(fixture.tick(5000).await.is_empty());
+        assert_eq!(fixture.is_deleted(1), is_deleted, "{lost:?} {stored} {live}");
+    }
+}
+
+#[tokio::test]
+async fn a_datanode_that_cannot_count_only_delays_the_repacking() {
+    let mut fixture = Fixture::new(1, &[]).await;
+    fixture.delete(1, 3 * SHARD_BLOCKS).await;
+    for (after_ms, expected) in [(0, &[][..]), (15_000, &[]), (20_000, &[1])] {
+        assert_eq!(fixture.tick(after_ms).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn full_datanodes_repack_in_place_what_fits_and_the_status_names_the_rest() {
+    let mut fixture = Fixture::new(3, &[MIB]).await;
+    fixture.fill_disks(MIB / 2);
+    for n in 1..=3 {
+        fixture.delete(n, SHARD_BLOCKS).await;
+    }
+    assert!(fixture.tick(DAY_MS).await.is_empty());
+    for parity_bytes in [MIB * 2 / 3, MIB / 3, MIB / 3] {
+        fixture.count(3 * SHARD_BLOCKS, 200, parity_bytes);
+    }
+    assert_eq!(fixture.tick(DAY_MS + 15_000).await, [2], "the third waits for the space of the second");
+    let members = Vec::from_iter(fixture.next_pack().members.into_iter().map(|member| member.datanode[0]));
+    assert_eq!(members, [1, 2, 3, 4, 5]);
+    assert_eq!(fixture.obstacles(), "", "a short wait is not reported");
+    fixture.tick(DAY_MS + 75_000).await;
+    assert_eq!(fixture.obstacles(), "each shard needs 1 MiB of free space (container 100001)");
+    (1..=5).for_each(|n| fixture.report(n, empty_report()));
+    assert_eq!(fixture.tick(DAY_MS + 90_000).await, [1, 2, 3, 4]);
+    assert_eq!(fixture.obstacles(), "");
+}
+
+#[tokio::test]
+async fn fewer_deletes_suffice_once_the_datanodes_are_full() {
+    let mut fixture = Fixture::new(2, &[]).await;
+    fixture.delete(1, 3 * SHARD_BLOCKS / 16).await;
+    fixture.delete(2, 3 * SHARD_BLOCKS / 16 + 1).await;
+    assert!(fixture.tick(0).await.is_empty());
+    fixture.fill_disks(10 * MIB);
+    assert_eq!(fixture.tick(60_000).await, [2]);
+}
+
+#[tokio::test]
+async fn blocked_containers_do_not_starve_the_others() {
+    let mut fixture = Fixture::new(1000, &[]).await;
+    let deleted =
+        |n| ContainerReplicaReport { container: PACKED + n, state: ReplicaState::Deleted as i32, ..Default::default() };
+    fixture.report(5, NodeReport { containers: (1..1000).map(deleted).collect(), ..empty_report() });
+    for n in 1..=1000 {
+        fixture.delete(n, SHARD_BLOCKS).await;
+    }
+    for step in 0..4 {
+        fixture.tick(step * 5000).await;
+    }
+    assert_eq!(fixture.tick(80_000).await, [1000]);
+    assert_eq!(fixture.obstacles(), "a shard is missing (container 100001 and 998 more)");
+}
+
+#[tokio::test]
+async fn a_repacking_that_keeps_failing_is_delayed_and_reported() {
+    let mut fixture = Fixture::new(1, &[]).await;
+    fixture.delete(1, SHARD_BLOCKS).await;
+    let mut attempts = 0;
+    for step in 0..120 {
+        fixture.tick(step * 5000).await;
+        if let Some(target) = fixture.packing(1).next {
+            attempts += 1;
+            fixture.log.propose(None, Command::CloseContainers { containers: vec![target] }).await.unwrap();
+        }
+    }
+    assert!((4..=8).contains(&attempts), "{attempts} attempts in ten minutes");
+    assert_eq!(fixture.obstacles(), "the attempts fail, see the datanodes' logs (container 100001)");
+}
+
+#[tokio::test]
+async fn accepting_a_loss_keeps_the_remaining_columns() {
+    for (lost, columns) in [(&[1, 4][..], None), (&[2, 4, 5], Some(&[0, 2][..])), (&[1, 2, 3], Some(&[]))] {
+        let mut fixture = Fixture::new(1, &[]).await;
+        fixture.wipe(lost);
+        assert!(fixture.tick(0).await.is_empty());
+        assert_eq!(accept_loss(&fixture.scm, id(PACKED + 1)).await.is_ok(), columns.is_some(), "{lost:?}");
+        let kept = if fixture.tick(5000).await == [1] { fixture.next_pack().remaining_columns } else { Vec::new() };
+        assert_eq!(kept, columns.unwrap_or(&[]));
+        assert_eq!(fixture.is_deleted(1), columns == Some(&[]));
+    }
+}
+
+#[tokio::test]
+async fn a_packed_container_is_given_up_only_while_its_datanodes_report() {
+    let mut fixture = Fixture::new(1, &[]).await;
+    let (scm, packed) = (fixture.scm.clone(), id(PACKED + 1));
+    let prune = async || delete_unreferenced(&scm, vec![packed]).await;
+    assert!(prune().await.unwrap_err().message.contains("a replica has blocks"));
+    fixture.wipe(&[1, 2, 3, 4, 5]);
+    let volumes = vec![DiskVolumeReport { failed: true, ..Default::default() }];
+    fixture.report(1, NodeReport { volumes, ..Default::default() });
+    for refused in [prune().await, accept_loss(&scm, packed).await] {
+        assert!(refused.unwrap_err().message.contains("failed disk"));
+    }
+    fixture.delete(1, 1).await;
+    fixture.tick(16 * DAY_MS).await;
+    assert_eq!(fixture.lag_days(), 2);
+    fixture.wipe(&[1]);
+    prune().await.unwrap();
+    fixture.tick(16 * DAY_MS).await;
+    assert!(fixture.is_deleted(1) && fixture.lag_days() == 0);
 }

@@ -9,15 +9,17 @@ use ozone_common::replication::Redundancy;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{ReplicateContainer, node_command};
 
-use crate::core::Command;
+use super::packer::AcceptedLoss;
+use crate::core::{Command, Hint};
 use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::observe::replica_map::ReportedReplica;
 use crate::plan::compare::{Comparison, ReplicaSummary};
+use crate::plan::packing::remaining_columns;
 use crate::scm::{ObservedState, Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
-use crate::tables::node;
+use crate::tables::{node, packing};
 
 /// LIMIT: maximum number of replicas whose merges are tracked. Further replicas wait until a slot is free.
 const TRACKED_MAX: usize = 20_000;
@@ -214,6 +216,18 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
     merge_now(scm, leading, &container, false)
 }
 
+/// Returns whether a member may have a replica that it has not reported.
+fn has_silent_member(scm: &Scm, container: &Container, removed: &BTreeSet<DatanodeId>) -> bool {
+    let seen = scm.observed.lock();
+    let has_reported = |member: &DatanodeId| {
+        let node = seen.nodes.get(*member);
+        node.is_some_and(|node| node.is_report_current && node.volumes.iter().all(|volume| !volume.failed))
+    };
+    !container.members.iter().all(|member| removed.contains(member) || has_reported(member))
+}
+
+const SILENT_MEMBER: &str = "one of its datanodes is down or has a failed disk; bring that back or remove it";
+
 /// Deletes containers that no key needs. Refuses all of them if a datanode has, or may have, a block of one.
 pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>) -> Result<()> {
     if containers.is_empty() {
@@ -222,19 +236,11 @@ pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>)
     let removed = scm.removed_datanodes()?;
     for id in &containers {
         let (_, container) = get_as_leader(scm, *id)?;
-        let seen = scm.observed.lock();
-        let has_reported = |member: &DatanodeId| {
-            let node = seen.nodes.get(*member);
-            node.is_some_and(|node| node.is_report_current && node.volumes.iter().all(|volume| !volume.failed))
-        };
-        let problem = if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
-            "it is packed"
-        } else if seen.replicas.get(*id).any(|(_, replica)| replica.blocks() != 0) {
-            "a replica has blocks"
-        } else if !container.members.iter().all(|member| removed.contains(member) || has_reported(member)) {
-            "one of its datanodes is down or has a failed disk"
-        } else {
-            continue;
+        let has_blocks = scm.observed.lock().replicas.get(*id).any(|(_, replica)| replica.blocks() != 0);
+        let problem = match () {
+            () if has_blocks => "a replica has blocks",
+            () if has_silent_member(scm, &container, &removed) => SILENT_MEMBER,
+            () => continue,
         };
         return Err(Error::invalid(format!("cannot delete container {id}: {problem}")));
     }
@@ -246,9 +252,7 @@ pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>)
 pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
     let (leading, container) = get_as_leader(scm, id)?;
     if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
-        // Without its mark, a shard that was rolled back would be used to compute wrong parity.
-        let text = format!("cannot accept the loss of packed container {id}: delete or rewrite its keys instead");
-        return Err(Error::invalid(text));
+        return accept_packed_loss(scm, leading, &container).await;
     }
     tracing::warn!(container = %id, mark = ?container.mark, "an admin accepted the loss of blocks");
     let containers = vec![(id, container.mark.clone(), Mark::default())];
@@ -258,4 +262,33 @@ pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
         ContainerState::Closed => merge_now(scm, leading, &container, true),
         _ => Ok(()),
     }
+}
+
+/// Has the remaining blocks of a lost packed container repacked, or deletes it if none remain. Its mark must stay,
+/// or a shard that was rolled back would be used to compute wrong parity.
+async fn accept_packed_loss(scm: &Scm, leading: LeaderTerm, packed: &Container) -> Result<()> {
+    let id = packed.id;
+    let refuse = |reason: &str| Err(Error::invalid(format!("cannot accept the loss of container {id}: {reason}")));
+    let packing = packing::of_packed(&scm.log.view(), id).map_err(storage_error)?;
+    let Some(packing) = packing.filter(|packing| packing.packed == Some(id)) else {
+        return refuse("no key is read from it");
+    };
+    let replicas = observed_replicas(&scm.observed.lock(), id, &BTreeSet::new());
+    let Some(columns) = remaining_columns(Comparison { container: packed, replicas: &replicas }) else {
+        return refuse("enough of its shards are intact to rebuild the others");
+    };
+    if has_silent_member(scm, packed, &scm.removed_datanodes()?) {
+        return refuse(SILENT_MEMBER);
+    }
+    if columns.is_empty() && packing.next.is_some() {
+        return refuse("it is being repacked; try again later");
+    }
+    tracing::warn!(container = %id, columns = columns.len(), "an admin accepted the loss of packed blocks");
+    if columns.is_empty() {
+        return scm.log.propose(None, Command::DeleteUnreferenced { containers: vec![id] }).await.map(drop);
+    }
+    let columns = columns.into_iter().map(|(column, _)| column).collect();
+    scm.accepted_losses.lock().insert(id, AcceptedLoss { term: leading.term, columns });
+    scm.wakeups.apply_hint(Hint::Packings(vec![packing.container]));
+    Ok(())
 }

@@ -1,14 +1,18 @@
 //! Decides which packed containers are repacked or deleted, and in which order.
 //!
 //! A packed container is checked when blocks are deleted from it, and when its oldest delete is `scm.repack_after` old.
-//! A slow review of all packings finds any whose hint was lost.
+//! A slow review of all packings finds any whose hint was lost. A container without live blocks is deleted without a
+//! repacking, which would need free space and all shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_common::Result;
 use ozone_common::id::ContainerId;
 
-use super::packer::is_complete;
+use super::live_blocks::{Count, LiveCounts};
+use super::packer::{accepted_columns, is_complete};
+use super::repack_obstacles::Obstacles;
+use crate::observe::usage::Usage;
 use crate::plan::container_close::elapsed_ms;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState};
@@ -19,10 +23,14 @@ const CHECKS_MAX: usize = 5000;
 /// LIMIT: the review advances by this many packings once per [`REVIEW_INTERVAL_MS`].
 const REVIEW_STEP: usize = 1000;
 const REVIEW_INTERVAL_MS: u64 = 60_000;
+/// LIMIT: maximum number of repackings that the packer tries to begin in one step.
+pub(super) const ATTEMPTS_MAX: usize = 200;
 /// Delay before a container is checked again that could not be repacked, for example because it lacks a shard.
 const RETRY_MS: u64 = 15_000;
 /// A container is repacked when at least one in this many of its blocks has been deleted.
 const SPARSE_DIVISOR: u64 = 3;
+/// The same, while one of its datanodes is full.
+const FULL_SPARSE_DIVISOR: u64 = 16;
 
 /// Original containers, each with one time, in the order of those times.
 #[derive(Default)]
@@ -59,11 +67,13 @@ pub(super) struct RepackQueue {
     checks: Timetable,
     /// When the repacking of each must begin.
     deadlines: Timetable,
-    /// Those that wait only for a free slot, with their deadlines.
+    /// Those that should be repacked now, with their deadlines.
     ready: Timetable,
     /// The review continues after this container.
     review_cursor: Option<ContainerId>,
     reviewed_ms: u64,
+    pub counts: LiveCounts,
+    pub obstacles: Obstacles,
 }
 
 impl RepackQueue {
@@ -98,6 +108,7 @@ impl RepackQueue {
         let Some((packing, packed)) = read_packed(scm, id)? else {
             self.checks.set(id, None);
             self.deadlines.set(id, None);
+            self.forget(scm, id);
             return Ok(false);
         };
         let repack_after = scm.config.repack_after.as_millis();
@@ -107,19 +118,35 @@ impl RepackQueue {
         let deadline = packing.oldest_delete_ms(&packed).map(deadline_of);
         self.deadlines.set(id, deadline);
         let is_due = deadline.is_some_and(|deadline| deadline <= now_ms);
-        let next_check = match stored_blocks(scm, &packed) {
-            // The packer marks the container as changed when that packing ends.
-            _ if packing.next.is_some() => None,
-            None => deadline.map(|_| now_ms + RETRY_MS),
-            // The retry finds the packing gone, unless the deletion failed.
-            Some(0) => return Ok(true),
-            Some(stored) if is_due || u64::from(packing.deleted) * SPARSE_DIVISOR >= stored => {
-                self.ready.set(id, deadline);
-                None
+        // The packer marks the container as changed when that packing ends.
+        if packing.next.is_some() {
+            self.checks.set(id, None);
+            return Ok(false);
+        }
+        let (stored, deleted) = (packed.packed_blocks(), u64::from(packing.deleted));
+        let may_be_empty = stored.is_some_and(|stored| deleted >= stored);
+        // After each `true`, the retry finds the packing gone, unless the deletion failed.
+        if stored == Some(0) && packed.state == ContainerState::Closed && is_complete(scm, &packed) {
+            return Ok(true);
+        }
+        match if may_be_empty { self.counts.get(scm, &packing, &packed, now_ms)? } else { Count::Unknown } {
+            Count::AtMost(counted) if counted.live == 0 => return Ok(true),
+            Count::Pending => {
+                self.checks.set(id, Some(now_ms + 1));
+                return Ok(false);
             }
-            Some(_) => deadline,
-        };
-        self.checks.set(id, next_check);
+            Count::AtMost(_) | Count::Unknown => {}
+        }
+        let divisor = if deleted > 0 && has_full_member(scm, &packed) { FULL_SPARSE_DIVISOR } else { SPARSE_DIVISOR };
+        let is_sparse = stored.is_some_and(|stored| deleted * divisor >= stored);
+        if is_due || is_sparse || accepted_columns(scm, &packed).is_some() {
+            self.ready.set(id, deadline.or(Some(now_ms)));
+            // Its last blocks may be counted while it waits for a slot.
+            self.checks.set(id, may_be_empty.then_some(now_ms + RETRY_MS));
+        } else {
+            self.checks.set(id, if stored.is_some() { deadline } else { deadline.map(|_| now_ms + RETRY_MS) });
+            self.forget(scm, id);
+        }
         Ok(false)
     }
 
@@ -128,8 +155,15 @@ impl RepackQueue {
     pub fn take_ready(&mut self, now_ms: u64) -> Option<ContainerId> {
         let (_, id) = self.ready.first_by(u64::MAX)?;
         self.ready.set(id, None);
-        self.checks.set_at_most(id, now_ms + RETRY_MS);
+        // The blocked containers must not use up all attempts, however many they are.
+        self.checks.set_at_most(id, now_ms + RETRY_MS * (1 + self.obstacles.count() / ATTEMPTS_MAX) as u64);
         Some(id)
+    }
+
+    /// Forgets the count and the obstacle of a container that needs no repacking any more.
+    pub fn forget(&mut self, scm: &Scm, id: ContainerId) {
+        self.counts.forget(scm, id);
+        self.obstacles.forget(id);
     }
 
     /// Returns for how long the oldest deadline has passed without a completed repacking, in milliseconds.
@@ -146,13 +180,11 @@ pub(super) fn read_packed(scm: &Scm, id: ContainerId) -> Result<Option<(Packing,
     Ok(container::get(&view, packed).map_err(storage_error)?.map(|packed| (packing, packed)))
 }
 
-/// Returns the number of blocks in a packed container, or `None` if it is not closed and complete.
-fn stored_blocks(scm: &Scm, packed: &Container) -> Option<u64> {
-    if packed.state != ContainerState::Closed || !is_complete(scm, packed) {
-        return None;
-    }
-    let columns = 1..=packed.replication.readable_from() as u32;
+/// Returns whether a member has working disks, but less than 1 % of them or `scm.min_free_space` is free.
+fn has_full_member(scm: &Scm, packed: &Container) -> bool {
     let seen = scm.observed.lock();
-    let replicas = seen.replicas.get(packed.id).filter(|(_, replica)| columns.contains(&replica.position()));
-    Some(replicas.map(|(_, replica)| replica.blocks()).sum())
+    let mut usages =
+        packed.members.iter().filter_map(|id| seen.nodes.get(*id)).map(|it| Usage::from_volumes(&it.volumes));
+    usages
+        .any(|usage| usage.capacity > 0 && usage.available < scm.config.min_free_space.get().max(usage.capacity / 100))
 }

@@ -10,6 +10,7 @@ pub mod compare;
 pub mod container_close;
 pub mod decommission;
 pub mod marks;
+pub mod packing;
 pub mod placement;
 pub mod rack_outage;
 pub mod replication;

@@ -23,6 +23,7 @@ use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node::{self, Node};
 use crate::tables::packing;
+use crate::tables::recovery::Recovery;
 
 /// LIMIT: maximum number of containers in one response.
 pub(super) const CONTAINERS_MAX: usize = 1000;
@@ -126,12 +127,19 @@ pub(super) async fn close_containers(scm: &Scm, request: &wire::CloseContainers)
 
 /// Accepts the loss of the containers' missing blocks, so that their remaining blocks count as complete.
 pub(super) async fn accept_container_loss(
-    scm: &Scm,
+    scm: &Arc<Scm>,
     request: &wire::AcceptContainerLoss,
 ) -> Result<wire::ContainerList> {
     let list = get_containers(scm, &wire::GetContainers { containers: request.containers.clone() }).await?;
-    for id in &request.containers {
-        accept_loss(scm, container_id(*id)?).await?;
+    let last_lost = Recovery::read(&scm.log.view()).map_err(storage_error)?.last_container;
+    // fsck names the original container of packed blocks.
+    for info in list.containers.iter().map(|info| info.packed.as_deref().unwrap_or(info)) {
+        // The history that the SCM lost may have repacked the blocks onto any datanode.
+        if info.replication.starts_with("EC-PACKED") && info.id <= last_lost && nodes::has_silent_datanode(scm).await? {
+            let text = format!("cannot accept the loss of container {} while a datanode is down", info.id);
+            return Err(Error::invalid(text));
+        }
+        accept_loss(scm, container_id(info.id)?).await?;
     }
     Ok(list)
 }
@@ -218,15 +226,7 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
     let view = scm.log.view();
     let all: Box<dyn Iterator<Item = _> + '_> = match state.map(phases).unwrap_or_default() {
         [] => Box::new(container::scan(&view, request.after).map_err(storage_error)?),
-        phases => {
-            let mut indexed = Vec::new();
-            for phase in phases {
-                indexed.extend(container::in_phase(&view, *phase, None).map_err(storage_error)?);
-            }
-            indexed.retain(|container| container.id.get() > request.after);
-            indexed.sort_unstable_by_key(|container| container.id);
-            Box::new(indexed.into_iter().map(Ok))
-        }
+        phases => Box::new(container::scan_phases(&view, phases, request.after).map_err(storage_error)?),
     };
     for (scanned, container) in all.enumerate() {
         if list.containers.len() == limit || scanned == SCANNED_MAX {

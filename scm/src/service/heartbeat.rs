@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
-use ozone_common::peer::PeerRole;
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_common::peer::{PROOF_SKEW_MAX_MS, PeerRole};
+use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
+use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::{datanode_id, required};
 use ozone_proto::rpc::v1::Hello;
@@ -333,6 +334,23 @@ impl Drop for StreamGuard<'_> {
 }
 
 impl Scm {
+    /// Makes a datanode suspect while its clock is so far ahead that it rejects tokens as expired. Its registration
+    /// would be refused too, but its stream may predate the clock's jump. A clock that is behind rejects no token.
+    fn avoid_if_clock_is_ahead(&self, node: DatanodeId, clock_ms: u64) {
+        static LIMIT: RateLimit = RateLimit::every_ms(60_000);
+        if clock_ms <= self.now_ms().saturating_add(PROOF_SKEW_MAX_MS) {
+            return;
+        }
+        let duration = self.config.suspect_for.duration().max(2 * self.config.heartbeat.duration());
+        self.observed.lock().nodes.mark_suspect(&[node], self.env.clock.boot() + duration);
+        if let Some(suppressed) = LIMIT.pass() {
+            tracing::warn!(
+                datanode = %node, address = %self.datanode_address(node), clock = %Utc::from_ms(clock_ms), suppressed,
+                "a datanode's clock is ahead of the SCM's; placement avoids it until the clocks agree"
+            );
+        }
+    }
+
     /// Applies a datanode's report to the observed state. Returns false if a newer stream of the datanode has replaced
     /// this one.
     pub(crate) fn process_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
@@ -346,6 +364,7 @@ impl Scm {
             tracing::warn!(%error, "failed to read the container sequence");
             Some(0)
         });
+        self.avoid_if_clock_is_ahead(node, report.clock_ms);
         // Read the address before locking the observed state, and only if it may be logged.
         let address = if report.corrupt.is_empty() { String::new() } else { self.datanode_address(node) };
         {
@@ -368,7 +387,7 @@ impl Scm {
             }
             for corrupt in &report.corrupt {
                 let Some(block) = BlockId::new(corrupt.block) else { continue };
-                if datanode.record_corrupt_block(block) {
+                if datanode.record_corrupt_block(block, now) {
                     self.metrics.corrupt_blocks.increment(1);
                     tracing::error!(
                         datanode = %node, %address, %block, error = ?corrupt.what,
@@ -389,6 +408,7 @@ impl Scm {
             self.update_safe_mode();
         }
         self.adoptions.receive(node, report.descriptions);
+        self.live_blocks.receive(report.live_blocks);
         report.disk_results.into_iter().for_each(|result| self.disk_commands.complete(node, result));
         if !report.delete_transactions_done.is_empty() {
             let mut tracker = self.deletes.lock();

@@ -86,16 +86,7 @@ fn original(view: &dyn Read, record: &Container) -> ozone_kvstore::Result<Option
     if !matches!(record.replication.redundancy, Redundancy::EcPacked(_)) || record.state >= ContainerState::Deleting {
         return Ok(None);
     }
-    // A packed container is usually opened soon after its original, so search backwards from its ID.
-    let (end, backwards) = (record.id.get().to_be_bytes(), ozone_kvstore::Direction::Reverse);
-    for row in view.scan(packing::PACKINGS, std::ops::Bound::Unbounded, std::ops::Bound::Excluded(&end), backwards)? {
-        let (key, value) = row?;
-        let packing = packing::Packing::decode(&key, &value)?;
-        if [packing.packed, packing.next].contains(&Some(record.id)) {
-            return Ok(Some(packing.container));
-        }
-    }
-    Ok(None)
+    Ok(packing::of_packed(view, record.id)?.map(|packing| packing.container))
 }
 
 /// Returns a bitmap for each container of the deleted blocks that a replica may still have.

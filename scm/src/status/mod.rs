@@ -27,6 +27,8 @@ pub(crate) struct Observations {
     pub om_leader: Mutex<(u64, Option<IpAddr>)>,
     /// The boot time and the replication of the last allocation that failed.
     pub refused_allocation: Mutex<Option<(Duration, Replication)>>,
+    /// See [`ozone_proto::scm::v1::Overview::repack_obstacles`].
+    pub repack_obstacles: Mutex<Vec<String>>,
     /// The time of the last backup, in UTC milliseconds, if the schedule knows it.
     pub last_backup_ms: Mutex<Option<u64>>,
 }

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId, LOCAL_MAX};
 use ozone_common::replication::{Redundancy, Replication};
-use ozone_kvstore::{Batch, Direction, Read, Result, Table};
+use ozone_kvstore::{Batch, Direction, Read, Result, Row, Rows, Table, prefix_end};
 use prost::Message;
 
 use super::container_mark::Mark;
@@ -141,6 +141,12 @@ impl Container {
     pub fn may_have_blocks(&self) -> bool {
         let is_packed = matches!(self.replication.redundancy, Redundancy::EcPacked(_));
         self.mark.as_ref().map_or(self.reported, |mark| mark.blocks > 0 || is_packed)
+    }
+
+    /// Returns the number of blocks in a packed container, once its mark records them.
+    pub(crate) fn packed_blocks(&self) -> Option<u64> {
+        let columns = self.mark.as_ref()?.shards.get(..self.replication.readable_from())?;
+        Some(columns.iter().copied().map(u64::from).sum())
     }
 
     /// Returns whether `node` is a member.
@@ -291,6 +297,40 @@ pub fn scan(view: &dyn Read, after: u64) -> Result<impl Iterator<Item = Result<C
     let key = after.to_be_bytes();
     let rows = view.scan(CONTAINERS, Bound::Excluded(&key), Bound::Unbounded, Direction::Forward)?;
     Ok(rows.map(|row| row.and_then(|(key, value)| Container::decode(&key, &value))))
+}
+
+/// Like [`scan`], but reads only the containers in `phases`. The index is ordered by phase and replication first, so
+/// this merges one scan for each pair of them.
+pub fn scan_phases<'a>(
+    view: &'a dyn Read,
+    phases: &[Phase],
+    after: u64,
+) -> Result<impl Iterator<Item = Result<Container>> + use<'a>> {
+    // Each scan is stored under the ID of its next container.
+    let mut scans = BTreeMap::new();
+    let advance = |scans: &mut BTreeMap<Bytes, (Row, Rows<'a>)>, mut rows: Rows<'a>| -> Result<()> {
+        if let Some(row) = rows.next().transpose()? {
+            scans.insert(row.0.slice(row.0.len().min(2)..), (row, rows));
+        }
+        Ok(())
+    };
+    for phase in phases {
+        let mut from = Some(vec![*phase as u8]);
+        while let Some(start) = from.take()
+            && let Some(row) = view.scan_prefix(ACTIVE, &[*phase as u8], Bound::Included(&start))?.next()
+        {
+            let (key, _) = row?;
+            let prefix = key.get(..2).ok_or_else(|| corrupt(ACTIVE, "the key has no replication"))?;
+            let last = [prefix, &after.to_be_bytes()].concat();
+            advance(&mut scans, view.scan_prefix(ACTIVE, prefix, Bound::Excluded(&last))?)?;
+            from = prefix_end(prefix);
+        }
+    }
+    Ok(std::iter::from_fn(move || {
+        let (_, (row, rows)) = scans.pop_first()?;
+        let records = advance(&mut scans, rows).and_then(|()| indexed_records(view, std::iter::once(Ok(row))));
+        records.map(|mut records| records.pop()).transpose()
+    }))
 }
 
 /// Returns the containers in a phase, optionally only of one replication.

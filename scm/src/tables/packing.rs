@@ -107,6 +107,20 @@ pub fn get(view: &dyn Read, container: ContainerId) -> Result<Option<Packing>> {
     view.get(PACKINGS, &key)?.map(|value| Packing::decode(&key, &value)).transpose()
 }
 
+/// Returns the packing to which a packed container belongs. This takes a search.
+pub(crate) fn of_packed(view: &dyn Read, packed: ContainerId) -> Result<Option<Packing>> {
+    // A packed container is usually opened soon after its original, so search backwards from its ID.
+    let end = packed.get().to_be_bytes();
+    for row in view.scan(PACKINGS, Bound::Unbounded, Bound::Excluded(&end), Direction::Reverse)? {
+        let (key, value) = row?;
+        let packing = Packing::decode(&key, &value)?;
+        if [packing.packed, packing.next].contains(&Some(packed)) {
+            return Ok(Some(packing));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns all packings, in container ID order.
 pub fn all(view: &dyn Read) -> Result<Vec<Packing>> {
     let rows = view.scan_prefix(PACKINGS, b"", Bound::Unbounded)?;

@@ -103,6 +103,7 @@ impl Pipeline {
                 durability: durability as i32,
                 members: lease.members.to_vec(),
                 media: Media::from(replication.media) as i32,
+                new_shard: None,
             };
             let (request, deadline) =
                 (new_request(ctx, request::Op::OpenBlock(open)), Pace::transport_deadline(client));

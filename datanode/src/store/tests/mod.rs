@@ -10,4 +10,5 @@ mod operations;
 mod ordering;
 mod relocation;
 mod replicas;
+mod shard;
 mod zero_fill;
