@@ -8,8 +8,8 @@ use clap::Args;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_console::status::{
-    CapacityStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity, Status, assess, count,
-    duration, percent_full,
+    CapacityStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity, SpaceStatus, Status,
+    assess, count, duration, percent_full,
 };
 
 use crate::connect::{ClusterArgs, Connection};
@@ -91,6 +91,7 @@ fn describe(status: &Status) -> String {
     }
     let unknown = || "unknown".to_owned();
     rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
+    rows.extend(status.space.as_ref().and_then(describe_space).map(|text| ("Used for", text)));
     let containers = status.containers.as_ref().map(|all| {
         let others = [
             (all.under_replicated, "under-replicated"),
@@ -161,6 +162,22 @@ fn describe_capacity(capacity: &CapacityStatus) -> Vec<(&'static str, String)> {
     rows
 }
 
+/// Lists the uses that take any space.
+fn describe_space(space: &SpaceStatus) -> Option<String> {
+    let uses = [
+        (space.live, "live data"),
+        (space.versions, "old versions"),
+        (space.snapshots, "snapshots"),
+        (space.pins, "backup pins"),
+        (space.uploads, "unfinished uploads"),
+        (space.reclaimable, "awaiting compaction"),
+        (space.other, "other"),
+    ];
+    let uses = uses.into_iter().filter(|(bytes, _)| *bytes > 0);
+    let listed: Vec<String> = uses.map(|(bytes, name)| format!("{} {name}", render::bytes(bytes))).collect();
+    (!listed.is_empty()).then(|| listed.join(", "))
+}
+
 fn describe_group(group: &GroupStatus) -> String {
     let up = group.members.iter().filter(|member| member.health != "UNREACHABLE").count();
     if up == 0 {
@@ -195,6 +212,23 @@ mod tests {
         for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
             let parsed = crate::Cli::command().try_get_matches_from(problem.command.split(' '));
             assert!(parsed.is_ok(), "{}: {}", problem.command, parsed.unwrap_err());
+        }
+    }
+
+    #[test]
+    fn the_manual_says_what_clears_each_problem_and_its_commands_exist() {
+        let manual = include_str!("../../../docs/operations/monitoring.md");
+        for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
+            let code = format!("`{}`", problem.code);
+            let mut rows = manual.lines().map(|line| Vec::from_iter(line.split('|').map(str::trim)));
+            let row = rows.find(|cells| cells.get(1).is_some_and(|codes| codes.contains(&code)));
+            let remedy = row.and_then(|cells| cells.get(3).copied()).unwrap_or_default();
+            assert!(!remedy.is_empty(), "the manual does not say what clears {code}");
+            assert!(!problem.needs_action || remedy != "wait", "{code} needs an action");
+            for command in remedy.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("ozone ")) {
+                let parsed = crate::Cli::command().try_get_matches_from(command.split(' ').chain(["--help"]));
+                assert_eq!(parsed.unwrap_err().kind(), clap::error::ErrorKind::DisplayHelp, "{code}: {command}");
+            }
         }
     }
 

@@ -25,7 +25,9 @@ use crate::observe::nodes::ObservedNode;
 use crate::observe::replica_map::ReportedReplica;
 use crate::observe::usage::Usage;
 use crate::plan::compare::is_writable;
-use crate::plan::container_close::{CloseLimits, Content, LossAction, Replica, Step, plan, plan_member_loss};
+use crate::plan::container_close::{
+    CloseLimits, Content, LossAction, Replica, Step, is_abandoned, plan, plan_member_loss,
+};
 use crate::plan::marks;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
@@ -274,6 +276,12 @@ impl Closer {
                     true => Step::Close("a member lost its replica in a disk failure"),
                     false => self.next_step(&container, &replicas, lost, full_placement),
                 };
+            // `lost` is empty unless the container is CLOSING.
+            let is_stuck = !matches!(step, Step::MarkClosed(_)) && container.members.iter().any(|it| lost.contains(it));
+            let step = match is_stuck && is_abandoned(&container, &replicas, &self.scm.removed_datanodes()?) {
+                true => Step::MarkClosed(container.members.clone()),
+                false => step,
+            };
             match step {
                 Step::Nothing => {}
                 Step::Close(reason) => {

@@ -66,7 +66,9 @@ async fn refresh(scm: &Arc<Scm>, history: &mut History) -> Result<()> {
         }
         return outcome.map_err(in_table);
     }
-    let mut names: Vec<String> = nodes.into_iter().map(|node| node.host).collect();
+    // The script may fail for a host that no longer exists.
+    let removed = scm.removed_datanodes()?;
+    let mut names: Vec<String> = nodes.into_iter().filter(|it| !removed.contains(&it.id)).map(|it| it.host).collect();
     names.sort_unstable();
     names.dedup();
     if let Some(program) = scm.config.topology_script.as_ref().filter(|_| names != history.resolved_names) {
@@ -125,7 +127,30 @@ async fn read_table(scm: &Scm, path: &Path) -> Result<Table> {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::Env;
+    use ozone_common::id::DatanodeId;
+
     use super::*;
+    use crate::config::Config;
+    use crate::core::Command;
+    use crate::log::Wakeups;
+    use crate::log_test::LocalLog;
+    use crate::tables::node::Node;
+    use crate::test_support::{config, secret};
+
+    #[tokio::test]
+    async fn removing_a_datanode_ends_the_failure_of_the_script_for_its_host() {
+        let wakeups = Arc::new(Wakeups::default());
+        let config = Config { topology_script: Some("false".into()), ..config() };
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let scm = Scm::new(config, secret().cluster, Env::system(), log, wakeups).unwrap();
+        let (id, host, version) = (DatanodeId::from_bytes([1; 16]), "gone".to_owned(), String::new());
+        let node = Node { id, host, data_port: 1, http_port: 1, incarnation: [1; 16], version, registered_ms: 0 };
+        scm.log.propose(None, Command::RegisterNode { node }).await.unwrap();
+        assert!(refresh(&scm, &mut History::default()).await.is_err());
+        scm.log.propose(None, Command::RemoveNode { node: id }).await.unwrap();
+        refresh(&scm, &mut History::default()).await.unwrap();
+    }
 
     #[test]
     fn invalid_table_is_used_in_part_only_until_a_valid_one_is_loaded() {

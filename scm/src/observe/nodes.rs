@@ -51,6 +51,8 @@ pub struct ObservedNode {
     pub volumes: Vec<DiskVolumeReport>,
     /// Number of corrupt blocks that the datanode has reported since this SCM started.
     pub corrupt_blocks: u64,
+    /// The boot time at which `corrupt_blocks` last rose.
+    pub corrupt_at: Duration,
     corrupt_logged: BTreeSet<BlockId>,
     /// The last health state that the SCM has handled.
     pub handled_health: NodeHealth,
@@ -68,10 +70,10 @@ impl ObservedNode {
     }
 
     /// Records a corrupt block. Returns true if this is the first report of the block.
-    pub fn record_corrupt_block(&mut self, block: BlockId) -> bool {
+    pub fn record_corrupt_block(&mut self, block: BlockId, now: Duration) -> bool {
         let is_new = !self.corrupt_logged.contains(&block);
         if is_new {
-            self.corrupt_blocks += 1;
+            (self.corrupt_blocks, self.corrupt_at) = (self.corrupt_blocks + 1, now);
             if self.corrupt_logged.len() >= CORRUPT_REMEMBERED_MAX {
                 self.corrupt_logged.pop_first();
             }
@@ -147,6 +149,7 @@ impl Nodes {
             packed: Vec::new(),
             volumes: Vec::new(),
             corrupt_blocks: 0,
+            corrupt_at: Duration::ZERO,
             corrupt_logged: BTreeSet::new(),
             handled_health: NodeHealth::Healthy,
         });
@@ -326,7 +329,7 @@ mod tests {
         let stream = nodes.register(id(1), [1; 16], at(0));
         let node = nodes.record_heartbeat(id(1), stream, at(1)).unwrap();
         let block = BlockId::new(1 << 24 | 5).unwrap();
-        assert_eq!([node.record_corrupt_block(block), node.record_corrupt_block(block)], [true, false]);
-        assert_eq!(node.corrupt_blocks, 1);
+        assert_eq!([1, 2].map(|at| node.record_corrupt_block(block, Duration::from_secs(at))), [true, false]);
+        assert_eq!((node.corrupt_blocks, node.corrupt_at), (1, Duration::from_secs(1)));
     }
 }

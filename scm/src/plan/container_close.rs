@@ -159,6 +159,15 @@ pub fn plan(
     }
 }
 
+/// Returns whether a CLOSING container waits only for datanodes that an admin has `removed`. It is then closed with
+/// too few replicas, so that it can be repaired or pruned like any other.
+pub fn is_abandoned(container: &Container, replicas: &[Replica], removed: &BTreeSet<DatanodeId>) -> bool {
+    let has_stopped = |node: &DatanodeId| replicas.iter().any(|it| it.node == *node && !is_writable(it.state));
+    // The packer aborts a packing that has lost too many members.
+    !matches!(container.replication.redundancy, Redundancy::EcPacked(_))
+        && container.members.iter().all(|member| removed.contains(member) || has_stopped(member))
+}
+
 /// Returns the time since `since_ms`. A time far in the future comes from a wrong clock and counts as long past.
 pub(crate) fn elapsed_ms(since_ms: u64, now_ms: u64) -> u64 {
     const FUTURE_MS: u64 = 3_600_000;
@@ -243,6 +252,22 @@ mod tests {
 
     fn replica(n: u8, state: ReplicaState, used: u64) -> Replica {
         Replica { node: node(n), state, used, content: Content::HasBlocks }
+    }
+
+    #[test]
+    fn container_is_abandoned_once_it_waits_only_for_removed_datanodes() {
+        use ReplicaState::{Closed, Open};
+        for (replication, state, removed, expected) in [
+            ("xor-2-1-1024k", Closed, &[2, 3][..], true),
+            ("xor-2-1-1024k", Closed, &[2], false),
+            ("xor-2-1-1024k", Open, &[2, 3], false),
+            ("EC-PACKED/xor-2-1-1024k", Closed, &[2, 3], false),
+        ] {
+            let replication = replication.parse().unwrap();
+            let closing = Container { replication, ..container(ContainerState::Closing, &[1, 2, 3], 0) };
+            let removed = removed.iter().map(|n| node(*n)).collect();
+            assert_eq!(is_abandoned(&closing, &[replica(1, state, 5)], &removed), expected, "{state:?} {removed:?}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::Result;
+use ozone_common::id::DatanodeId;
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1 as wire;
 use ozone_rpc::pki::{BACKDATE_MS, CertificateRole};
@@ -25,6 +26,8 @@ use crate::{rollback, tables};
 const CHECK_DELAY_MAX: Duration = Duration::from_secs(10);
 /// How long a failed allocation is reported if its cause persists.
 const ALLOCATION_ERROR_TTL: Duration = Duration::from_secs(5 * 60);
+/// How long a datanode's corrupt blocks are reported after it found the last one.
+const CORRUPT_BLOCKS_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The number of hourly samples from which the growth is estimated.
 const TREND_SAMPLES: usize = 7 * 24;
 /// LIMIT: maximum number of expiring certificates in an overview.
@@ -86,14 +89,15 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
     let behind = rollback::check_behind(scm).await?.unwrap_or_default();
     let knowledge = Knowledge::read(scm)?;
     let containers = admin::replication_status(scm).await?;
-    let datanodes = nodes::list(scm, &wire::ListNodes { waits: true }).await?.nodes;
+    let mut datanodes = nodes::list(scm, &wire::ListNodes { waits: true }).await?.nodes;
+    drop_old_corruption(scm, &mut datanodes);
     let (mut repair, mut repair_waits) = (None, Vec::new());
     if containers.under_replicated > 0 {
         repair_waits = nodes::describe_waits(repair_blockers(scm).await?, &admin::registered_nodes(scm)?);
         repair = Some(repair_progress(scm)?);
     }
-    let rolled_back = tables::marks::rolled_back(&scm.log.view()).map_err(storage_error)?;
-    let rolled_back = knowledge.nodes.iter().filter(|(node, _)| rolled_back.iter().any(|(id, _)| *id == node.id));
+    let rolled_back = rolled_back_datanodes(scm, &knowledge, containers.rolled_back > 0)?;
+    let repack_obstacles = scm.observations.repack_obstacles.lock().clone();
     let now = scm.env.clock.boot();
     let backup_warning = scm.backup_warning.lock().clone().unwrap_or_default();
     let topology_warning = scm.topology_error.lock().clone().unwrap_or_default();
@@ -108,7 +112,8 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
         repair_waits,
         safe_mode: scm.safe_mode_reasons(),
         behind,
-        rolled_back: rolled_back.map(|(node, _)| address(node)).collect(),
+        rolled_back,
+        repack_obstacles,
         allocation_error: allocation_error(scm, now)?,
         backup_warning,
         topology_warning,
@@ -117,6 +122,30 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
         activity: Some(activity),
         dead_after_ms: scm.config.dead_after.as_millis(),
     })
+}
+
+/// Clears the count of each datanode that has not found a corrupt block recently.
+fn drop_old_corruption(scm: &Scm, datanodes: &mut [wire::NodeInfo]) {
+    let (now, observed) = (scm.env.clock.boot(), scm.observed.lock());
+    for info in datanodes {
+        let id = info.address.as_ref().and_then(|address| DatanodeId::from_slice(&address.datanode).ok());
+        let node = id.and_then(|id| observed.nodes.get(id));
+        if node.is_some_and(|node| now.saturating_sub(node.corrupt_at) >= CORRUPT_BLOCKS_TTL) {
+            info.corrupt_blocks = 0;
+        }
+    }
+}
+
+/// Returns the datanodes that started on older state. Removed ones count only while containers are affected, because
+/// nothing else would then explain the verdict.
+fn rolled_back_datanodes(scm: &Scm, knowledge: &Knowledge, affects_containers: bool) -> Result<Vec<NodeAddress>> {
+    let (view, mut addresses) = (scm.log.view(), Vec::new());
+    for (id, _) in tables::marks::rolled_back(&view).map_err(storage_error)? {
+        if affects_containers || knowledge.nodes.iter().any(|(node, _)| node.id == id) {
+            addresses.extend(node::get(&view, id).map_err(storage_error)?.as_ref().map(address));
+        }
+    }
+    Ok(addresses)
 }
 
 /// Returns why the last refused allocation would still be refused, or an empty string.
@@ -207,7 +236,54 @@ fn expires_soon(certificate: &Issued, is_admin: bool, now_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::{Env, ManualClock};
+    use ozone_kvstore::Batch;
+
     use super::*;
+    use crate::core::Command;
+    use crate::log::Wakeups;
+    use crate::log_test::LocalLog;
+    use crate::tables::marks::NodeMark;
+    use crate::test_support::{config, empty_report, secret};
+
+    const NODE: DatanodeId = DatanodeId::from_bytes([1; 16]);
+
+    /// Returns a leader with one datanode.
+    async fn leader() -> (Arc<Scm>, Arc<ManualClock>) {
+        let (wakeups, clock) = (Arc::new(Wakeups::default()), Arc::new(ManualClock::default()));
+        let (log, env) = (Arc::new(LocalLog::new(wakeups.clone())), Env { clock: clock.clone(), ..Env::system() });
+        let scm = Scm::new(config(), secret().cluster, env, log, wakeups).unwrap();
+        assert!(crate::leadership::refresh(&scm).await);
+        let (host, version) = ("datanode".to_owned(), String::new());
+        let node = Node { id: NODE, host, data_port: 1, http_port: 1, incarnation: [1; 16], version, registered_ms: 0 };
+        scm.log.propose(None, Command::RegisterNode { node }).await.unwrap();
+        (scm, clock)
+    }
+
+    #[tokio::test]
+    async fn corrupt_blocks_are_reported_for_a_day() {
+        let (scm, clock) = leader().await;
+        let stream = scm.observed.lock().nodes.register(NODE, [1; 16], scm.env.clock.boot());
+        let block = ozone_common::id::ContainerId::new(1).unwrap().block(1).unwrap().get();
+        for (elapsed_ms, expected) in [(DAY_MS, 1), (DAY_MS - 1, 1), (1, 0)] {
+            clock.advance(elapsed_ms);
+            // A datanode repeats its findings in each full report.
+            let corrupt = vec![wire::CorruptBlock { block, what: String::new() }];
+            assert!(scm.process_report(NODE, stream, wire::NodeReport { corrupt, ..empty_report() }));
+            assert_eq!(get(&scm).await.unwrap().nodes[0].corrupt_blocks, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_removed_datanode_is_named_while_its_older_state_affects_containers() {
+        let ((scm, _), mut rows) = (leader().await, Batch::new());
+        NodeMark { rolled_back_ms: 1, ..NodeMark::default() }.put(&mut rows, NODE);
+        scm.log.store().write(&rows).unwrap();
+        let listed = |affects| rolled_back_datanodes(&scm, &Knowledge::read(&scm).unwrap(), affects).unwrap().len();
+        assert_eq!([false, true].map(listed), [1, 1]);
+        scm.log.propose(None, Command::RemoveNode { node: NODE }).await.unwrap();
+        assert_eq!([false, true].map(listed), [0, 1]);
+    }
 
     #[test]
     fn a_certificate_expires_soon_only_after_its_renewal_was_due() {
