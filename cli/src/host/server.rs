@@ -19,6 +19,7 @@ use ozone_server::{
 use tokio_util::sync::CancellationToken;
 
 use super::join::NO_AUTHORITY;
+use super::service_manager::wait_for_other_hosts;
 use super::supervisor::Supervisor;
 use super::{SettingsArgs, TokenArgs};
 use crate::runtime;
@@ -27,8 +28,8 @@ use crate::runtime;
 const STANDALONE: [(&str, &str); 2] = [("cluster.managers", "localhost"), ("om.replication", "RATIS/ONE")];
 /// The pause after no SCM has responded to a join.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between two checks of the admin's certificate.
-const ADMIN_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two checks of the host's certificates.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The arguments of `ozone server`.
 #[derive(Args)]
@@ -84,12 +85,12 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
         // This reloads the supervisor's own logging. It forwards the signal to the roles.
         let reloaded = sources.clone();
         Hangups::listen()?.reload(&mut settings, Vec::new(), move || Settings::load(&reloaded))?;
-        let setup = set_up(&settings, args.standalone, secret, token, &env);
+        let setup = set_up(&settings, args.standalone, secret.as_deref(), token, &env);
         match shutdown.run_until_cancelled(setup).await {
             Some(outcome) => outcome?,
             None => return Ok(ExitCode::SUCCESS),
         }
-        serve(&sources, &settings, &env, &shutdown).await.map(|()| ExitCode::SUCCESS)
+        serve(&sources, &settings, secret, &env, &shutdown).await.map(|()| ExitCode::SUCCESS)
     });
     runtime::shutdown(runtime);
     outcome
@@ -99,7 +100,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
 async fn set_up(
     settings: &Settings,
     standalone: bool,
-    secret: Option<Vec<u8>>,
+    secret: Option<&[u8]>,
     token: Option<ozone_common::Result<JoinToken>>,
     env: &Env,
 ) -> Result<()> {
@@ -115,17 +116,21 @@ async fn set_up(
         let cluster = founding.create()?.cluster;
         tracing::info!(%cluster, "created a new cluster");
     }
-    if let Some(certificates) = HostCertificates::new(settings, env).filter(|_| standalone) {
-        certificates.replace_expired()?;
-    }
     // A token comes first, because the cluster may have replaced the root that the secret yields.
     if let Some(token) = token {
         let certificates = HostCertificates::new(settings, env).context(NO_AUTHORITY)?;
         if certificates.needs_join()? {
-            join(&certificates, &token?).await.context("failed to join the cluster")?;
+            let status = "waiting for an SCM, to join the cluster";
+            if certificates.renews_itself()? {
+                wait_for_other_hosts(status, join_if_root_is_unknown(&certificates, token)).await;
+            } else {
+                let token = token?;
+                let joined = wait_for_other_hosts(status, join(&certificates, &token)).await;
+                joined.context("failed to join the cluster")?;
+            }
         }
     } else if let Some(secret) = secret {
-        bootstrap(settings, &secret, env)?;
+        bootstrap(settings, secret, env)?;
     }
     Ok(check_set_up(settings, env)?)
 }
@@ -144,26 +149,50 @@ async fn join(certificates: &HostCertificates<'_>, token: &JoinToken) -> Result<
     Ok(())
 }
 
+/// Joins a manager again if the cluster may have replaced its root while it was off. The manager starts in any case,
+/// because the token may be left over from its first start, and the other SCMs may need its vote.
+async fn join_if_root_is_unknown(certificates: &HostCertificates<'_>, token: ozone_common::Result<JoinToken>) {
+    let joined = match token {
+        Ok(token) if certificates.trusts_root_of(&token) => return,
+        Ok(token) => certificates.join(&[], &token).await,
+        Err(error) => Err(error),
+    };
+    if let Err(error) = joined {
+        tracing::warn!(%error, "failed to join the cluster again; the roles issue their own certificates");
+    }
+}
+
 /// Runs the roles until `shutdown` is cancelled and all have stopped.
-async fn serve(sources: &Sources, settings: &Settings, env: &Env, shutdown: &CancellationToken) -> Result<()> {
+async fn serve(
+    sources: &Sources,
+    settings: &Settings,
+    secret: Option<Vec<u8>>,
+    env: &Env,
+    shutdown: &CancellationToken,
+) -> Result<()> {
     // Settings without managers describe a cluster whose admins keep their own certificates.
     if !settings.cluster.managers.is_empty() {
-        let task = maintain_admin(settings.clone(), env.clone());
+        let task = maintain_certificates(settings.clone(), secret, env.clone());
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
     }
     Supervisor::new(sources, settings, shutdown)?.run().await
 }
 
-/// Keeps the certificate with which commands on a manager authenticate valid.
-async fn maintain_admin(settings: Settings, env: Env) {
-    let refresh = || HostCertificates::new(&settings, &env).map_or(Ok(()), |certificates| certificates.refresh_admin());
+/// Keeps the certificate with which commands on a manager authenticate valid. With a bootstrap secret, also replaces
+/// the roles' certificates if a step of the clock has made them invalid.
+async fn maintain_certificates(settings: Settings, secret: Option<Vec<u8>>, env: Env) {
+    let Some(certificates) = HostCertificates::new(&settings, &env) else { return };
+    let refresh = || {
+        let renewed = secret.as_deref().map_or(Ok(()), |secret| certificates.renew_from_secret(secret));
+        certificates.refresh_admin().and(renewed)
+    };
     let mut has_failed = false;
     loop {
         let outcome = tokio::task::block_in_place(refresh);
         if let Some(error) = outcome.as_ref().err().filter(|_| !has_failed) {
-            tracing::warn!(%error, "failed to renew the admin's certificate of this host; retrying");
+            tracing::warn!(%error, "failed to renew a certificate of this host; retrying");
         }
         has_failed = outcome.is_err();
-        tokio::time::sleep(ADMIN_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from harness.objects import Objects
+from harness.server import SETTINGS
 from harness.wait import wait_for
 
 EXPIRY = "ozone_node_certificate_expiry_timestamp_seconds"
@@ -30,14 +31,39 @@ def test_roles_renew_their_certificates_and_recover_from_expiry(three_hosts, dir
     cluster.kill_all()
     end = time.time() + 9
     wait_for("all certificates have expired", lambda: time.time() > end + 1)
-    cluster.first.fails("datanode", "expired at")
-    cluster.start_group("scm")
+    # Every host has an SCM, and so the root's key. Its other roles need no token, and no running SCM.
+    for host, role in sorted(roles, key=lambda entry: entry[1] == "scm"):
+        host.start(role)
+    cluster.wait_until_ready()
     cluster.log_in(OZONE_CERTIFICATES=str(cluster.first.certificates / "scm"))
     cluster.run(f"admin cert issue rescue {directory}/admin")
     cluster.log_in(OZONE_CERTIFICATES=f"{directory}/admin")
-    for host, role in roles:
-        if role != "scm":
-            host.start(role, OZONE_JOIN_TOKEN=cluster.token(role))
-    cluster.wait_until_ready()
     objects.check()
     assert {entry["id"] for entry in cluster.admin("cert list")} == ids | {"rescue"}
+
+
+@pytest.mark.soak
+def test_manager_starts_by_itself_after_expiry_and_another_host_joins_again(servers):
+    manager, other = servers(2)
+    lifetimes = '[scm]\ncertificate_lifetime = "20s"\nadmin_certificate_lifetime = "20s"\n'
+    manager.config.write_text(SETTINGS + lifetimes + '[om]\nreplication = "ONE"\n')
+    other.variables["OZONE__CLUSTER__ROLES"] = "s3g"
+    manager.run(f"init --managers {manager.address}")
+    manager.start()
+    manager.wait_until_ready()
+    other.run(manager.run("admin token create --role host"))
+    objects = Objects.create(manager.s3())
+    ids = [entry["id"] for entry in manager.json("admin cert list")]
+    leftover = manager.json("admin token create --role manager --ttl 1s")["token"]
+    manager.stop("server")
+    end = time.time() + 20
+    wait_for("all certificates have expired", lambda: time.time() > end + 1)
+
+    manager.start(OZONE_JOIN_TOKEN=leftover)
+    manager.wait_until_ready()
+    objects.check()
+    other.fails("s3g", "expired at")
+    other.run(manager.run("admin token create --role host"))
+    other.start()
+    other.wait_until_ready()
+    assert [entry["id"] for entry in manager.json("admin cert list")] == ids

@@ -129,6 +129,11 @@ def test_hosts_join_with_a_bootstrap_secret(servers, directory):
     h3.wait_for_voters(3)
     h2.run("sh volume create /kept")
 
+    # A host that has joined needs neither the secret nor a token.
+    gateway.kill()
+    gateway.start(f"server --join-token-file {directory / 'absent'}")
+    gateway.wait_until_ready()
+
     # The first host starts empty while the others are down.
     for host in managers:
         host.kill()
@@ -155,29 +160,6 @@ def test_hosts_join_with_a_bootstrap_secret(servers, directory):
     for host in (gateway, h3):
         host.wait_until_ready()
     assert "kept" in h3.run("sh volume list")
-
-
-@pytest.mark.soak
-def test_host_with_expired_certificates_joins_again(servers):
-    """A host that was off until all its certificates expired joins its own SCM again, and keeps its IDs."""
-    (host,) = servers(1)
-    lifetimes = '[scm]\ncertificate_lifetime = "20s"\nadmin_certificate_lifetime = "20s"\n'
-    host.config.write_text(SETTINGS + lifetimes + '[om]\nreplication = "ONE"\n')
-    host.run(f"init --managers {host.address}")
-    host.start()
-    host.wait_until_ready()
-    objects = Objects.create(host.s3())
-    ids = [entry["id"] for entry in host.json("admin cert list")]
-    host.stop("server")
-    end = time.time() + 20
-    wait_for("all certificates have expired", lambda: time.time() > end + 1)
-    host.start()
-    wait_for("the OM is refused", lambda: host.has_logged("om", "ozone join"))
-    wait_for("the SCM runs", lambda: host.has_logged("scm", "became the Raft leader"))
-    host.run(host.run("admin token create --role manager"))
-    host.run("health --wait 1min")
-    objects.check()
-    assert [entry["id"] for entry in host.json("admin cert list")] == ids
 
 
 @pytest.mark.soak

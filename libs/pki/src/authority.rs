@@ -2,6 +2,7 @@
 
 use ozone_common::Error;
 use ozone_common::id::ClusterId;
+use ozone_common::time::Utc;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType,
@@ -17,8 +18,10 @@ use crate::{Certificate, CertificateRole, PrivateKey, SigningRequest, Subject};
 /// How long before its issue a certificate becomes valid, in milliseconds. This is the tolerated clock skew.
 pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
 
+/// The start of 2025. A clock that shows an earlier time is wrong.
+const EARLIEST_MS: u64 = 1_735_689_600_000;
 /// The validity period of a derived root, from 2025 to 2125. It cannot depend on when the root is derived.
-const DERIVED_VALIDITY_MS: (u64, u64) = (1_735_689_600_000, 4_891_363_200_000);
+const DERIVED_VALIDITY_MS: (u64, u64) = (EARLIEST_MS, 4_891_363_200_000);
 /// The encoding of an Ed25519 private key in PKCS #8, up to its 32 bytes (RFC 8410, section 7).
 const ED25519_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
@@ -32,14 +35,15 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Generates a new root for `cluster`, which is valid from `now_ms` for `lifetime_ms`.
+    /// Generates a new root for `cluster`, which ends `lifetime_ms` after `now_ms`. Clients keep a root for years, so
+    /// it tolerates a wrong clock: it is valid from 2025 at the latest, and its lifetime never starts before then.
     ///
     /// # Errors
     /// `InvalidArgument` if the validity period is out of range.
     pub fn generate(cluster: ClusterId, now_ms: u64, lifetime_ms: u64) -> Result<Self, Error> {
         let key = PrivateKey::generate()?;
         let pair = key.key_pair()?;
-        let params = root_params(cluster, &pair, now_ms, now_ms.saturating_add(lifetime_ms))?;
+        let params = root_params(cluster, &pair, now_ms, now_ms.max(EARLIEST_MS).saturating_add(lifetime_ms))?;
         let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;
         Ok(Self { certificate, key })
     }
@@ -138,7 +142,11 @@ impl Authority {
 
     fn end_ms(&self, now_ms: u64, lifetime_ms: u64) -> Result<u64, Error> {
         match self.certificate.not_after_ms {
-            end_ms if end_ms <= now_ms => Err(Error::invalid("the root certificate has expired")),
+            end_ms if end_ms <= now_ms => Err(Error::invalid(format!(
+                "the root certificate expired at {}, and the clock says {}",
+                Utc::from_ms(end_ms),
+                Utc::from_ms(now_ms)
+            ))),
             end_ms => Ok(end_ms.min(now_ms.saturating_add(lifetime_ms))),
         }
     }
@@ -154,7 +162,7 @@ impl Authority {
 /// Returns the fields of a root. Its name includes a hash of its key, so that the roots of a cluster differ in name.
 fn root_params(cluster: ClusterId, key: &KeyPair, now_ms: u64, end_ms: u64) -> Result<CertificateParams, Error> {
     let hash = hex::encode(&digest(&SHA256, key.public_key_raw()).as_ref()[..4]);
-    let mut params = base_params(&format!("O3 {cluster} root {hash}"), now_ms, end_ms)?;
+    let mut params = base_params(&format!("O3 {cluster} root {hash}"), now_ms.min(EARLIEST_MS), end_ms)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
@@ -207,6 +215,19 @@ mod tests {
             assert!(parsed.is_err() || parsed.unwrap().public_key() == request.public_key(), "{position}");
         }
         assert!(SigningRequest::from_der(&[0; SigningRequest::SIZE_MAX + 1]).unwrap_err().message.contains("maximum"));
+    }
+
+    #[test]
+    fn root_and_cross_certificate_from_a_wrong_clock_are_valid_at_the_true_time() {
+        const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+        let first = Authority::generate(CLUSTER, NOW_MS, 10 * YEAR_MS).unwrap();
+        for clock_ms in [0, NOW_MS - YEAR_MS, NOW_MS + 9 * YEAR_MS] {
+            let next = Authority::generate(CLUSTER, clock_ms, 10 * YEAR_MS).unwrap();
+            for certificate in [first.cross_sign(CLUSTER, &next, clock_ms).unwrap(), next.certificate] {
+                assert!(certificate.not_before_ms < NOW_MS, "{clock_ms}");
+                assert!(certificate.not_after_ms > NOW_MS + 7 * YEAR_MS, "{clock_ms}");
+            }
+        }
     }
 
     #[test]

@@ -16,9 +16,10 @@ use ozone_rpc::tls::Tls;
 use tokio::time::{Instant, sleep};
 
 use super::directory::{Directory, TRUST};
+use super::fallback::{Fallback, InUse};
 use super::identity::Identity;
-use super::source::Source;
-use super::{Issuer, REQUEST_TIMEOUT, STARTUP_TIMEOUT, TokenSource, blocking, trust};
+use super::source::{SITE_ADVICE, Source};
+use super::{REQUEST_TIMEOUT, STARTUP_TIMEOUT, TokenSource, blocking, trust};
 use crate::{Role, Settings};
 
 /// The range of the pause between two requests to the SCM, which chooses the pause.
@@ -35,13 +36,15 @@ pub(crate) struct Agent {
     tls: Tls,
     source: Source,
     directory: Directory,
+    fallback: Fallback,
     identity: Identity,
+    /// See [`InUse::is_previous`].
+    is_previous: bool,
     /// The contents of the trust file.
     stored: Trust,
     /// The version of the trust that is both applied and durable, or 0 until the SCM has sent one.
     version: u64,
     scm: Scm,
-    scm_config: ozone_scm::Config,
     env: Env,
 }
 
@@ -67,8 +70,7 @@ impl Agent {
         let addresses = settings.scm_addresses(role);
         let stored = directory.trust().map_err(|error| error.context("failed to load the role's keys"))?;
         let source = Source::new(settings)?;
-        let issuer = stored.as_ref().and_then(|(cluster, trust)| Issuer::from_trust(*cluster, trust, env));
-        let (roots, identity) = source.load(role, settings, &directory, issuer.as_ref(), token, env).await?;
+        let (roots, InUse { identity, is_previous }) = source.load(role, settings, &directory, token, env).await?;
         let subject = &identity.subject;
         if let Some((cluster, _)) = stored.as_ref().filter(|(cluster, _)| *cluster != subject.cluster) {
             let (path, other) = (directory.path().display(), subject.cluster);
@@ -87,12 +89,13 @@ impl Agent {
         let (has_keys, stored) = (stored.is_some(), stored.map(|(_, trust)| trust).unwrap_or_default());
         tls.set_revoked(stored.revoked.iter().cloned().collect());
         trust::update_ring(credentials.keys(), &stored.keys)?;
-        let (scm_config, env) = (settings.scm.clone(), env.clone());
+        let (fallback, env) = (Fallback::new(&directory, settings, env), env.clone());
         let mut agent =
-            Self { credentials, tls, source, directory, identity, stored, version: 0, scm, scm_config, env };
+            Self { credentials, tls, source, directory, fallback, identity, is_previous, stored, version: 0, scm, env };
         if !has_keys {
             agent.wait_for_keys().await.map_err(|error| error.context("failed to get the role's keys from the SCM"))?;
         }
+        agent.directory.keep_spare_space();
         Ok(agent)
     }
 
@@ -161,7 +164,7 @@ impl Agent {
         let now_ms = self.env.clock.now_ms();
         if let Source::Site(files) = self.source.clone() {
             let (roots, identity) = blocking(move || files.read()).await?;
-            identity.check_validity(now_ms)?;
+            identity.check_validity(now_ms, SITE_ADVICE)?;
             if identity != self.identity || roots != self.tls.roots() {
                 // Validate the files together, so that a half-finished replacement changes nothing.
                 Tls::new(roots.clone(), identity.chain(), &identity.key)?;
@@ -172,21 +175,28 @@ impl Agent {
             }
             return Ok(());
         }
-        let Err(error) = self.identity.check_validity(now_ms) else { return Ok(()) };
-        match Issuer::from_trust(self.credentials.cluster, &self.stored, &self.env) {
-            Some(issuer) => {
-                let identity = issuer.issue(self.identity.subject.role, &self.identity.subject.id, &self.scm_config)?;
-                self.replace_identity(identity).await
-            }
-            None => Err(error.context("if the clock is right, restart the role with a new join token")),
+        if self.identity.is_valid(now_ms) && !self.is_previous {
+            return Ok(());
         }
+        let (fallback, subject) = (self.fallback.clone(), self.identity.subject.clone());
+        let Some(InUse { identity, is_previous }) = blocking(move || fallback.find(&subject)).await? else {
+            return self.identity.check_validity(now_ms, "run `ozone join`, or restart the role with a join token");
+        };
+        if identity != self.identity {
+            self.tls.set_identity(identity.chain(), &identity.key)?;
+            let (id, serial) = (&identity.subject.id, &identity.certificate().serial);
+            tracing::info!(id, serial, is_previous, "changed to a certificate that is valid at this host's time");
+        }
+        (self.identity, self.is_previous) = (identity, is_previous);
+        Ok(())
     }
 
     /// Applies the SCM's changes, and renews the certificate if it is due. Returns the pause until the next call.
     async fn follow_scm(&mut self) -> Result<Duration> {
         let before = self.version;
         let update = self.sync().await?;
-        if matches!(self.source, Source::Scm) && (update.renew || self.identity.is_due(self.env.clock.now_ms())) {
+        let is_due = self.is_previous || self.identity.is_due(self.env.clock.now_ms());
+        if matches!(self.source, Source::Scm) && (update.renew || is_due) {
             self.renew().await.map_err(|error| error.context("failed to renew the certificate"))?;
             // A clock that is far ahead of the SCM's makes every certificate due, which must not cause a busy loop.
             if update.renew {
@@ -239,19 +249,15 @@ impl Agent {
         let request = RenewCertificate { signing_request: key.signing_request()?.into() };
         let issued = self.scm.renew_certificate(&Self::context(), request).await?;
         let identity = Identity::new(&issued.chain, key)?;
-        identity.check_validity(self.env.clock.now_ms())?;
-        self.replace_identity(identity).await
-    }
-
-    async fn replace_identity(&mut self, identity: Identity) -> Result<()> {
+        identity.check_validity(self.env.clock.now_ms(), "correct the SCMs' clocks")?;
         // ORDER: use the certificate first, which validates it and keeps a role with a full disk connected. Report it to
         // the SCM last, because the SCM may then retire the root of the stored one.
         self.tls.set_identity(identity.chain(), &identity.key)?;
-        let (directory, stored) = (self.directory.clone(), identity.clone());
-        blocking(move || directory.save_identity(&stored)).await?;
+        let (directory, previous, renewed) = (self.directory.clone(), self.identity.clone(), identity.clone());
+        blocking(move || directory.save_renewal(&previous, &renewed)).await?;
         let (id, serial) = (&identity.subject.id, &identity.certificate().serial);
         tracing::info!(id, serial, "renewed the role's certificate");
-        self.identity = identity;
+        (self.identity, self.is_previous) = (identity, false);
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ use crate::{Role, Settings, load_credentials};
 
 const ROLES: [Role; 6] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
 const START_MS: u64 = 1_800_000_000_000;
+const DAY_MS: u64 = 24 * 3_600_000;
 
 fn secret() -> ClusterSecret {
     ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32])
@@ -50,6 +51,11 @@ impl Fixture {
 
     fn directory(&self, name: &str) -> Directory {
         Directory::new(&self.root.path().join(name), &Env::system())
+    }
+
+    /// Makes this a host without the root's key.
+    fn remove_scm(&self) {
+        Env::system().disk.remove_dir_all(&self.root.path().join("scm")).unwrap();
     }
 
     async fn load(&self, role: Role, now_ms: u64) -> Result<Credentials, String> {
@@ -109,24 +115,75 @@ async fn missing_damaged_or_misplaced_files_never_select_the_secret() {
 }
 
 #[tokio::test]
-async fn only_an_scm_replaces_its_own_expired_certificate() {
+async fn roles_of_a_manager_start_at_any_time_and_keep_their_ids() {
+    let (fixture, spent_token) = (Fixture::new(), TokenSource::Text("o3join-truncated".into()));
+    for (days, token) in [(40, None), (0, None), (-400, Some(&spent_token)), (0, None), (365, Some(&spent_token))] {
+        let now_ms = START_MS.saturating_add_signed(days * DAY_MS as i64);
+        for role in ROLES.into_iter().rev() {
+            let credentials = load_credentials(role, &fixture.settings, token, &env_at(now_ms)).await.unwrap();
+            let stored = fixture.directory(role.command()).identity().unwrap().unwrap();
+            assert_eq!(credentials.tls().unwrap().chain(), stored.chain());
+            assert_eq!(
+                (stored.certificate().not_after_ms, stored.subject.id),
+                (now_ms + 30 * DAY_MS, role.to_string())
+            );
+        }
+    }
+    let error = fixture.load(Role::Om(1), START_MS + 4000 * DAY_MS).await.unwrap_err();
+    assert!(error.contains("the root certificate expired at 2037") && error.contains("the clock says"), "{error}");
+}
+
+#[tokio::test]
+async fn manager_issues_no_certificate_for_a_revoked_id_or_another_cluster() {
     let fixture = Fixture::new();
+    let (cluster, mut trust) = fixture.directory("scm").trust().unwrap().unwrap();
+    trust.seed.as_mut().unwrap().revoked.push("om".into());
+    let before = fixture.directory("om").identity().unwrap();
+    for (cluster, cause) in [(cluster, "has been revoked"), (ClusterId::from_bytes([2; 16]), "expired at")] {
+        fixture.directory("scm").save_trust(cluster, &trust).unwrap();
+        let error = fixture.load(Role::Om(1), START_MS + 40 * DAY_MS).await.unwrap_err();
+        assert!(error.contains(cause), "{error}");
+        assert_eq!(fixture.directory("om").identity().unwrap(), before);
+    }
+}
+
+#[tokio::test]
+async fn role_without_the_roots_key_needs_a_token_for_an_invalid_certificate() {
+    let fixture = Fixture::new();
+    fixture.remove_scm();
     let lifetime_ms = fixture.settings.scm.certificate_lifetime.as_millis();
     let (end_ms, before) = (START_MS + lifetime_ms, fixture.directory("om").identity().unwrap().unwrap());
     assert!(!before.is_due(START_MS + lifetime_ms / 3 - 1) && before.is_due(START_MS + lifetime_ms / 3));
-    fixture.load(Role::Om(1), end_ms).await.unwrap();
-    let error = fixture.load(Role::Om(1), end_ms + 1).await.unwrap_err();
-    assert!(error.contains("expired at 2027-02-14") && error.contains("--join-token"), "{error}");
-    let error = fixture.load(Role::Om(1), START_MS - BACKDATE_MS - 1).await.unwrap_err();
-    assert!(error.contains("synchronize the clocks"), "{error}");
-    let (token, env) = (TokenSource::Text("o3join-truncated".into()), env_at(end_ms + 1));
-    let error = load_credentials(Role::Om(1), &fixture.settings, Some(&token), &env).await.unwrap_err().to_string();
-    assert!(error.contains("has expired") && error.contains("invalid join token"), "{error}");
+    let token = TokenSource::Text("o3join-truncated".into());
+    for (valid_ms, invalid_ms, cause) in [
+        (end_ms, end_ms + 1, "expired at 2027-02-14"),
+        (START_MS - BACKDATE_MS, START_MS - BACKDATE_MS - 1, "is not valid before 2027-01-15"),
+    ] {
+        let error = fixture.load(Role::Om(1), invalid_ms).await.unwrap_err();
+        assert!([cause, "correct the clock", "--join-token"].iter().all(|part| error.contains(part)), "{error}");
+        let joined = load_credentials(Role::Om(1), &fixture.settings, Some(&token), &env_at(invalid_ms)).await;
+        assert!(joined.unwrap_err().to_string().contains("invalid join token"));
+        fixture.load(Role::Om(1), valid_ms).await.unwrap();
+    }
     assert_eq!(fixture.directory("om").identity().unwrap().unwrap(), before);
+}
 
-    fixture.load(Role::Scm(1), end_ms + 1000).await.unwrap();
-    let renewed = fixture.directory("scm").identity().unwrap().unwrap();
-    assert_eq!((&*renewed.subject.id, renewed.certificate().not_after_ms), ("scm", end_ms + 1000 + lifetime_ms));
+#[tokio::test]
+async fn role_uses_its_previous_certificate_only_while_the_latest_is_not_valid_yet() {
+    let (fixture, ahead_ms) = (Fixture::new(), START_MS + 15 * DAY_MS);
+    let issuer = Issuer::load([fixture.directory("scm").path()], &env_at(ahead_ms)).unwrap().unwrap();
+    fixture.remove_scm();
+    let directory = fixture.directory("om");
+    let previous = directory.identity().unwrap().unwrap();
+    let issue = |id| issuer.issue(previous.subject.role, id, &fixture.settings.scm).unwrap();
+    let renewed = issue("om");
+    directory.save_renewal(&previous, &renewed).unwrap();
+    for (now_ms, expected) in [(START_MS, &previous), (ahead_ms, &renewed)] {
+        assert_eq!(fixture.load(Role::Om(1), now_ms).await.unwrap().tls().unwrap().chain(), expected.chain());
+    }
+    assert!(fixture.load(Role::Om(1), ahead_ms + 31 * DAY_MS).await.unwrap_err().contains("expired at"));
+    directory.save_identity(&issue("joined-again")).unwrap();
+    assert!(fixture.load(Role::Om(1), START_MS).await.unwrap_err().contains("is not valid before"));
 }
 
 #[tokio::test(start_paused = true)]

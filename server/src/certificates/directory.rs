@@ -9,8 +9,8 @@ use ozone_client::proto::scm::v1::Trust;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::{SecretFileError, read_private, write_private};
-use ozone_common::{Error, Result};
-use ozone_rpc::pki::{Certificate, PrivateKey, files};
+use ozone_common::{Error, Result, spare};
+use ozone_rpc::pki::{Certificate, PrivateKey, Subject, files};
 use ozone_rpc::tls::read_certificates;
 
 use super::identity::Identity;
@@ -18,6 +18,8 @@ use super::trust;
 
 /// The last keys and revocations that the role received from the SCM.
 pub(crate) const TRUST: &str = "trust";
+/// The key and the certificate from before the last renewal.
+const PREVIOUS: &str = "previous.pem";
 /// The private key of a join that has not completed.
 const JOIN_KEY: &str = "join.key";
 /// LIMIT: the maximum size of a file, in bytes. The largest revocation list of an SCM needs half of it.
@@ -58,7 +60,13 @@ impl Directory {
         self.env.disk.create_dir_all(&self.path).map_err(|error| self.io_error(error))?;
         // Two processes with the same directory would otherwise share a temporary file.
         let _lock = self.env.disk.lock(&self.path).map_err(|error| self.io_error(error))?;
-        write_private(&self.path.join(name), text.as_bytes()).map_err(|error| Error::internal(error.to_string()))
+        let write = || write_private(&self.path.join(name), text.as_bytes());
+        spare::with(&*self.env.disk, &self.path, write).map_err(|error| Error::internal(error.to_string()))
+    }
+
+    /// Sets space aside, with which certificates and keys are stored even on a full disk.
+    pub fn keep_spare_space(&self) {
+        spare::keep(&*self.env.disk, &self.path);
     }
 
     pub fn roots(&self) -> Result<Vec<Certificate>> {
@@ -72,11 +80,23 @@ impl Directory {
     }
 
     pub fn identity(&self) -> Result<Option<Identity>> {
-        self.read(files::IDENTITY, |text| Identity::new(text, PrivateKey::from_pem(text)?))
+        self.read(files::IDENTITY, Identity::from_pem)
     }
 
     pub fn save_identity(&self, identity: &Identity) -> Result<()> {
         self.write(files::IDENTITY, &identity.to_pem())
+    }
+
+    /// Stores a renewed certificate. It keeps the `previous` one, because the clocks of the whole cluster may be ahead.
+    pub fn save_renewal(&self, previous: &Identity, renewed: &Identity) -> Result<()> {
+        self.write(PREVIOUS, &previous.to_pem())?;
+        self.save_identity(renewed)
+    }
+
+    /// Returns the certificate from before the last renewal, if it is for `subject` and is valid at `now_ms`.
+    pub fn previous_identity(&self, subject: &Subject, now_ms: u64) -> Result<Option<Identity>> {
+        let previous = self.read(PREVIOUS, Identity::from_pem)?;
+        Ok(previous.filter(|previous| previous.subject == *subject && previous.is_valid(now_ms)))
     }
 
     pub fn trust(&self) -> Result<Option<(ClusterId, Trust)>> {

@@ -66,16 +66,35 @@ impl<'a> HostCertificates<'a> {
         self.settings.roles().into_iter().filter(is_missing).collect()
     }
 
-    /// Returns whether a role cannot start without a new certificate. An SCM replaces an expired one by itself.
+    /// Returns whether a role lacks a certificate that is valid now. An SCM replaces an invalid one by itself.
     ///
     /// # Errors
     /// Fails if a certificate is unreadable.
     pub fn needs_join(&self) -> Result<bool> {
         let now_ms = self.env.clock.now_ms();
-        let needs_join = |(role, identity): &(Role, Option<Identity>)| {
-            identity.as_ref().is_none_or(|identity| *role != SCM && identity.is_expired(now_ms))
-        };
-        Ok(self.identities()?.iter().any(needs_join))
+        for (role, identity) in self.identities()? {
+            let Some(identity) = identity else { return Ok(true) };
+            let is_invalid = role != SCM && !identity.is_valid(now_ms);
+            if is_invalid && self.directory(role).previous_identity(&identity.subject, now_ms)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether the roles replace their invalid certificates by themselves, because the host has the root's key.
+    ///
+    /// # Errors
+    /// Fails if the SCM's seed is unreadable.
+    pub fn renews_itself(&self) -> Result<bool> {
+        let is_complete_manager = self.settings.roles().contains(&SCM) && self.missing().is_empty();
+        Ok(is_complete_manager && Issuer::load([self.path(SCM).as_path()], self.env)?.is_some())
+    }
+
+    /// Returns whether every role trusts the root that `token` names.
+    pub fn trusts_root_of(&self, token: &JoinToken) -> bool {
+        let has_root = |roots: Vec<Certificate>| roots.iter().any(|root| root.fingerprint() == token.root);
+        self.settings.roles().into_iter().all(|role| self.directory(role).roots().is_ok_and(has_root))
     }
 
     /// Returns `ROLE-HOST`, in the characters that a certificate ID may have.
@@ -121,7 +140,7 @@ impl<'a> HostCertificates<'a> {
         Ok((issuer.cluster, token))
     }
 
-    /// Issues the missing and expired certificates with the root that is derived from `secret`. Issues none if the
+    /// Issues the missing and invalid certificates with the root that is derived from `secret`. Issues none if the
     /// host's roles do not trust that root.
     pub(crate) fn issue_from_secret(&self, secret: &[u8]) -> Result<()> {
         let (mut issuer, identities) = (Issuer::derive(secret, self.env)?, self.identities()?);
@@ -143,7 +162,7 @@ impl<'a> HostCertificates<'a> {
             // An SCM renews by itself, from its seed.
             let has_seed = role == SCM && directory.trust()?.is_some();
             match identity {
-                Some(identity) if has_seed || role != SCM && !identity.is_expired(now_ms) => {}
+                Some(identity) if has_seed || role != SCM && identity.is_valid(now_ms) => {}
                 Some(identity) => issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?,
                 None => issuer.refresh(&self.holder(role, self.id(role)), &self.settings.scm)?,
             }
@@ -151,7 +170,16 @@ impl<'a> HostCertificates<'a> {
         Ok(())
     }
 
-    /// Replaces the roles' expired certificates with the root's key in the directory of this host's SCM, if it has one.
+    /// Replaces invalid certificates with the root that is derived from `secret`. Running roles then load them.
+    ///
+    /// # Errors
+    /// Fails if a file is corrupt or cannot be written.
+    pub fn renew_from_secret(&self, secret: &[u8]) -> Result<()> {
+        if self.missing().is_empty() && self.needs_join()? { self.issue_from_secret(secret) } else { Ok(()) }
+    }
+
+    /// Replaces the certificates that have expired or are not valid yet, with the root's key in the directory of this
+    /// host's SCM, if it has one. Each role also does this by itself.
     ///
     /// # Errors
     /// Fails if a file is corrupt or cannot be written.
@@ -159,24 +187,21 @@ impl<'a> HostCertificates<'a> {
         let Some(issuer) = Issuer::load([self.path(SCM).as_path()], self.env)? else { return Ok(()) };
         let now_ms = self.env.clock.now_ms();
         for (role, identity) in self.identities()? {
-            if let Some(identity) = identity.filter(|identity| role != SCM && identity.is_expired(now_ms)) {
+            if let Some(identity) = identity.filter(|identity| role != SCM && !identity.is_valid(now_ms)) {
                 issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?;
             }
         }
         self.refresh_admin()
     }
 
-    /// Returns whether every role has an unexpired certificate and trusts the root of `token`.
+    /// Returns whether every role has a valid certificate and trusts the root of `token`.
     fn has_joined(&self, identities: &[(Role, Option<Identity>)], token: &JoinToken) -> bool {
         let now_ms = self.env.clock.now_ms();
-        identities.iter().all(|(role, identity)| {
-            let has_root = |roots: Vec<Certificate>| roots.iter().any(|root| root.fingerprint() == token.root);
-            let is_current = identity.as_ref().is_some_and(|identity| !identity.is_expired(now_ms));
-            is_current && self.directory(*role).roots().is_ok_and(has_root)
-        })
+        let is_valid = |identity: &Option<Identity>| identity.as_ref().is_some_and(|it| it.is_valid(now_ms));
+        identities.iter().all(|(_, identity)| is_valid(identity)) && self.trusts_root_of(token)
     }
 
-    /// Exchanges `token` for the certificates that are missing, expired or from a retired root, and returns their
+    /// Exchanges `token` for the certificates that are missing, invalid or from a retired root, and returns their
     /// roles. `addresses` are those of SCMs; if there are none, the settings provide them.
     ///
     /// # Errors
@@ -205,7 +230,7 @@ impl<'a> HostCertificates<'a> {
                     described.cluster
                 )));
             }
-            if identity.is_expired(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer) {
+            if !identity.is_valid(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer) {
                 pending.push((role, Some(identity.subject.id)));
             }
         }
@@ -272,15 +297,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_with_an_scm_replaces_its_expired_certificates() {
-        let (directory, env, mut settings) = (tempfile::tempdir().unwrap(), Env::system(), Settings::default());
-        settings.cluster.certificates = Some(directory.path().to_owned());
-        HostCertificates::new(&settings, &env).unwrap().found(None).unwrap();
-        let later_ms = env.clock.now_ms() + 2 * settings.scm.certificate_lifetime.as_millis();
-        let later = Env { clock: Arc::new(ManualClock::at(later_ms)), ..env };
-        let certificates = HostCertificates::new(&settings, &later).unwrap();
-        assert!(certificates.needs_join().unwrap());
-        certificates.replace_expired().unwrap();
-        assert!(!certificates.needs_join().unwrap());
+    fn a_host_with_the_roots_key_replaces_its_invalid_certificates() {
+        const SECRET: &[u8] = b"a bootstrap secret";
+        let replacements: [fn(&HostCertificates<'_>) -> Result<()>; 2] =
+            [|certificates| certificates.replace_expired(), |certificates| certificates.renew_from_secret(SECRET)];
+        for replace in replacements {
+            let (directory, env, mut settings) = (tempfile::tempdir().unwrap(), Env::system(), Settings::default());
+            settings.cluster.certificates = Some(directory.path().to_owned());
+            let certificates = HostCertificates::new(&settings, &env).unwrap();
+            assert!(!certificates.renews_itself().unwrap());
+            certificates.issue_from_secret(SECRET).unwrap();
+            let (now_ms, jump_ms) = (env.clock.now_ms(), 2 * settings.scm.certificate_lifetime.as_millis());
+            for clock_ms in [now_ms + jump_ms, now_ms, now_ms - jump_ms, now_ms] {
+                let env = Env { clock: Arc::new(ManualClock::at(clock_ms)), ..env.clone() };
+                let certificates = HostCertificates::new(&settings, &env).unwrap();
+                assert!(certificates.needs_join().unwrap() && certificates.renews_itself().unwrap());
+                replace(&certificates).unwrap();
+                assert!(!certificates.needs_join().unwrap());
+            }
+        }
     }
 }

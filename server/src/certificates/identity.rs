@@ -20,6 +20,11 @@ impl Identity {
         Ok(Self { subject: chain[0].subject()?, chain, key })
     }
 
+    /// Parses the output of [`Self::to_pem`].
+    pub fn from_pem(text: &str) -> Result<Self> {
+        Self::new(text, PrivateKey::from_pem(text)?)
+    }
+
     pub fn certificate(&self) -> &Certificate {
         &self.chain[0]
     }
@@ -33,8 +38,10 @@ impl Identity {
         self.key.to_pem() + &self.chain.iter().map(Certificate::to_pem).collect::<String>()
     }
 
-    pub fn is_expired(&self, now_ms: u64) -> bool {
-        now_ms > self.certificate().not_after_ms
+    /// Returns whether the certificate has begun and not ended. One that a clock far ahead has dated is as useless as
+    /// an expired one.
+    pub fn is_valid(&self, now_ms: u64) -> bool {
+        (self.certificate().not_before_ms..=self.certificate().not_after_ms).contains(&now_ms)
     }
 
     /// Returns whether a third of the certificate's lifetime has passed.
@@ -44,17 +51,20 @@ impl Identity {
         now_ms >= issued_ms + certificate.not_after_ms.saturating_sub(issued_ms) / 3
     }
 
-    /// Fails with a message that compares the validity period with the clock, unless the certificate is valid now.
-    pub fn check_validity(&self, now_ms: u64) -> Result<()> {
+    /// Fails unless the certificate is valid now. The message compares its validity period with the clock, and ends
+    /// with `advice` for the case that the clock is right.
+    pub fn check_validity(&self, now_ms: u64, advice: &str) -> Result<()> {
         let (certificate, now) = (self.certificate(), Utc::from_ms(now_ms));
-        let problem = if self.is_expired(now_ms) {
-            format!("expired at {}, and this host's clock says {now}", Utc::from_ms(certificate.not_after_ms))
-        } else if now_ms < certificate.not_before_ms {
-            let start = Utc::from_ms(certificate.not_before_ms);
-            format!("is not valid before {start}, but this host's clock says {now}; synchronize the clocks")
-        } else {
-            return Ok(());
+        let problem = match now_ms < certificate.not_before_ms {
+            _ if self.is_valid(now_ms) => return Ok(()),
+            true => format!("is not valid before {}", Utc::from_ms(certificate.not_before_ms)),
+            false => format!("expired at {}", Utc::from_ms(certificate.not_after_ms)),
         };
-        Err(Error::new(ErrorCode::Unauthenticated, format!("the certificate of `{}` {problem}", self.subject.id)))
+        let text = format!(
+            "the certificate of `{}` {problem}, and this host's clock says {now}; correct the clock, or if it is \
+             right, {advice}",
+            self.subject.id
+        );
+        Err(Error::new(ErrorCode::Unauthenticated, text))
     }
 }

@@ -127,6 +127,11 @@ impl Issuer {
         Some(Self { cluster, seed: trust.seed.clone()?, env: env.clone() })
     }
 
+    /// Returns whether the seed lists `id` as revoked.
+    pub(super) fn is_revoked(&self, id: &str) -> bool {
+        self.seed.revoked.iter().any(|revoked| revoked == id)
+    }
+
     /// Returns the trusted roots in PEM, or an empty string if there is no certificate authority.
     pub fn roots(&self) -> String {
         [self.seed.root.as_str(), self.seed.other_roots.as_str()].concat()
@@ -197,7 +202,7 @@ impl Issuer {
         let (directory, now_ms) = (Directory::new(&holder.directory, &self.env), self.env.clock.now_ms());
         let root = self.root()?;
         let is_usable = |identity: Identity| {
-            let is_fresh = identity.check_validity(now_ms).is_ok() && !identity.is_due(now_ms);
+            let is_fresh = identity.is_valid(now_ms) && !identity.is_due(now_ms);
             is_fresh && identity.subject.id == holder.id && identity.certificate().issuer == root.name
         };
         directory.save_roots(&self.roots())?;

@@ -1,11 +1,12 @@
 //! A role's side of the cluster's certificates and keys (docs/operations/certificates.md).
 //!
 //! - `directory`: the files in which a role keeps its certificate, and the keys and revocations of the SCM.
-//! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and expired SCMs.
+//! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and the roles of a manager.
 //! - `join`: exchanges a join token for a certificate.
 //! - `host`: obtains the certificates of all roles of a host, and of a manager's admin.
 //! - `reseed`: replaces a lost seed from the keys of the other roles of a host.
 //! - `source`: obtains the certificate with which a role starts.
+//! - `fallback`: replaces a certificate that is not valid now, without calling an SCM.
 //! - `restore`: recreates a host's directories from a backup.
 //! - `agent`: keeps a role's credentials up to date while it runs.
 
@@ -13,6 +14,7 @@ mod agent;
 #[cfg(test)]
 mod certificates_test;
 mod directory;
+mod fallback;
 mod host;
 mod identity;
 mod issuer;

@@ -71,7 +71,7 @@ impl RestoredCertificates {
                 }
                 stored.push(trust);
             }
-            if roles.contains(&role) && identity.as_ref().is_none_or(|own| own.is_expired(now_ms)) {
+            if roles.contains(&role) && identity.as_ref().is_none_or(|own| !own.is_valid(now_ms)) {
                 let id = identity.map_or_else(|| format!("{}-{suffix:08x}", role.command()), |own| own.subject.id);
                 holders.push(Holder { directory: directory.path().to_owned(), role: role.certificate_role(), id });
             }

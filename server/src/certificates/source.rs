@@ -7,11 +7,15 @@ use ozone_common::{Error, Result};
 use ozone_rpc::pki::{Certificate, PrivateKey, files};
 use ozone_rpc::tls::read_certificates;
 
+use super::TokenSource;
 use super::directory::Directory;
+use super::fallback::{Fallback, InUse};
 use super::identity::Identity;
 use super::join::join;
-use super::{Issuer, TokenSource};
 use crate::{Role, Settings};
+
+/// What to do about a certificate of the site's own PKI that is not valid.
+pub(super) const SITE_ADVICE: &str = "replace `cluster.certificate_file`";
 
 /// The issuer of a role's certificate.
 #[derive(Clone)]
@@ -65,42 +69,32 @@ impl Source {
         }
     }
 
-    /// Returns the roots, and a certificate that is valid now and is for `role`. Only an SCM has an `issuer`.
+    /// Returns the roots, and a certificate that is valid now and is for `role`.
     pub async fn load(
         &self,
         role: Role,
         settings: &Settings,
         directory: &Directory,
-        issuer: Option<&Issuer>,
         token: Option<&TokenSource>,
         env: &Env,
-    ) -> Result<(Vec<Certificate>, Identity)> {
+    ) -> Result<(Vec<Certificate>, InUse)> {
         let now_ms = env.clock.now_ms();
         if let Self::Site(files) = self {
             let (roots, identity) = files.read()?;
             check_role(&identity, role)?;
-            identity.check_validity(now_ms)?;
-            return Ok((roots, identity));
+            identity.check_validity(now_ms, SITE_ADVICE)?;
+            return Ok((roots, identity.into()));
         }
         let stored = directory.identity()?;
         stored.as_ref().map_or(Ok(()), |identity| check_role(identity, role))?;
-        let identity = match (stored, issuer, token) {
-            (Some(identity), _, _) if identity.check_validity(now_ms).is_ok() => identity,
-            (Some(invalid), Some(issuer), _) => {
-                let identity = issuer.issue(invalid.subject.role, &invalid.subject.id, &settings.scm)?;
-                directory.save_identity(&identity)?;
-                tracing::warn!(id = identity.subject.id, "the SCM's certificate was not valid; issued a new one");
-                identity
+        let in_use = match (stored, token) {
+            (Some(identity), _) if identity.is_valid(now_ms) => identity.into(),
+            (Some(invalid), token) => replace(role, settings, directory, token, invalid, env).await?,
+            (None, Some(token)) => {
+                let joined = join_cluster(role, settings, directory, token, None, now_ms).await;
+                joined.map_err(|error| error.context("failed to join the cluster"))?.into()
             }
-            (Some(invalid), _, _) if token.is_none() || !invalid.is_expired(now_ms) => invalid,
-            (expired, _, Some(token)) => {
-                let joined = join_cluster(role, settings, directory, token, expired.as_ref(), now_ms).await;
-                joined.map_err(|error| match &expired {
-                    Some(_) => error.context("the certificate has expired, and joining the cluster again failed"),
-                    None => error.context("failed to join the cluster"),
-                })?
-            }
-            (_, _, None) => {
+            (None, None) => {
                 let path = directory.path().display();
                 return Err(Error::invalid(format!(
                     "`{path}` has no certificate; {} (a new cluster without certificates needs `ozone init \
@@ -109,12 +103,34 @@ impl Source {
                 )));
             }
         };
-        identity.check_validity(env.clock.now_ms()).map_err(|error| match identity.is_expired(now_ms) {
-            true => Error::new(error.code, format!("{}; if the clock is right, {}", error.message, token_advice(role))),
-            false => error,
-        })?;
-        Ok((directory.roots()?, identity))
+        in_use.identity.check_validity(env.clock.now_ms(), &token_advice(role))?;
+        Ok((directory.roots()?, in_use))
     }
+}
+
+/// Returns the replacement of an `invalid` certificate, or that certificate itself if there is none and no token.
+async fn replace(
+    role: Role,
+    settings: &Settings,
+    directory: &Directory,
+    token: Option<&TokenSource>,
+    invalid: Identity,
+    env: &Env,
+) -> Result<InUse> {
+    let fallback = Fallback::new(directory, settings, env);
+    // A token comes first, because the cluster may have replaced the host's root. An SCM with a seed does not wait for
+    // a leader, which may need its vote.
+    let has_seed = directory.trust()?.is_some_and(|(_, trust)| trust.seed.is_some());
+    let Some(token) = token.filter(|_| !has_seed) else {
+        return Ok(fallback.find(&invalid.subject)?.unwrap_or_else(|| invalid.into()));
+    };
+    let error = match join_cluster(role, settings, directory, token, Some(&invalid), env.clock.now_ms()).await {
+        Ok(identity) => return Ok(identity.into()),
+        Err(error) => error.context("the certificate has expired or is not valid yet, and joining again failed"),
+    };
+    let Some(in_use) = fallback.find(&invalid.subject)? else { return Err(error) };
+    tracing::warn!(%error, "starting without the join token");
+    Ok(in_use)
 }
 
 fn token_advice(role: Role) -> String {
@@ -130,21 +146,21 @@ fn check_role(identity: &Identity, role: Role) -> Result<()> {
     Err(Error::invalid(format!("the certificate of `{}` is for the role {}, not {required}", subject.id, subject.role)))
 }
 
-/// Joins the cluster and stores the certificate. A role whose certificate has `expired` keeps its ID.
+/// Joins the cluster and stores the certificate. A role with an `invalid` certificate keeps its ID.
 async fn join_cluster(
     role: Role,
     settings: &Settings,
     directory: &Directory,
     token: &TokenSource,
-    expired: Option<&Identity>,
+    invalid: Option<&Identity>,
     now_ms: u64,
 ) -> Result<Identity> {
     let token = token.read()?;
-    let (id, key) = (expired.map_or("", |identity| &identity.subject.id), directory.join_key()?);
+    let (id, key) = (invalid.map_or("", |identity| &identity.subject.id), directory.join_key()?);
     let issued = join(&settings.scm_addresses(role), &token, role.certificate_role(), id, &key, now_ms).await?;
     let identity = Identity::new(&issued.chain, key)?;
-    if let Some(expired) = expired.filter(|expired| expired.subject != identity.subject) {
-        return Err(Error::invalid(format!("the SCM issued {} instead of {}", identity.subject, expired.subject)));
+    if let Some(invalid) = invalid.filter(|invalid| invalid.subject != identity.subject) {
+        return Err(Error::invalid(format!("the SCM issued {} instead of {}", identity.subject, invalid.subject)));
     }
     directory.finish_join(&issued.roots, &identity)?;
     tracing::info!(subject = %identity.subject, "joined the cluster");

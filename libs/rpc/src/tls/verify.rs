@@ -187,7 +187,8 @@ pub(super) fn explain_refusal(error: &io::Error) -> Option<String> {
                     format!("it expired at {}, and this host's clock says {}", date(not_after), date(time))
                 }
                 CertificateError::NotValidYetContext { time, not_before } => format!(
-                    "it is not valid before {}, but this host's clock says {}; synchronize the clocks",
+                    "it is not valid before {}, but this host's clock says {}; synchronize the clocks, or if they are \
+                     right, replace the certificate",
                     date(not_before),
                     date(time)
                 ),

@@ -1,12 +1,15 @@
-//! Scenarios in which one clock is wrong.
+//! Scenarios in which clocks are wrong.
 
 use anyhow::{Context as _, Result, ensure};
 use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::scm::v1::{ListCertificates, ListJoinTokens, SecurityStatus};
+use ozone_rpc::tls::Tls;
 
 use super::probe::{Bucket, Load, Probe, call};
 use super::steps::{FAILOVER, GROUPS, RESTART, members, wait, within};
 use crate::cluster::{Group, Node};
 use crate::faults::{Context, admin};
+use crate::workload::content::Content;
 
 const HOUR_MS: i64 = 3_600_000;
 /// How far a group's time may be from the true time.
@@ -77,6 +80,54 @@ pub async fn om_starts_ahead(context: &Context) -> Result<()> {
     om.host().set_clock_error_ms(0);
     context.await_recovery().await?;
     bucket.delete(cluster).await
+}
+
+/// All hosts start with the same wrong clock, as with a faulty time server, and get the right one while they run. The
+/// cluster then serves without a join token, and its keys and certificates have no date in the future.
+pub async fn all_start_wrong(context: &Context) -> Result<()> {
+    let (cluster, nodes) = (&context.cluster, context.cluster.nodes());
+    let (bucket, scm) = (Bucket::create(cluster, "THREE").await?, cluster.admin().scm()?);
+    // At 15 days every role renews its certificate. At the other times, only the SCMs can replace theirs.
+    for (seed, days) in (0..).zip([15, 40, -400]) {
+        let content = Content { seed, length: 1000 };
+        bucket.put(cluster.admin(), content).await?;
+        nodes.iter().for_each(Node::kill);
+        for node in &nodes {
+            node.host().set_clock_error_ms(days * 24 * HOUR_MS);
+            node.start();
+        }
+        for node in if days == 15 { nodes.clone() } else { cluster.scms() } {
+            within(RESTART, "date a certificate by the wrong clock", async || require_stored(&node, false)).await?;
+        }
+        wait(5).await;
+        nodes.iter().for_each(|node| node.host().set_clock_error_ms(0));
+        context.await_recovery().await?;
+        bucket.get(cluster.admin(), content).await?;
+        within(6 * RESTART, "correct the certificates and the SCM's records", async || {
+            nodes.iter().try_for_each(|node| require_stored(node, true))?;
+            let (keys, now_ms) = (scm.security_status(&call(), SecurityStatus {}).await?.keys, admin::now_ms());
+            ensure!(keys.iter().all(|key| key.since_ms <= now_ms + TOLERANCE_MS), "a key is from the future: {keys:?}");
+            let list = scm.list_certificates(&call(), ListCertificates::default()).await?.certificates;
+            ensure!(list.len() > nodes.len(), "the record of a certificate is lost");
+            list.iter().try_for_each(|it| {
+                ensure!(it.state == "VALID", "the certificate of {} is {}", it.id, it.state);
+                Ok(())
+            })
+        })
+        .await?;
+    }
+    let tokens = scm.list_join_tokens(&call(), ListJoinTokens {}).await?.tokens;
+    ensure!(tokens.iter().all(|token| token.used == 0), "a node had to join again");
+    bucket.delete(cluster).await
+}
+
+/// Checks whether the certificate that a node has stored is valid at the true time.
+fn require_stored(node: &Node, is_valid: bool) -> Result<()> {
+    let directory = node.settings().certificate_directory(node.role()).context("the cluster has no certificates")?;
+    let stored = Tls::from_directory(&directory)?.chain().swap_remove(0);
+    let period = stored.not_before_ms..stored.not_after_ms;
+    ensure!(period.contains(&admin::now_ms()) == is_valid, "the certificate of {node} is valid in {period:?}");
+    Ok(())
 }
 
 /// A datanode's clock is hours off, so that it refuses tokens. Clients use the other datanodes.
