@@ -40,6 +40,7 @@ use crate::core::Command;
 use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::Cause;
+use crate::plan::container_close::elapsed_ms;
 use crate::plan::placement::Candidate;
 use crate::plan::rack_outage::{RackMember, RackOutages};
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, ReplicaStatus};
@@ -505,7 +506,7 @@ impl Replicator {
     /// Returns whether a container was recently opened with too few members. Such a container holds only blocks that
     /// were written while a datanode was unavailable, so its first replication counts as that datanode catching up.
     fn was_opened_degraded(&self, container: &Container) -> bool {
-        let age_ms = self.scm.now_ms().saturating_sub(container.opened_ms);
+        let age_ms = elapsed_ms(container.opened_ms, self.scm.now_ms());
         container.epoch == 1
             && container.members.len() < container.replication.replicas()
             && age_ms < self.scm.config.dead_after.as_millis()

@@ -153,14 +153,14 @@ fn first_certificate(pem: &str) -> Result<Certificate> {
     Certificate::from_pem(pem)?.into_iter().next().ok_or_else(|| Error::invalid("no certificate found"))
 }
 
-/// Returns the row of a root. It is due for rotation when a fifth of its lifetime remains.
+/// Returns the row of a root. It is due for rotation in the last fifth of its lifetime and in its last two years.
 fn root_row(certificate: &Certificate, stage: Stage) -> Root {
     let lifetime_ms = certificate.not_after_ms.saturating_sub(certificate.not_before_ms);
     Root {
         fingerprint: certificate.fingerprint().to_string(),
         certificate: certificate.to_pem(),
         stage: stage.into(),
-        rotate_ms: certificate.not_after_ms - lifetime_ms / 5,
+        rotate_ms: certificate.not_after_ms - lifetime_ms.min(rotation::ROOT_LIFETIME_MS) / 5,
         ..Root::default()
     }
 }

@@ -39,6 +39,7 @@ fn certificate(scm: &Scm, view: &dyn Read, secrets: &Secrets, id: String) -> Res
         (None, None) => return Ok(None),
         (_, Some(_)) => "REVOKED",
         (Some(holder), None) if holder.latest.not_after_ms <= now_ms => "EXPIRED",
+        (Some(holder), None) if holder.latest.not_before_ms > now_ms => "NOT_YET_VALID",
         (Some(holder), None) if !secrets.trusts(&holder.latest) => "UNTRUSTED",
         (Some(_), None) => "VALID",
     };

@@ -22,7 +22,7 @@ use crate::core::security::rotation::Retire;
 use crate::scm::Scm;
 use crate::tables::security::{Root, Secrets, Stage};
 
-const ROOT_LIFETIME_MS: u64 = 3650 * 24 * 3_600_000;
+pub(super) const ROOT_LIFETIME_MS: u64 = 3650 * 24 * 3_600_000;
 /// LIMIT: the maximum number of cross-certificates in a chain. A client needs a new CA file after that many rotations.
 pub(super) const CROSS_CERTIFICATES_MAX: usize = 4;
 /// The number of ticks between two scans for unused roots and expired records.
@@ -158,11 +158,14 @@ async fn execute(scm: &Scm, step: &Step) -> Result<()> {
     Ok(())
 }
 
-/// Retires unused roots, and deletes expired records.
+/// Retires unused roots, deletes expired records, and corrects times in the future.
 async fn sweep(scm: &Scm, before: &Secrets, nodes: &[LiveNode]) -> Result<()> {
+    // By a clock that is far ahead no certificate depends on a root, and retiring it would lock out their holders.
+    let expiry_ms = scm.log.time().map_or(u64::MAX, |time| time.expiry_ms);
+    let expire = |change| SecurityChange::AsOf { expiry_ms, change: Box::new(change) };
     let may_retire = before.root(Stage::Replaced).is_some() && !nodes.iter().any(|node| node.is_renewing);
     if may_retire {
-        submit(scm, SecurityChange::RetireRoots(Retire::Unused)).await?;
+        submit(scm, expire(SecurityChange::RetireRoots(Retire::Unused))).await?;
         let after = secrets(scm)?;
         for root in before.roots.iter().filter(|root| root.stage() == Stage::Replaced && !after.roots.contains(root)) {
             record("RETIRE_ROOTS", &root.fingerprint);
@@ -171,7 +174,8 @@ async fn sweep(scm: &Scm, before: &Secrets, nodes: &[LiveNode]) -> Result<()> {
     let now = scm.env.clock.boot();
     let retention = Duration::from_millis(EXPIRED_RETENTION_MS);
     scm.security.polls.lock().retain(|_, poll| now.saturating_sub(poll.at) < retention);
-    submit(scm, SecurityChange::Prune).await
+    submit(scm, expire(SecurityChange::Prune)).await?;
+    submit(scm, SecurityChange::Rewind).await
 }
 
 /// Logs and audits a step that the SCM took by itself.
@@ -182,9 +186,10 @@ fn record(op: &'static str, resource: &str) {
 
 /// Generates the root that follows `active`, and returns it with the fingerprint of `active`.
 pub(super) fn successor(scm: &Scm, active: &Root) -> Result<(Root, String)> {
-    let now_ms = scm.env.clock.now_ms();
+    // The group's date is never too early, so a clock that is behind cannot shorten the root's life.
+    let now_ms = scm.now_ms();
     let next = Authority::generate(scm.cluster, now_ms, ROOT_LIFETIME_MS)?;
-    let cross_certificate = authority(active)?.cross_sign(scm.cluster, &next, now_ms)?.to_pem();
+    let cross_certificate = authority(active)?.cross_sign(scm.cluster, &next, scm.common_clock_ms())?.to_pem();
     let chain = std::iter::once(cross_certificate).chain(active.cross_certificates.iter().cloned());
     let root = Root {
         private_key: next.key.to_pem(),

@@ -13,6 +13,7 @@ use super::rotation::{CROSS_CERTIFICATES_MAX, Situation, Step, plan};
 use super::test_cluster::{CLUSTER, DAY_MS, Member, TestCluster, authority, seed};
 use super::trust::{CERTIFICATE_BYTES_MAX, LiveNode};
 use super::{report, tokens};
+use crate::core::security::holders::TOKEN_TTL_MAX_MS;
 use crate::service::enrollment::REQUEST_BYTES_MAX;
 use crate::tables::security::{self, KeyVersion, NamedRow, Root, Secrets, Stage, Token};
 use crate::test_support::wait_until;
@@ -107,7 +108,7 @@ async fn invalid_requests_change_nothing() {
     let sync = |certificate| Op::SyncTrust(wire::SyncTrust { version: 0, certificate });
     for (op, cause) in [
         (token(0, 1), "TTL"),
-        (token(tokens::TTL_MAX_MS + 1, 1), "TTL"),
+        (token(TOKEN_TTL_MAX_MS + 1, 1), "TTL"),
         (token(1, 0), "uses"),
         (token(1, tokens::USES_MAX + 1), "uses"),
         (rotate("master"), "unknown key purpose"),
@@ -120,7 +121,7 @@ async fn invalid_requests_change_nothing() {
         assert_refused(cluster.admin.call(op).await, ErrorCode::InvalidArgument, cause);
     }
     assert_eq!(cluster.status().await, before);
-    cluster.admin.call(token(tokens::TTL_MAX_MS, tokens::USES_MAX)).await.unwrap();
+    cluster.admin.call(token(TOKEN_TTL_MAX_MS, tokens::USES_MAX)).await.unwrap();
     cluster.stop().await;
 }
 

@@ -8,11 +8,10 @@ use ring::digest::{SHA256, digest};
 
 use super::{active_root, read, secrets, submit};
 use crate::core::security::SecurityChange;
+use crate::core::security::holders::TOKEN_TTL_MAX_MS;
 use crate::scm::Scm;
 use crate::tables::security::{NamedRow, Token};
 
-/// LIMIT: the maximum lifetime of a join token.
-pub(super) const TTL_MAX_MS: u64 = 30 * 24 * 3_600_000;
 /// LIMIT: the maximum number of nodes that join with one token.
 pub(super) const USES_MAX: u32 = 10_000;
 
@@ -24,7 +23,7 @@ pub(crate) fn hash(secret: &[u8]) -> Bytes {
 /// Creates a token. If the response is lost, the token is unusable, because its secret is stored nowhere.
 pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToken) -> Result<CreatedJoinToken> {
     let scope: TokenScope = request.role.parse()?;
-    if !(1..=TTL_MAX_MS).contains(&request.ttl_ms) {
+    if !(1..=TOKEN_TTL_MAX_MS).contains(&request.ttl_ms) {
         return Err(Error::invalid("the TTL of a join token must be greater than 0 and at most 30 days"));
     }
     if !(1..=USES_MAX).contains(&request.uses) {

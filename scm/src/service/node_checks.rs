@@ -14,6 +14,7 @@ use crate::core::Command;
 use crate::execute::reconcile::observed_replicas;
 use crate::observe::nodes::ObservedNode;
 use crate::plan::compare::Comparison;
+use crate::plan::container_close::elapsed_ms;
 use crate::plan::placement::select_usable;
 use crate::plan::stop::{self, NodeStatus, Obstacle};
 use crate::scm::{Scm, storage_error};
@@ -80,7 +81,7 @@ pub(super) async fn scan<T: Default + Send + 'static>(
             if container.state >= ContainerState::Deleting {
                 continue;
             }
-            let age = Duration::from_millis(now_ms.saturating_sub(container.opened_ms));
+            let age = Duration::from_millis(elapsed_ms(container.opened_ms, now_ms));
             let status = |node: DatanodeId| match uptimes.get(&node) {
                 None => NodeStatus::Silent,
                 Some(uptime) if *uptime < age => NodeStatus::Restarted,

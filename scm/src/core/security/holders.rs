@@ -6,8 +6,8 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_rpc::pki::TokenScope;
 
-use super::{Enrollee, Failure, Revoke, Transaction};
-use crate::tables::security::{Binding, Holder, NamedRow, Revocation, Stage, Token};
+use super::{Enrollee, Failure, Revoke, Transaction, is_future};
+use crate::tables::security::{Binding, Holder, Issued, NamedRow, Revocation, Stage, Token};
 
 /// LIMIT: the maximum number of certificate IDs on record.
 pub const HOLDERS_MAX: usize = 32_768;
@@ -15,6 +15,8 @@ pub const HOLDERS_MAX: usize = 32_768;
 pub const REVOCATIONS_MAX: usize = 32_768;
 /// LIMIT: the maximum number of join tokens, including used and expired ones that are still on record.
 pub const TOKENS_MAX: usize = 10_000;
+/// LIMIT: the maximum lifetime of a join token.
+pub(crate) const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3_600_000;
 /// How long the record of an expired certificate or join token is kept, so that a refusal can name its cause.
 pub const EXPIRED_RETENTION_MS: u64 = 24 * 3_600_000;
 
@@ -109,7 +111,8 @@ impl Transaction<'_> {
             let text = format!("certificate ID `{id}` has been revoked and cannot be used again; choose another ID");
             return Err(Error::invalid(text).into());
         }
-        let is_valid = |holder: &Holder| holder.certificates(self.now_ms).any(|issued| self.secrets.trusts(issued));
+        let is_usable = |issued: &Issued| issued.not_before_ms <= self.now_ms && self.secrets.trusts(issued);
+        let is_valid = |holder: &Holder| holder.certificates(self.now_ms).any(is_usable);
         let current = Holder::get(self.view, &id)?.filter(is_valid);
         let hash = token_hash.clone().unwrap_or_default();
         let is_retry = |holder: &Holder| {
@@ -172,8 +175,10 @@ impl Transaction<'_> {
 
     pub(super) fn report(&mut self, Enrollee { id, role, certificate }: Enrollee) -> Result<(), Failure> {
         let before = self.holder(&id, &role)?;
-        let is_latest =
-            |holder: &Holder| holder.latest == certificate || holder.latest.not_before_ms < certificate.not_before_ms;
+        // A recorded certificate that is not valid yet comes from a wrong clock, and must not hide its replacement.
+        let is_latest = |Holder { latest, .. }: &Holder| {
+            *latest == certificate || !(certificate.not_before_ms..=self.now_ms).contains(&latest.not_before_ms)
+        };
         if self.secrets.trusts(&certificate) && before.as_ref().is_none_or(is_latest) {
             let token_hash = before.as_ref().map(|before| before.token_hash.clone()).unwrap_or_default();
             let after = Holder { role, latest: certificate, previous: None, token_hash };
@@ -234,6 +239,16 @@ impl Transaction<'_> {
                 return Err(Error::new(ErrorCode::PermissionDenied, text).into());
             }
             None => Binding { id }.put(&mut self.rows, &node.to_string()),
+        }
+        Ok(())
+    }
+
+    /// Deletes the join tokens that would outlast the maximum TTL.
+    pub(super) fn delete_future_tokens(&mut self) -> Result<(), Failure> {
+        for (name, token) in Token::all(self.view)? {
+            if is_future(token.expires_ms.saturating_sub(TOKEN_TTL_MAX_MS), self.now_ms) {
+                Token::delete(&mut self.rows, &name);
+            }
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use ozone_common::Error;
 use ozone_common::id::DatanodeId;
 use ozone_consensus::executor::Stamp;
 use ozone_kvstore::{Batch, Read};
+use ozone_rpc::pki::BACKDATE_MS;
 
 use super::{Outcome, Reply};
 use crate::tables::security::{self, Issued, KeyVersion, Root, Secrets, Token};
@@ -121,6 +122,15 @@ pub enum SecurityChange {
     RetireRoots(rotation::Retire),
     /// Deletes the records of certificates and join tokens that expired long ago.
     Prune,
+    /// Makes a change as of a time that a clock far ahead cannot advance, so that nothing expires early.
+    AsOf {
+        /// The group's expiry time.
+        expiry_ms: u64,
+        /// The change.
+        change: Box<SecurityChange>,
+    },
+    /// Corrects the times of keys, roots and join tokens that a clock far ahead has left in the future.
+    Rewind,
 }
 
 /// The reason why a change was not made.
@@ -155,6 +165,11 @@ struct Transaction<'a> {
     rows: Batch,
 }
 
+/// Returns whether no change up to `now_ms` can have stored `time_ms`, unless a clock was wrong.
+const fn is_future(time_ms: u64, now_ms: u64) -> bool {
+    time_ms > now_ms.saturating_add(BACKDATE_MS)
+}
+
 /// Returns the rows that `change` would write at `now_ms`. There are none if the change has no effect.
 ///
 /// # Errors
@@ -181,6 +196,11 @@ pub fn rows(view: &dyn Read, now_ms: u64, change: SecurityChange) -> Result<Batc
         SecurityChange::DropKeys(keys) => tx.drop_keys(&keys),
         SecurityChange::RetireRoots(retire) => tx.retire_roots(&retire)?,
         SecurityChange::Prune => tx.prune()?,
+        SecurityChange::AsOf { expiry_ms, change } => return rows(view, now_ms.min(expiry_ms), *change),
+        SecurityChange::Rewind => {
+            tx.rewind_rotations();
+            tx.delete_future_tokens()?;
+        }
     }
     if tx.has_revoked || tx.secrets != before {
         tx.secrets.put(&mut tx.rows);

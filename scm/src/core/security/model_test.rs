@@ -9,7 +9,7 @@ use ozone_kvstore::Store;
 use ozone_kvstore::mem::MemStore;
 use proptest::prelude::*;
 
-use super::holders::{EXPIRED_RETENTION_MS, HOLDERS_MAX, REVOCATIONS_MAX, TOKENS_MAX};
+use super::holders::{EXPIRED_RETENTION_MS, HOLDERS_MAX, REVOCATIONS_MAX, TOKEN_TTL_MAX_MS, TOKENS_MAX};
 use super::rotation::{KEYS_MAX, ROOTS_MAX, Retire, dependents};
 use super::*;
 use crate::tables::TABLES;
@@ -176,6 +176,52 @@ fn expiry_ends_a_token_and_frees_an_id() {
     fixture.now_ms += LIFETIME_MS + EXPIRED_RETENTION_MS;
     fixture.run(SecurityChange::Prune).unwrap();
     assert_eq!((Holder::count(&fixture.store).unwrap(), Token::count(&fixture.store).unwrap()), (0, 0));
+}
+
+#[test]
+fn clock_that_was_ahead_leaves_no_key_token_or_certificate_in_the_future() {
+    let mut fixture = Fixture::new();
+    let true_ms = fixture.now_ms;
+    fixture.create_token(1, 9).unwrap();
+    fixture.now_ms += TOKEN_TTL_MAX_MS + BACKDATE_MS;
+    fixture.create_token(2, 9).unwrap();
+    for id in ["a", "b"] {
+        fixture.join(2, id, 1).unwrap();
+    }
+    fixture.run(SecurityChange::PublishKeys(vec![key("token", 1)])).unwrap();
+    fixture.run(SecurityChange::ActivateKey { purpose: "token".into(), id: 1 }).unwrap();
+    fixture.run(SecurityChange::PublishRoot { root: root(1), signed_by: fixture.active_root() }).unwrap();
+
+    fixture.now_ms = true_ms;
+    fixture.run(SecurityChange::Rewind).unwrap();
+    assert!(rows(&fixture.store, true_ms, SecurityChange::Rewind).unwrap().is_empty());
+    let secrets = fixture.secrets();
+    let times = secrets.keys.iter().map(|key| key.since_ms).chain(secrets.roots.iter().map(|root| root.since_ms));
+    assert_eq!(times.collect::<Vec<_>>(), [true_ms; 5]);
+    assert!(fixture.join(2, "c", 1).unwrap_err().message.contains("is unknown"));
+    fixture.join(1, "a", 2).unwrap();
+    fixture.run(SecurityChange::Report(fixture.enrollee("b", 2))).unwrap();
+    for id in ["a", "b"] {
+        assert_eq!(Holder::get(&fixture.store, id).unwrap().unwrap().latest, fixture.enrollee(id, 2).certificate);
+        assert_eq!(fixture.join(1, id, 3).unwrap_err().code, ErrorCode::EntityInUse);
+    }
+}
+
+#[test]
+fn clock_that_is_ahead_retires_no_root_and_prunes_no_record() {
+    let mut fixture = Fixture::new();
+    fixture.create_token(1, 1).unwrap();
+    fixture.join(1, "a", 1).unwrap();
+    fixture.run(SecurityChange::PublishRoot { root: root(1), signed_by: fixture.active_root() }).unwrap();
+    fixture.run(SecurityChange::ActivateRoot(root(1).fingerprint)).unwrap();
+    let true_ms = fixture.now_ms;
+    fixture.now_ms += 2 * EXPIRED_RETENTION_MS;
+    for (expiry_ms, expected) in [(true_ms, (2, 1)), (fixture.now_ms, (1, 0))] {
+        for change in [SecurityChange::Prune, SecurityChange::RetireRoots(Retire::Unused)] {
+            fixture.run(SecurityChange::AsOf { expiry_ms, change: Box::new(change) }).unwrap();
+        }
+        assert_eq!((fixture.secrets().roots.len(), Holder::count(&fixture.store).unwrap()), expected);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
-use super::{Enrollee, Failure, Seed, Transaction};
+use super::{Enrollee, Failure, Seed, Transaction, is_future};
 use crate::tables::security::{Holder, KeyVersion, NamedRow, Revocation, Root, Stage, Token};
 
 /// LIMIT: the number of keys of one purpose at which rotations are refused. A revocation still adds a key.
@@ -158,6 +158,16 @@ impl Transaction<'_> {
             } else {
                 root.set_stage(Stage::Replaced);
                 root.private_key.clear();
+            }
+        }
+    }
+
+    /// Restarts the stages that began in the future, because their next steps would wait until then.
+    pub(super) fn rewind_rotations(&mut self) {
+        let keys = self.secrets.keys.iter_mut().map(|key| &mut key.since_ms);
+        for since_ms in keys.chain(self.secrets.roots.iter_mut().map(|root| &mut root.since_ms)) {
+            if is_future(*since_ms, self.now_ms) {
+                *since_ms = self.now_ms;
             }
         }
     }
