@@ -155,6 +155,17 @@ async fn selects_the_newest_finished_backup_of_a_single_cluster() {
 }
 
 #[tokio::test]
+async fn backup_from_the_future_is_not_taken_for_the_newest() {
+    let root = tempfile::tempdir().unwrap();
+    let target = open(root.path());
+    let future = write(&target, manifest(Env::system().clock.now_ms() + 40 * 24 * 3_600_000), &[1]).await.manifest.id;
+    verify(&target).await.unwrap();
+    write(&target, manifest(1), &[1]).await;
+    assert!(verify(&target).await.unwrap_err().message.contains(&format!("{future} is dated in the future")));
+    verify(&target.child(future)).await.unwrap();
+}
+
+#[tokio::test]
 async fn documented_example_is_current() {
     let root = tempfile::tempdir().unwrap();
     let backup = write(&open(root.path()), manifest(1), &[3]).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ozone_common::env::{Clock, SystemClock};
 use ozone_common::{Error, ErrorCode, Result};
 
 use crate::target::FILE_BYTES_MAX;
@@ -57,8 +58,8 @@ impl Target {
     /// backup is an error, because silently selecting an older one would lose more data than the admin expects.
     ///
     /// # Errors
-    /// `EntityNotFound` if there is no backup. Also fails if the selected backup's manifest is unreadable, or if the
-    /// target has backups of several clusters.
+    /// `EntityNotFound` if there is no backup. Also fails if the selected backup's manifest is unreadable, if the
+    /// target has backups of several clusters, or if a backup that is dated in the future hides which is the newest.
     pub async fn select(&self, key: &Key) -> Result<Backup> {
         let in_backup = |location: &Target, error: Error| error.context(format_args!("backup `{location}`"));
         if let Some(manifest) = self.manifest(Some(key)).await.map_err(|error| in_backup(self, error))? {
@@ -69,8 +70,15 @@ impl Target {
         if clusters.len() > 1 {
             return Err(Error::invalid(format!("`{self}` has backups of several clusters; name one as `{self}/ID`")));
         }
+        let (has_several, now_ms) = (entries.iter().filter_map(Entry::manifest).count() > 1, SystemClock.now_ms());
         for Entry { id, state } in entries.into_iter().rev() {
             match state {
+                State::Complete(_) if has_several && id.is_future(now_ms) => {
+                    return Err(Error::invalid(format!(
+                        "backup {id} is dated in the future, so it may not be the newest in `{self}`; correct this \
+                         host's clock, or if it is right, name a backup as `{self}/ID`"
+                    )));
+                }
                 State::Complete(manifest) => return Ok(Backup::new(self.child(id), manifest, key.clone())),
                 State::Incomplete => {}
                 State::Unreadable(error) => return Err(in_backup(&self.child(id), error)),

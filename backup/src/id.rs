@@ -7,6 +7,9 @@ use ozone_common::Error;
 use ozone_common::time::Utc;
 use serde::{Deserialize, Serialize};
 
+/// How far the clocks that date and read a backup may differ, in milliseconds.
+pub(crate) const FUTURE_MAX_MS: u64 = 5 * 60_000;
+
 /// A backup's ID and directory name, such as `20260131T120000123Z-9f3a`. IDs are ordered by time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -15,6 +18,13 @@ pub struct BackupId {
     pub created_ms: u64,
     /// Distinguishes backups with the same time.
     pub random: u16,
+}
+
+impl BackupId {
+    /// Returns whether the backup is dated so far after `now_ms` that a clock was wrong, or still is.
+    pub const fn is_future(self, now_ms: u64) -> bool {
+        self.created_ms > now_ms.saturating_add(FUTURE_MAX_MS)
+    }
 }
 
 impl fmt::Display for BackupId {

@@ -1,11 +1,11 @@
 //! Decides when the next backup is due and which ones have expired. This module is pure.
 
+use ozone_client::proto::om::v1::DeleteHoldList;
 use ozone_common::id::ClusterId;
 
+use crate::id::FUTURE_MAX_MS;
 use crate::{BackupId, Entry, Manifest, State};
 
-/// A backup that is dated further in the future than this was made under a wrong clock, in milliseconds.
-const FUTURE_MAX_MS: u64 = 5 * 60_000;
 /// An incomplete backup of this age is taken to be abandoned, in milliseconds.
 const ABANDONED_AFTER_MS: u64 = 24 * 3_600_000;
 
@@ -16,12 +16,12 @@ fn own_manifest(entry: &Entry, cluster: ClusterId) -> Option<&Manifest> {
 /// Returns the time of the cluster's newest complete backup. One that is dated in the future does not count, because it
 /// would suspend the schedule until then.
 pub fn last_success_ms(entries: &[Entry], cluster: ClusterId, now_ms: u64) -> Option<u64> {
-    let times = entries.iter().filter_map(|entry| own_manifest(entry, cluster)).map(|manifest| manifest.id.created_ms);
-    times.filter(|created_ms| *created_ms <= now_ms.saturating_add(FUTURE_MAX_MS)).max()
+    let ids = entries.iter().filter_map(|entry| own_manifest(entry, cluster)).map(|manifest| manifest.id);
+    ids.filter(|id| !id.is_future(now_ms)).map(|id| id.created_ms).max()
 }
 
-/// Returns the backups that the schedule deletes after it has made and verified the backup `latest`. `expiry_ms` is the
-/// OM's expiry time, which a wrong clock cannot advance.
+/// Returns the backups that the schedule deletes if `latest` is the newest complete one. `expiry_ms` is the OM's
+/// expiry time, which a wrong clock cannot advance.
 pub fn expired(entries: &[Entry], cluster: ClusterId, latest: BackupId, expiry_ms: u64) -> Vec<BackupId> {
     let is_expired = |entry: &&Entry| match (&entry.state, own_manifest(entry, cluster)) {
         (State::Incomplete, _) => entry.id.created_ms.saturating_add(ABANDONED_AFTER_MS) <= expiry_ms,
@@ -31,8 +31,23 @@ pub fn expired(entries: &[Entry], cluster: ClusterId, latest: BackupId, expiry_m
     entries.iter().filter(is_expired).map(|entry| entry.id).filter(|id| *id != latest).collect()
 }
 
+/// Returns the scheduled backups that are dated in the future and have outlived their retention. Their pins show that,
+/// because the OM moves a pin back when its time is corrected. Returns none while the OM's own time is in doubt.
+pub fn expired_by_pin(entries: &[Entry], cluster: ClusterId, holds: &DeleteHoldList) -> Vec<BackupId> {
+    let is_time_right = holds.now_ms <= holds.expiry_ms.saturating_add(FUTURE_MAX_MS);
+    let has_pin = |id: BackupId| holds.holds.iter().any(|hold| hold.name == format!("backup/{id}"));
+    let manifests = entries.iter().filter_map(|entry| own_manifest(entry, cluster));
+    let pinned = manifests.filter(|manifest| manifest.expires_ms != 0 && manifest.pinned_until_ms != 0);
+    pinned
+        .map(|manifest| manifest.id)
+        .filter(|id| is_time_right && id.is_future(holds.now_ms) && !has_pin(*id))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use ozone_client::proto::om::v1::DeleteHold;
+
     use super::*;
     use crate::backup_test::{CLUSTER, manifest};
 
@@ -62,6 +77,27 @@ mod tests {
         ] {
             let ids = expired(std::slice::from_ref(&entry), CLUSTER, latest.id, NOW);
             assert_eq!(!ids.is_empty(), is_expired, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn scheduled_backup_from_the_future_expires_with_its_pin() {
+        const LATER: u64 = NOW + FUTURE_MAX_MS + 1;
+        for (created_ms, expires_ms, pinned_until_ms, has_pin, expiry_ms, is_expired) in [
+            (LATER, 2 * LATER, 2 * LATER, false, NOW, true),
+            (LATER, 2 * LATER, 2 * LATER, true, NOW, false),
+            (LATER, 2 * LATER, 2 * LATER, false, NOW - FUTURE_MAX_MS - 1, false),
+            (LATER - 1, 2 * LATER, 2 * LATER, false, NOW, false),
+            (LATER, 0, 2 * LATER, false, NOW, false),
+            (LATER, 2 * LATER, 0, false, NOW, false),
+        ] {
+            let manifest = Manifest { expires_ms, pinned_until_ms, ..manifest(created_ms) };
+            let mut holds = DeleteHoldList { now_ms: NOW, expiry_ms, ..Default::default() };
+            holds
+                .holds
+                .extend(has_pin.then(|| DeleteHold { name: format!("backup/{}", manifest.id), ..Default::default() }));
+            let entries = [other(created_ms, State::Complete(manifest))];
+            assert_eq!(!expired_by_pin(&entries, CLUSTER, &holds).is_empty(), is_expired, "{entries:?} {holds:?}");
         }
     }
 

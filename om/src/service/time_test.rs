@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 
 use super::service_test::{ServiceFixture, address, setup};
 use crate::background::{Step, grant_expiry, housekeeping, key_purge};
-use crate::core::command::Command;
+use crate::core::command::{Command, PinChange};
 use crate::core::maintenance::time_repair::{Lifetimes, TABLES, plan};
 use crate::log::Log;
-use crate::tables::upload;
+use crate::tables::{hold, upload};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -44,11 +44,15 @@ async fn repair_moves_future_deadlines_back_and_keeps_their_delay() {
         setup.put("k", &grant, block_index).await.unwrap();
     }
     initiate(&setup, "u".to_owned()).await;
-    assert_eq!(repair(&setup).await, [0; 7], "nothing is in the future yet");
+    let pin = PinChange::Pin { backup: "b".to_owned(), ttl_ms: DAY_MS };
+    setup.om.log.propose_internal(Command::ChangePins(pin)).await.unwrap();
+    assert_eq!(repair(&setup).await, [0; 8], "nothing is in the future yet");
 
     setup.clock.jump_to(now_ms);
-    assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0]);
-    assert_eq!(repair(&setup).await, [0; 7]);
+    assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0, 1]);
+    assert_eq!(repair(&setup).await, [0; 8]);
+    let pin = hold::get(&setup.om.log.view(), "backup/b").unwrap().unwrap();
+    assert_eq!((pin.created_ms, pin.expires_ms), (now_ms, now_ms + DAY_MS));
     let (store, config) = (setup.om.log.store(), &setup.om.config);
     let freed_ms = now_ms + config.read_token_ttl.as_millis();
     assert_eq!(key_purge::plan(&*store, freed_ms - 1).unwrap().blocks, 0);

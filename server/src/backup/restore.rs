@@ -98,8 +98,13 @@ impl<'a> Restore<'a> {
         let manifest = &self.backup.manifest;
         let mut warnings = [manifest.warnings.clone(), self.keys.warnings.clone()].concat();
         let restores_om = self.managers.iter().any(|manager| manager.section == Section::Om);
-        if restores_om && manifest.pinned_until_ms <= self.env.clock.now_ms() {
-            let state = if manifest.pinned_until_ms == 0 { "has no pin" } else { "is older than its pin's duration" };
+        let now_ms = self.env.clock.now_ms();
+        let unpinned = match manifest.pinned_until_ms {
+            0 => Some("has no pin"),
+            until_ms if until_ms <= now_ms => Some("is older than its pin's duration"),
+            _ => manifest.id.is_future(now_ms).then_some("is dated in the future and may have outlived its pin"),
+        };
+        if let Some(state) = unpinned.filter(|_| restores_om) {
             warnings.push(format!("the backup {state}, so keys that were deleted since then may be unreadable"));
         }
         warnings

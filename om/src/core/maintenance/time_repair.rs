@@ -1,8 +1,8 @@
 //! Resets timestamps that an incorrect clock left in the future.
 //!
 //! A timestamp is in the future if no command executed now could have written it. Until that time, its row would keep
-//! blocks from being freed, or keep a grant, lease, upload or token alive. The dates and retention periods of objects
-//! are never changed.
+//! blocks from being freed, or keep a grant, lease, upload, token or pin alive. The dates and retention periods of
+//! objects are never changed.
 
 use std::ops::Bound;
 
@@ -17,9 +17,10 @@ use crate::core::{CoreError, Hint};
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::grant::{self, GrantRow};
+use crate::tables::hold::{self, HoldRow};
 use crate::tables::open::{self, HolderRow};
 use crate::tables::upload::{self, UploadRow};
-use crate::tables::{decode, encode};
+use crate::tables::{decode, encode, meta};
 
 /// Timestamps up to this far in the future are not repaired, because the clocks of successive leaders differ slightly.
 pub(crate) const SLACK_MS: u64 = 15_000;
@@ -29,7 +30,7 @@ const SCANNED_MAX: usize = 10_000;
 const REWRITTEN_BYTES_MAX: usize = 64 << 10;
 
 /// The tables whose rows contain a deadline. The queues that feed `deleted` come before it.
-pub(crate) const TABLES: [Table; 7] = [
+pub(crate) const TABLES: [Table; 8] = [
     deleted::DIRECTORIES,
     deleted::PARTS,
     deleted::TABLE,
@@ -37,6 +38,7 @@ pub(crate) const TABLES: [Table; 7] = [
     open::HOLDERS,
     upload::TABLE,
     delegation::TABLE,
+    meta::TABLE,
 ];
 
 /// Rows of one table to repair.
@@ -66,8 +68,15 @@ fn clamp<R: Message + Default>(
     Ok((before_ms > latest_ms.saturating_add(SLACK_MS)).then(|| encode(&row)))
 }
 
+/// Returns a pin that was created in the future as one that is created at `now_ms`, with the same duration.
+fn restart_pin(row: HoldRow, now_ms: u64) -> Option<Bytes> {
+    let expires_ms = now_ms.saturating_add(row.expires_ms.checked_sub(row.created_ms)?);
+    let is_future = row.created_ms > now_ms.saturating_add(SLACK_MS);
+    is_future.then(|| encode(&HoldRow { created_ms: now_ms, expires_ms, ..row }))
+}
+
 /// Returns the repaired form of a row, if it needs repair.
-fn repaired(table: Table, value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Result<Option<Bytes>> {
+fn repaired(table: Table, key: &[u8], value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Result<Option<Bytes>> {
     let (freed_ms, granted_ms) =
         (now_ms.saturating_add(lifetimes.read_token_ms), now_ms.saturating_add(lifetimes.grant_ms));
     match table {
@@ -78,6 +87,7 @@ fn repaired(table: Table, value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Re
         open::HOLDERS => clamp(table, value, now_ms, |row: &mut HolderRow| &mut row.renewed_ms),
         upload::TABLE => clamp(table, value, now_ms, |row: &mut UploadRow| &mut row.initiated_ms),
         delegation::TABLE => clamp(table, value, now_ms + RENEW_INTERVAL_MS, |row: &mut TokenRow| &mut row.expires_ms),
+        meta::TABLE if hold::is_key(key) => Ok(restart_pin(decode(table, value)?, now_ms)),
         _ => Ok(None),
     }
 }
@@ -94,7 +104,7 @@ pub(crate) fn plan(
     let (mut repair, mut bytes) = (TimeRepair { table, keys: Vec::new(), lifetimes }, 0);
     for (index, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
         let (key, value) = entry?;
-        if let Some(row) = repaired(table, value, now_ms, lifetimes)? {
+        if let Some(row) = repaired(table, &key, value, now_ms, lifetimes)? {
             bytes += key.len() + row.len();
             repair.keys.push(key.clone());
         }
@@ -112,7 +122,7 @@ pub(crate) fn repair(
 ) -> std::result::Result<Op, CoreError> {
     for key in keys {
         let Some(old) = tx.view.get(table, &key)? else { continue };
-        let Some(new) = repaired(table, old.clone(), tx.stamp.now_ms, lifetimes)? else { continue };
+        let Some(new) = repaired(table, &key, old.clone(), tx.stamp.now_ms, lifetimes)? else { continue };
         if table == delegation::TABLE {
             delegation::delete(&mut tx.batch, &key, decode::<TokenRow>(table, old)?.expires_ms);
             delegation::put(&mut tx.batch, &key, &decode(table, new)?);
