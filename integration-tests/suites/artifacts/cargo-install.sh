@@ -9,5 +9,6 @@ forget_workspace() { rm -rf "$target"/{clone,dist/.fingerprint/ozone-*}; }
 forget_workspace
 trap forget_workspace EXIT
 cd "$1"
+export HOST_CXXFLAGS="-DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT -DROCKSDB_MALLOC_USABLE_SIZE"
 env -u ROCKSDB_LIB_DIR RUSTFLAGS= CC=clang CXX=clang++ CARGO_TARGET_DIR="$target" cargo install --locked --root "$1" \
     --profile dist --git "file://$repository" --rev "$(git -C "$repository" rev-parse HEAD)" ozone-cli

@@ -111,5 +111,6 @@ def test_cargo_installs_the_last_commit(cargo_installation, boot, directory):
     assert run(["git", "rev-parse", "HEAD"], cwd=ROOT).strip() in run([program, "version"])
     size = program.stat().st_size
     assert size < 100 << 20, f"the program has {size} bytes"
+    assert "sync_file_range" in run(["objdump", "--dynamic-syms", program]), "RocksDB lacks the flags of the manual"
     host.run("cp dist/bin/* /usr/local/bin; install -d -o nobody /srv/ozone")
     serve(host, directory, "nobody", OZONE__CLUSTER__DATA="/srv/ozone")

@@ -106,6 +106,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(directory) => program::find(directory)?,
         None => program::build(&root, options.pgo_profile.as_deref())?,
     };
+    program.check_rocksdb()?;
     let out = std::path::absolute(options.out.clone().unwrap_or_else(|| root.join("dist")))?;
     let release = Release { root, program, timestamp, distributable: options.programs.is_none() };
 

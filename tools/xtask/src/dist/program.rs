@@ -11,11 +11,39 @@ use super::{cargo, output};
 const SYSTEM_LIBRARIES: [&str; 8] =
     ["ld-linux", "libc.", "libdl.", "libgcc_s.", "libm.", "libpthread.", "librt.", "libstdc++."];
 const ROCKSDB: &str = "librocksdb.so";
+/// The macros that .cargo/config.toml defines for RocksDB, each with a function that RocksDB calls only if it is set.
+const ROCKSDB_FEATURES: [(&str, &str); 3] = [
+    ("ROCKSDB_FALLOCATE_PRESENT", "fallocate"),
+    ("ROCKSDB_RANGESYNC_PRESENT", "sync_file_range"),
+    ("ROCKSDB_MALLOC_USABLE_SIZE", "malloc_usable_size"),
+];
 
 pub(super) struct Program {
     pub(super) path: PathBuf,
     /// The prebuilt RocksDB, if the program loads it from `../lib`.
     pub(super) rocksdb: Option<PathBuf>,
+}
+
+impl Program {
+    /// Checks that RocksDB was compiled with the features that the tests run with.
+    pub(super) fn check_rocksdb(&self) -> Result<()> {
+        let file = self.rocksdb.as_ref().unwrap_or(&self.path);
+        let missing = missing_features(&output(Command::new("objdump").arg("--dynamic-syms").arg(file))?).join(", ");
+        ensure!(
+            missing.is_empty(),
+            "the RocksDB in {} was compiled without {missing}; unset HOST_CXXFLAGS, which replaces the flags in \
+             .cargo/config.toml, and build it again",
+            file.display()
+        );
+        Ok(())
+    }
+}
+
+/// Returns the macros whose functions a table of dynamic symbols does not import.
+fn missing_features(symbols: &str) -> Vec<&'static str> {
+    let imports = || symbols.lines().filter(|line| line.contains("*UND*")).filter_map(|line| line.rsplit(' ').next());
+    let missing = ROCKSDB_FEATURES.iter().filter(|(_, function)| !imports().any(|name| name == *function));
+    missing.map(|(name, _)| *name).collect()
 }
 
 /// Builds the release, with RocksDB linked statically.
@@ -104,6 +132,27 @@ mod tests {
         std::fs::write(&profile, "").unwrap();
         let flags = encoded_rustflags(Some(&profile)).unwrap();
         assert_eq!(flags.split('\x1f').next().unwrap(), format!("-Cprofile-use={}", profile.display()));
+    }
+
+    #[test]
+    fn a_feature_needs_the_import_of_its_function() {
+        let symbols = "0000      DF *UND*\t0000 (GLIBC_2.2.5) posix_fallocate\n\
+                       0000      DF *UND*\t0000 (GLIBC_2.6)  sync_file_range\n\
+                       0400 g    DF .text\t0010  Base        malloc_usable_size\n";
+        assert_eq!(missing_features(symbols), ["ROCKSDB_FALLOCATE_PRESENT", "ROCKSDB_MALLOC_USABLE_SIZE"]);
+    }
+
+    #[test]
+    fn every_build_from_source_defines_the_features() {
+        let flags = ROCKSDB_FEATURES.map(|(name, _)| format!("-D{name}")).join(" ");
+        for (text, variable) in [
+            (include_str!("../../../../.cargo/config.toml"), "HOST_CXXFLAGS = "),
+            (include_str!("../../../../.cargo/config.toml"), "TARGET_CXXFLAGS = "),
+            (include_str!("../../../../docs/operations/install.md"), "CXXFLAGS="),
+            (include_str!("../../../../integration-tests/suites/artifacts/cargo-install.sh"), "CXXFLAGS="),
+        ] {
+            assert!(text.contains(&format!("{variable}\"{flags}\"")), "{variable} is not `{flags}` in:\n{text}");
+        }
     }
 
     #[test]
