@@ -68,16 +68,19 @@ impl HealthArgs {
     }
 }
 
-async fn check(role: Role, settings: &Settings) -> RoleHealth {
-    let bind = match role {
+/// Returns the address of a role's status port. On Linux, a connection to 0.0.0.0 or `[::]` goes to loopback.
+pub fn status_address(role: Role, settings: &Settings) -> &str {
+    match role {
         Role::Scm(_) => &settings.scm.http_bind,
         Role::Om(_) => &settings.om.http_bind,
         Role::Datanode(_) => &settings.datanode.http_bind,
         Role::S3g => &settings.s3.http_bind,
         Role::Httpfs => &settings.fs.http_bind,
         Role::Console => &settings.console.http_bind,
-    };
-    // On Linux, a connection to 0.0.0.0 or [::] goes to loopback.
-    let (health, warnings) = check_health_with_warnings(bind).await;
+    }
+}
+
+async fn check(role: Role, settings: &Settings) -> RoleHealth {
+    let (health, warnings) = check_health_with_warnings(status_address(role, settings)).await;
     RoleHealth { role: role.command().to_owned(), ready: health == Health::Ready, health: health.to_string(), warnings }
 }

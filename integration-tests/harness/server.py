@@ -2,8 +2,11 @@
 
 import os
 import random
+import select
 import socket
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from .cluster import Cluster
@@ -41,13 +44,29 @@ class Server(Host):
 
     def start(self, line: str = "server", **variables: str) -> None:
         """Starts `ozone server`, and waits for its notification as systemd does."""
+        with self.notifications(line, **variables) as messages:
+            assert any("READY=1" in message.splitlines() for message in messages), f"the start failed:\n{self.log()}"
+
+    @contextmanager
+    def notifications(self, line: str = "server", **variables: str) -> Iterator[Iterator[str]]:
+        """Starts `ozone server`, and yields its messages to the service manager, which end when it exits."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             path = self.directory / f"notify-{random.getrandbits(32)}"
             manager.bind(str(path))
-            manager.settimeout(TIMEOUT)
             path.chmod(0o666)
             self.spawn(line, NOTIFY_SOCKET=str(path), **variables)
-            assert manager.recv(64) == b"READY=1\n"
+            process, deadline = self.processes["server"], time.monotonic() + TIMEOUT
+
+            def receive() -> Iterator[str]:
+                while True:
+                    assert time.monotonic() < deadline, f"the expected notification did not arrive:\n{self.log()}"
+                    has_exited = process.poll() is not None
+                    if select.select([manager], [], [], 0.1)[0]:
+                        yield manager.recv(4096).decode()
+                    elif has_exited:
+                        return
+
+            yield receive()
 
     def children(self) -> dict[str, int]:
         """Returns the process ID of each running role."""

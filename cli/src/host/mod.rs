@@ -4,6 +4,7 @@ pub mod found;
 pub mod join;
 mod output;
 pub mod server;
+mod service_manager;
 pub mod supervisor;
 
 use std::path::PathBuf;

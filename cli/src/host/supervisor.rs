@@ -1,5 +1,6 @@
 //! Runs the roles of a host as child processes, restarts them, and stops them in order.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::output::relay;
+use super::service_manager::{Process, notify, report};
 
 /// The roles that stop together, in order. Each role needs the later ones to finish its requests.
 const STOP_ORDER: [&[Role]; 4] =
@@ -62,12 +64,6 @@ fn has_several_busy_roles(roles: &[Role]) -> bool {
     roles.iter().filter(|role| !matches!(role, Role::Scm(_) | Role::Console)).count() > 1
 }
 
-fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "failed to notify the service manager");
-    }
-}
-
 fn send(child: &Child, signal: Signal) -> io::Result<()> {
     // A child has no ID once it has been reaped, so the signal cannot reach another process.
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
@@ -100,15 +96,17 @@ impl<'a> Supervisor<'a> {
     /// because a role is killed when the thread that started it ends.
     ///
     /// # Errors
-    /// Fails if a role had to be killed.
+    /// Fails if a role had to be killed, or if the start under a service manager has failed.
     pub async fn run(&self) -> Result<()> {
         let roles = self.settings.roles();
         let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
         tracing::info!(host = self.settings.cluster.host, roles = names.join(","), "starting the roles of this host");
+        let processes: Vec<(Role, Cell<Process>)> = roles.iter().map(|role| (*role, Cell::default())).collect();
         let stops = STOP_ORDER.map(|_| CancellationToken::new());
         // The roles start in the reverse order, without waiting for each other.
         let stages = STOP_ORDER.iter().zip(&stops).enumerate().rev().map(|(index, (stage, stop))| {
-            let tasks = stage.iter().filter(|role| roles.contains(role)).map(|role| self.supervise(*role, stop));
+            let tasks = stage.iter().filter_map(|role| processes.iter().find(|(other, _)| other == role));
+            let tasks = tasks.map(|(role, process)| self.supervise(*role, process, stop));
             let (tasks, next) = (join_all(tasks), stops.get(index + 1));
             async move {
                 let outcomes = tasks.await;
@@ -118,22 +116,27 @@ impl<'a> Supervisor<'a> {
             }
         });
         let lifecycle = async {
-            // The roles are not awaited, because the managers of the first host to start have no quorum.
-            notify(NotifyState::Ready);
-            self.shutdown.cancelled().await;
-            notify(NotifyState::Stopping);
+            let start = self.shutdown.run_until_cancelled(report(self.settings, &processes)).await;
+            if start.is_none() {
+                notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+            }
+            self.shutdown.cancel();
             stops[0].cancel();
+            start
         };
-        let (outcomes, ()) = join(join_all(stages), lifecycle).await;
-        outcomes.into_iter().flatten().collect()
+        let (outcomes, start) = join(join_all(stages), lifecycle).await;
+        start.into_iter().chain(outcomes.into_iter().flatten()).collect()
     }
 
     /// Keeps one role running until `stop` is cancelled.
-    async fn supervise(&self, role: Role, stop: &CancellationToken) -> Result<()> {
+    async fn supervise(&self, role: Role, process: &Cell<Process>, stop: &CancellationToken) -> Result<()> {
         let (name, mut pause) = (role.command(), Duration::ZERO);
         loop {
             let started = Instant::now();
+            process.set(Process { running_since: Some(started), ..process.get() });
             let outcome = self.run_once(role, stop).await;
+            let earlier_exits = if started.elapsed() < STABLE_AFTER { process.get().exits } else { 0 };
+            process.set(Process { running_since: None, exits: earlier_exits.saturating_add(1) });
             if self.shutdown.is_cancelled() {
                 let status = outcome.with_context(|| format!("failed to stop {name}"))?;
                 ensure!(status.signal() != Some(Signal::KILL.as_raw()), "{name} was killed before it had stopped");
