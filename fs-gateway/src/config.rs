@@ -113,6 +113,9 @@ pub struct Config {
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
+    /// A private directory of this gateway, for the Kerberos replay cache if `/var/tmp` is read-only.
+    #[serde(skip)] // Set when the role starts.
+    pub state_directory: Option<PathBuf>,
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
@@ -201,6 +204,7 @@ impl Default for Config {
             client: Tuning::default(),
             security_enabled: false,
             limits: Limits::default(),
+            state_directory: None,
             updates: Updates::default(),
         }
     }

@@ -59,7 +59,8 @@ impl Handle {
 }
 
 fn load_keytab(config: &Config) -> Result<Option<Acceptor>, Error> {
-    let acceptor = config.kerberos.is_enabled().then(|| Acceptor::new(&config.kerberos)).transpose();
+    let load = || Acceptor::with_fallback_directory(&config.kerberos, config.state_directory.as_deref());
+    let acceptor = config.kerberos.is_enabled().then(load).transpose();
     acceptor.map_err(|error| Error::invalid(format!("fs.kerberos: {error}")))
 }
 

@@ -135,7 +135,9 @@ async fn start_with(
             Box::pin(handle.join())
         }
         Role::Httpfs => {
-            let handle = ozone_fs_gateway::start(settings.fs, credentials, env, stop).await.map_err(role_error)?;
+            let directory = settings.certificate_directory(role).unwrap_or_else(|| settings.data_directory().into());
+            let config = ozone_fs_gateway::Config { state_directory: Some(directory), ..settings.fs };
+            let handle = ozone_fs_gateway::start(config, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Console => {

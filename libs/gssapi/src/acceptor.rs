@@ -1,8 +1,12 @@
 //! The server's side of Kerberos authentication.
 
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::{Access, access};
 
 use crate::config::Config;
 use crate::error::Error;
@@ -17,6 +21,10 @@ const INITIAL_TOKEN_TAG: u8 = 0x60;
 const NO_TICKET: &str = "the client sent no Kerberos ticket; NTLM and other mechanisms are not supported";
 /// The first component of anonymous principals (RFC 8062).
 const ANONYMOUS: &str = "WELLKNOWN";
+/// The variables with which an admin selects the library's replay cache.
+const REPLAY_CACHE_VARIABLES: [&str; 3] = ["KRB5RCACHENAME", "KRB5RCACHETYPE", "KRB5RCACHEDIR"];
+/// The name of the replay cache in a fallback directory.
+const REPLAY_CACHE_FILE: &str = "krb5.rcache2";
 
 /// Verifies clients' tickets with the keys in a keytab. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -27,6 +35,8 @@ struct Settings {
     keytab: String,
     principal: Principal,
     rules: NameRules,
+    /// The file that replaces the library's default replay cache.
+    replay_cache: Option<PathBuf>,
 }
 
 /// A client that has authenticated.
@@ -48,6 +58,16 @@ impl Acceptor {
     /// Fails if a setting is invalid, the library is missing, or the keytab is missing, unreadable, accessible to all
     /// users or without that key.
     pub fn new(config: &Config) -> Result<Self, Error> {
+        Self::with_fallback_directory(config, None)
+    }
+
+    /// Like [`Self::new`], but keeps the replay cache in the private `directory` if the library's default directory is
+    /// not writable, as in a container with a read-only root. Every login would otherwise fail.
+    ///
+    /// # Errors
+    /// See [`Self::new`].
+    pub fn with_fallback_directory(config: &Config, directory: Option<&Path>) -> Result<Self, Error> {
+        let replay_cache = directory.filter(|_| lacks_replay_cache()).map(|path| path.join(REPLAY_CACHE_FILE));
         let (principal, rules) = config.parse()?;
         let keytab = config.keytab.clone();
         let metadata = File::open(&keytab).and_then(|file| file.metadata());
@@ -55,7 +75,7 @@ impl Acceptor {
         if metadata.permissions().mode() & 0o007 != 0 {
             return Err(Error::new(format!("the keytab {keytab} is accessible to all users; run `chmod o= {keytab}`")));
         }
-        let acceptor = Self(Arc::new(Settings { keytab, principal, rules }));
+        let acceptor = Self(Arc::new(Settings { keytab, principal, rules, replay_cache }));
         acceptor.credential(Mechanism::Kerberos)?;
         Ok(acceptor)
     }
@@ -108,13 +128,23 @@ impl Acceptor {
     }
 
     fn credential(&self, mechanism: Mechanism) -> Result<Credential, Error> {
-        let Settings { keytab, principal, .. } = &*self.0;
+        let Settings { keytab, principal, replay_cache, .. } = &*self.0;
         // An HTTP client asks for a ticket for the host in its URL, which may be an alias or a load balancer.
         let name = (mechanism == Mechanism::Kerberos).then(|| Name::principal(&principal.to_string())).transpose()?;
-        let store = [(c"keytab", store_name("FILE", keytab.as_bytes())?)];
+        let mut store = vec![(c"keytab", store_name("FILE", keytab.as_bytes())?)];
+        if let Some(path) = replay_cache {
+            store.push((c"rcache", store_name("file2", path.as_os_str().as_bytes())?));
+        }
         Credential::acquire(Usage::Accept, mechanism, name.as_ref(), &store)
             .map_err(|error| error.context(format_args!("cannot use the keytab {keytab}")))
     }
+}
+
+/// Returns whether the library would use its default replay cache, and could not write it.
+fn lacks_replay_cache() -> bool {
+    let directory = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    let is_selected = REPLAY_CACHE_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
+    !is_selected && access(Path::new(&directory), Access::WRITE_OK | Access::EXEC_OK).is_err()
 }
 
 #[cfg(test)]

@@ -468,7 +468,7 @@ impl Drop for Context {
     }
 }
 
-/// Returns `TYPE:LOCATION`, the form in which the library names a keytab or a ticket cache.
+/// Returns `TYPE:LOCATION`, the form in which the library names a keytab or a cache.
 pub(crate) fn store_name(store_type: &str, location: &[u8]) -> Result<CString, Error> {
     CString::new([store_type.as_bytes(), b":", location].concat()).map_err(|_| Error::new("the name contains NUL"))
 }
