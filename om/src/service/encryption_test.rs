@@ -12,8 +12,10 @@ use ozone_rpc::session::Peer;
 use prost::Message;
 
 use super::service_test::{ServiceFixture, address, block, client, gateway, setup};
+use crate::core::command::{Caller, Command};
 use crate::core::encryption::SEGMENTS_MAX;
 use crate::log::Log;
+use crate::prepare::convert;
 use crate::tables::TABLES;
 
 async fn fixture() -> ServiceFixture {
@@ -132,7 +134,11 @@ async fn bucket_with_default_encryption_refuses_unencrypted_data_from_everyone()
     fixture.call(Op::SyncFile(close)).await.unwrap();
     assert_eq!(fixture.get("old", false).await.unwrap().info.unwrap().length, 4096);
 
-    set_document(&fixture, Some("\x0a".into())).await;
+    // Earlier releases stored a setting without parsing it.
+    let (caller, kind) = (Caller { admin: true, ..Caller::default() }, om::SettingKind::Encryption);
+    let bucket = convert::address(address()).unwrap();
+    let put = Command::PutSetting { address: bucket, caller, kind, document: Some("\x0a".into()) };
+    fixture.om.log.propose_internal(put).await.unwrap();
     let refused = fixture.call(Op::CommitKey(plain_commit("new", "text".into()))).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::BucketChanged, "a malformed setting must fail closed");
     set_default(&fixture, "").await;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::Policy;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
@@ -28,8 +29,8 @@ fn parse_kind(number: i32) -> Result<SettingKind, Error> {
     }
 }
 
-/// Validates a document of a bucket in `volume`. The OM treats a stored document that it cannot decode as corruption.
-fn check_document(config: &Config, volume: &str, kind: SettingKind, document: &Bytes) -> Result<(), Error> {
+/// Validates a document of a bucket. A stored document that cannot be decoded makes requests for the bucket fail.
+fn check_document(config: &Config, address: &Address, kind: SettingKind, document: &Bytes) -> Result<(), Error> {
     let (length, length_max) = (document.len(), setting::length_max(kind));
     if length > length_max {
         let text =
@@ -37,10 +38,30 @@ fn check_document(config: &Config, volume: &str, kind: SettingKind, document: &B
         return Err(Error::new(ErrorCode::TooLarge, text));
     }
     match kind {
-        SettingKind::Notification => notify::validate(config, volume, document.clone()),
+        SettingKind::Notification => notify::validate(config, address.volume.as_str(), document.clone()),
         SettingKind::Lifecycle => check_lifecycle(document.clone()),
-        _ => Ok(()),
+        SettingKind::Policy => check_policy(address.bucket.as_str(), document),
+        SettingKind::Cors => decode::<om::Cors>(kind, document).map(drop),
+        SettingKind::PublicAccessBlock => decode::<om::PublicAccessBlock>(kind, document).map(drop),
+        SettingKind::OwnershipControls => decode::<om::OwnershipControls>(kind, document).map(drop),
+        SettingKind::Acl => decode::<om::S3Acl>(kind, document).map(drop),
+        SettingKind::Encryption => decode::<om::DefaultEncryption>(kind, document).map(drop),
+        SettingKind::Website => decode::<om::Website>(kind, document).map(drop),
+        SettingKind::Logging => decode::<om::Logging>(kind, document).map(drop),
+        SettingKind::MfaDeleteDisabled | SettingKind::Unspecified => decode::<om::Empty>(kind, document).map(drop),
     }
+}
+
+fn decode<M: Message + Default>(kind: SettingKind, document: &Bytes) -> Result<M, Error> {
+    M::decode(document.clone())
+        .map_err(|error| Error::invalid(format!("malformed bucket setting {}: {error}", kind.as_str_name())))
+}
+
+fn check_policy(bucket: &str, document: &[u8]) -> Result<(), Error> {
+    let malformed = |text: String| Error::new(ErrorCode::MalformedPolicy, text);
+    let text = std::str::from_utf8(document).map_err(|error| malformed(format!("invalid policy: {error}")))?;
+    let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::reject_ambiguous);
+    policy.map(drop).map_err(|error| malformed(error.to_string()))
 }
 
 fn check_lifecycle(document: Bytes) -> Result<(), Error> {
@@ -59,7 +80,7 @@ pub(super) fn initial_setting(
     requested: om::Setting,
 ) -> Result<(SettingKind, Bytes), Error> {
     let (kind, document) = (parse_kind(requested.kind)?, requested.document.unwrap_or_default());
-    check_document(config, address.volume.as_str(), kind, &document)?;
+    check_document(config, address, kind, &document)?;
     Ok((kind, document))
 }
 
@@ -67,7 +88,13 @@ impl<L: Log> Om<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
         let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
         if let Some(document) = &request.document {
-            check_document(&self.config, address.volume.as_str(), kind, document)?;
+            // A policy names the source of a link. It must pass here, so that the error says to update that bucket.
+            let source = match link::follow(&self.log.view(), &address) {
+                Ok((source, _)) => source.filter(|_| kind == SettingKind::Policy),
+                Err(CoreError::Rejected(_)) => None,
+                Err(error) => return Err(error.into()),
+            };
+            check_document(&self.config, source.as_ref().unwrap_or(&address), kind, document)?;
         }
         let put = Command::PutSetting { address, caller: context.caller(), kind, document: request.document };
         self.propose_change(context, put).await
@@ -120,6 +147,13 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
+    fn policy(bucket: &str) -> String {
+        let resource = format!("arn:aws:s3:::{bucket}/*");
+        let statement =
+            serde_json::json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": resource});
+        serde_json::json!({"Statement": statement}).to_string()
+    }
+
     async fn call_as_bob(setup: &ServiceFixture, op: RequestOp) -> Result<Op, Error> {
         let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) };
         setup.call_as(client(2, "bob"), setup.sequence(), "bob", request).await
@@ -143,7 +177,7 @@ mod tests {
             RequestOp::PutSetting(om::PutSetting {
                 address: address(),
                 kind: kind as i32,
-                document: Some(vec![b'x'; length].into()),
+                document: Some(format!("{:length$}", policy(&address().unwrap().bucket)).into()),
             })
         };
         setup.call(put(SettingKind::Policy, 20 << 10)).await.unwrap();
@@ -161,6 +195,30 @@ mod tests {
         let revision = found.info.unwrap().settings;
         assert_eq!((found.settings.len(), found.settings[0].document().len()), (1, 20 << 10));
         assert_eq!(lookup_bucket(&setup, revision).await.settings, Vec::new(), "the caller already has this revision");
+    }
+
+    #[tokio::test]
+    async fn refuses_every_document_that_cannot_be_parsed() {
+        let setup = setup(1000, |_| ());
+        setup.create_bucket().await;
+        let kinds = (1..).map_while(|number: i32| SettingKind::try_from(number).ok());
+        let policies = ["not JSON".to_owned(), "{}".to_owned(), policy("foreign")];
+        let policies = policies.map(|text| (SettingKind::Policy, Bytes::from(text)));
+        for (kind, document) in kinds.map(|kind| (kind, Bytes::from_static(&[0xff]))).chain(policies) {
+            let code =
+                if kind == SettingKind::Policy { ErrorCode::MalformedPolicy } else { ErrorCode::InvalidArgument };
+            let (kind, document) = (kind as i32, Some(document));
+            let create = om::CreateBucket {
+                address: address().map(|address| om::BucketAddress { bucket: "other".into(), ..address }),
+                settings: vec![om::Setting { kind, document: document.clone() }],
+                ..Default::default()
+            };
+            let put = om::PutSetting { address: address(), kind, document };
+            for op in [RequestOp::CreateBucket(create), RequestOp::PutSetting(put)] {
+                assert_eq!(setup.call(op).await.unwrap_err().code, code, "kind {kind}");
+            }
+        }
+        assert_eq!(lookup_bucket(&setup, 0).await.settings, Vec::new());
     }
 
     #[tokio::test]
