@@ -19,6 +19,10 @@ use super::key_cache::KeyCache;
 use crate::config::Config;
 use crate::error::{S3Error, S3Result};
 
+/// Google's tokens have either spelling of its issuer.
+const GOOGLE: &str = "https://accounts.google.com";
+const GOOGLE_SHORT: &str = "accounts.google.com";
+
 #[derive(Deserialize)]
 struct JwtHeader {
     alg: String,
@@ -71,6 +75,8 @@ impl OidcProviders {
     /// Returns the provider that has the token's issuer and audience.
     fn select(&self, claims: &Claims) -> S3Result<&Provider> {
         let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
+        let is_configured = self.providers.iter().any(|provider| provider.config.issuer == issuer);
+        let issuer = if issuer == GOOGLE_SHORT && !is_configured { GOOGLE } else { issuer };
         let candidates = || self.providers.iter().filter(|provider| provider.config.issuer == issuer);
         if candidates().next().is_none() {
             return Err(invalid(format!(

@@ -90,6 +90,22 @@ fn signer_with_file() -> (Signer, Oidc, tempfile::TempDir) {
 }
 
 #[tokio::test]
+async fn only_google_may_omit_the_scheme_of_its_issuer() {
+    let (signer, oidc, _directory) = signer_with_file();
+    let google = Oidc { issuer: "https://accounts.google.com".into(), ..oidc.clone() };
+    let fixture = Fixture::new(oidc, &[("google", google)]);
+    for (issuer, expected) in [
+        ("https://accounts.google.com", Ok("oidc.google:bob")),
+        ("accounts.google.com", Ok("oidc.google:bob")),
+        ("http://accounts.google.com", Err(InvalidIdentityToken)),
+        ("idp.test", Err(InvalidIdentityToken)),
+    ] {
+        let user = fixture.verify(&signer.token(json!({"iss": issuer}))).await.map(|identity| identity.user);
+        assert_eq!(user, expected.map(str::to_owned), "{issuer}");
+    }
+}
+
+#[tokio::test]
 async fn accepts_only_valid_tokens_from_the_provider() {
     let (signer, oidc, _directory) = signer_with_file();
     let fixture = Fixture::new(oidc, &[]);
