@@ -30,6 +30,9 @@ pub struct Config {
     /// The URL at which browsers reach an S3 gateway, for share links and for logins with OpenID Connect. The default
     /// is the host name that the browser used for the console, with the port of this host's S3 gateway.
     pub s3_endpoint: String,
+    /// The URL at which the console reaches an S3 gateway for logins with OpenID Connect, if `s3_endpoint` is not set.
+    /// The default is this host's S3 gateway.
+    pub sts_endpoint: String,
     /// IP addresses and CIDR ranges of the proxies in front of the console, such as `10.0.0.0/24`. The console takes
     /// the client's address and scheme from their `X-Forwarded-For` and `X-Forwarded-Proto` headers, and ignores these
     /// headers from other peers.
@@ -106,6 +109,7 @@ impl Default for Config {
             http_bind: "127.0.0.1:19888".into(),
             url: String::new(),
             s3_endpoint: String::new(),
+            sts_endpoint: String::new(),
             trusted_proxies: Vec::new(),
             om_addresses: vec!["127.0.0.1:9862".into()],
             scm_addresses: vec!["127.0.0.1:9860".into()],
@@ -125,6 +129,12 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the URL of the S3 gateway that exchanges ID tokens for sessions.
+    pub(crate) fn gateway_for_logins(&self) -> &str {
+        let configured = [&self.s3_endpoint, &self.sts_endpoint].into_iter().find(|url| !url.is_empty());
+        configured.unwrap_or(&self.local_s3_endpoint)
+    }
+
     /// Validates the settings.
     ///
     /// # Errors
@@ -138,7 +148,9 @@ impl Config {
         if self.tls_certificate.is_some() != self.tls_key.is_some() {
             return Err(Error::invalid("console.tls_certificate and console.tls_key must be set together"));
         }
-        for (name, url) in [("url", &self.url), ("s3_endpoint", &self.s3_endpoint)] {
+        for (name, url) in
+            [("url", &self.url), ("s3_endpoint", &self.s3_endpoint), ("sts_endpoint", &self.sts_endpoint)]
+        {
             if !url.is_empty() && parse_origin(url).is_none() {
                 return Err(Error::invalid(format!(
                     "console.{name}: must be `http://HOST[:PORT]` or `https://HOST[:PORT]`, without a path"
@@ -192,6 +204,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn logins_use_the_local_gateway_only_if_no_other_is_set() {
+        for (s3, sts, expected) in
+            [("", "", "http://127.0.0.1:9878"), ("", "http://b", "http://b"), ("https://a", "http://b", "https://a")]
+        {
+            let config = Config { s3_endpoint: s3.into(), sts_endpoint: sts.into(), ..Config::default() };
+            assert_eq!(config.gateway_for_logins(), expected);
+        }
+    }
+
+    #[test]
     fn accepts_defaults_and_names_each_invalid_setting() {
         let validate =
             |text: &str| ozone_common::config::parse::<Config>("ozone.toml".as_ref(), text).unwrap().validate();
@@ -204,6 +226,7 @@ mod tests {
             ("url = 'console.example'", "url"),
             ("url = 'https://example.org/console'", "url"),
             ("s3_endpoint = 'https://user@s3.example'", "s3_endpoint"),
+            ("sts_endpoint = 's3.example'", "sts_endpoint"),
             ("connections_max = 0", "connections_max"),
             ("session_lifetime = '10ms'", "session_lifetime"),
             ("oidc.client_id = 'o3'", "oidc.issuer"),

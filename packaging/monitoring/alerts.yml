@@ -325,7 +325,12 @@ groups:
           summary: Prometheus cannot scrape {{ $labels.job }} {{ $labels.instance }}.
           runbook_url: docs/operations/troubleshooting.md#a-role-is-down-or-restarts
       - alert: OzoneServiceDown
-        expr: max by (cluster, job) (up{job=~".*ozone.*", job!~".*console.*"}) == 0
+        # A pod that cannot be scheduled is not even a target, so a job that has vanished counts as down for an hour.
+        expr: |
+          (
+            max by (cluster, job) (up{job=~".*ozone.*", job!~".*console.*"})
+            or 0 * max by (cluster, job) (max_over_time(up{job=~".*ozone.*", job!~".*console.*", cluster!=""}[1h]))
+          ) == 0
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -87,6 +87,17 @@ fn find_manager<'a>(
     }
 }
 
+/// Returns `::` if a manager is an IPv6 address, or if this host's name has only IPv6 addresses, like a pod's in an
+/// IPv6-only Kubernetes cluster. Otherwise returns `0.0.0.0`.
+fn default_bind(managers: &[String], host: &str, machine: &dyn Machine) -> IpAddr {
+    let has_only_ipv6 = || {
+        let own = machine.resolve(host);
+        !own.is_empty() && own.iter().all(IpAddr::is_ipv6)
+    };
+    let has_ipv6_manager = managers.iter().any(|manager| parse_ip(manager).is_some_and(|ip| ip.is_ipv6()));
+    if has_ipv6_manager || has_only_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
+}
+
 fn validate(managers: &[String], host: &str) -> Result<(), Error> {
     let invalid = |error: ozone_common::Error| Error::Settings(error.message);
     for (index, manager) in managers.iter().enumerate() {
@@ -242,8 +253,7 @@ impl Settings {
             derived.insert("cluster.host".to_owned(), source);
         }
         if cluster.bind.is_none() {
-            let has_ipv6 = cluster.managers.iter().any(|manager| parse_ip(manager).is_some_and(|ip| ip.is_ipv6()));
-            cluster.bind = Some(if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() });
+            cluster.bind = Some(default_bind(&cluster.managers, &cluster.host, &ThisMachine));
             derived.insert("cluster.bind".to_owned(), "cluster.managers");
         }
         Ok(())
@@ -304,6 +314,11 @@ mod tests {
             self.0.to_owned()
         }
         fn resolve(&self, host: &str) -> Vec<IpAddr> {
+            match host {
+                "ipv6" => return vec!["2001:db8::1".parse().unwrap()],
+                "dual" => return vec!["2001:db8::1".parse().unwrap(), "192.0.2.1".parse().unwrap()],
+                _ => {}
+            }
             let number =
                 host.strip_prefix('h').or(host.strip_prefix("alias")).and_then(|number| number.parse::<u8>().ok());
             let named = number.map(|n| IpAddr::from(if host == self.0 { [127, 0, 1, 1] } else { [192, 0, 2, n] }));
@@ -335,6 +350,19 @@ mod tests {
             let entries: Vec<String> = managers.split(' ').map(str::to_owned).collect();
             let found = find_manager(&entries, host, bind.parse().ok(), &FakeMachine(name));
             assert_eq!(found.map(|entry| entry.map(String::as_str)).map_err(drop), expected, "{name} in {managers}");
+        }
+    }
+
+    #[test]
+    fn listens_on_ipv6_only_if_the_cluster_needs_it() {
+        for (manager, host, expected) in [
+            ("h1", "h2", "0.0.0.0"),
+            ("h1", "dual", "0.0.0.0"),
+            ("h1", "unknown", "0.0.0.0"),
+            ("h1", "ipv6", "::"),
+            ("2001:db8::2", "h2", "::"),
+        ] {
+            assert_eq!(default_bind(&[manager.to_owned()], host, &FakeMachine("pod")).to_string(), expected, "{host}");
         }
     }
 

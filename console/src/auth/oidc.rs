@@ -207,7 +207,7 @@ impl Provider {
 
     /// Exchanges an ID token for an STS session. The gateway's address comes from the settings, never from a request.
     async fn assume_role(&self, config: &Config, id_token: &str) -> Result<Credential, ApiError> {
-        let endpoint = if config.s3_endpoint.is_empty() { &config.local_s3_endpoint } else { &config.s3_endpoint };
+        let endpoint = config.gateway_for_logins();
         let body = form(&[
             ("Action", "AssumeRoleWithWebIdentity"),
             ("Version", "2011-06-15"),
@@ -217,7 +217,7 @@ impl Provider {
             ("WebIdentityToken", id_token),
         ]);
         let request = Request::post(format!("{}/", endpoint.trim_end_matches('/')));
-        let response = self.send("the S3 gateway (`console.s3_endpoint`)", request, body).await?;
+        let response = self.send("the S3 gateway (`console.s3_endpoint` or `sts_endpoint`)", request, body).await?;
         let mut texts = element_texts(&String::from_utf8_lossy(response.body()));
         match ["AccessKeyId", "SecretAccessKey", "SessionToken", "Message"].map(|name| texts.remove(name)) {
             [Some(access_key), Some(secret_key), token @ Some(_), _] => {

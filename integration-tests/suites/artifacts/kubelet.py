@@ -99,10 +99,11 @@ class Kubelet:
         path.chmod(0o2777)
         if "secret" in volume:
             data = self._api.call("GET", f"{CORE}/secrets/{volume['secret']['secretName']}")["data"]
-            files, mode = (
-                {name: base64.b64decode(value) for name, value in data.items()},
-                volume["secret"]["defaultMode"],
-            )
+            items = volume["secret"].get("items") or [{"key": key, "path": key} for key in data]
+            paths = {item["key"]: item["path"] for item in items}
+            assert volume["secret"].get("optional") or paths.keys() <= data.keys(), volume
+            files = {paths[key]: base64.b64decode(value) for key, value in data.items() if key in paths}
+            mode = volume["secret"]["defaultMode"]
         elif "configMap" in volume:
             data = self._api.call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")["data"]
             files, mode = {name: value.encode() for name, value in data.items()}, volume["configMap"]["defaultMode"]

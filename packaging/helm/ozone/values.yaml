@@ -13,8 +13,13 @@ image:
   pullSecrets: []
 
 # Required. An existing Secret with the keys `root-access-key` and `root-secret-key`, and in mode `ha` also
-# `bootstrap-secret`. All its keys are mounted read-only in /run/secrets/ozone.
+# `bootstrap-secret`. Managers mount all its keys read-only in /run/secrets/ozone. Gateways mount a further key only if
+# `settings` or `extraEnv` contains its whole path.
 secretName: ""
+
+# In mode `ha`, keeps `bootstrap-secret`, which gives full control of the cluster, from datanodes and gateways. A pod
+# with an empty volume then needs a join token in the Secret's key `join-token`. Turn this on after the installation.
+joinWithToken: false
 
 # The text of /etc/ozone/ozone.toml. The chart sets hosts, roles and directories in variables, which override the file.
 settings: ""
@@ -38,11 +43,13 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Needs the Prometheus Operator.
+# Needs the Prometheus Operator. The series get the labels that the alerts need: `job` is ozone-ROLE, and `cluster` is
+# NAMESPACE/RELEASE. `relabelings` apply afterwards.
 serviceMonitor:
   enabled: false
   interval: 30s
   labels: {}
+  relabelings: []
 
 # Keeps the pods of one component in different failure domains. Set `required` to false only for tests.
 antiAffinity:

@@ -57,6 +57,26 @@ console: 19888
 {{- join "," $hosts -}}
 {{- end -}}
 
+{{/*
+The keys of the Secret that a datanode or a gateway mounts, as JSON. The argument is a list of the root context and the
+component. Datanodes need no file that a setting names, and no other pod gets the keys of the managers.
+*/}}
+{{- define "ozone.secretKeys" -}}
+{{- $ := first . -}}
+{{- $gateway := eq (last .) "gateway" -}}
+{{- $text := ternary $.Values.settings "" $gateway -}}
+{{- range $.Values.extraEnv -}}
+{{- if or $gateway (not (hasPrefix "OZONE__" .name)) -}}{{- $text = print $text " " .value -}}{{- end -}}
+{{- end -}}
+{{- $keys := list -}}
+{{- range regexFindAll "/run/secrets/ozone/[-._a-zA-Z0-9]+" $text -1 -}}{{- $keys = append $keys (base .) -}}{{- end -}}
+{{- $keys = without $keys "root-access-key" "root-secret-key" "bootstrap-secret" "backup-key" "backup-s3-credentials" -}}
+{{- range $.Values.extraVolumeMounts -}}
+{{- if and (eq .name "secrets") .subPath -}}{{- $keys = append $keys .subPath -}}{{- end -}}
+{{- end -}}
+{{- append $keys (ternary "join-token" "bootstrap-secret" (not (empty $.Values.joinWithToken))) | uniq | toJson -}}
+{{- end -}}
+
 {{/* A volume claim template. The argument is a list of the claim's name and its values. */}}
 {{- define "ozone.claim" -}}
 - metadata:

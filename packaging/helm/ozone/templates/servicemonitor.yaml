@@ -12,5 +12,10 @@ spec:
     - port: status-{{ $role }}
       path: /metrics
       interval: {{ $.Values.serviceMonitor.interval }}
+      # The default job is the Service, which may cover several roles.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: ozone-{{ $role }}}
+        - {action: replace, targetLabel: cluster, replacement: "{{ $.Release.Namespace }}/{{ $.Release.Name }}"}
+        {{- with $.Values.serviceMonitor.relabelings }}{{ toYaml . | nindent 8 }}{{ end }}
     {{- end }}
 {{- end }}

@@ -66,6 +66,9 @@ spec:
           image: {{ printf "%s:%s" $.Values.image.repository (default $.Chart.AppVersion $.Values.image.tag) | quote }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           {{- $bootstrap := "--bootstrap-secret-file=/run/secrets/ozone/bootstrap-secret" }}
+          {{- if and $.Values.joinWithToken (not $manager) }}
+          {{- $bootstrap = "--join-token-file=/run/secrets/ozone/join-token" }}
+          {{- end }}
           {{- $command := list "ozone" "server" (ternary "--standalone" $bootstrap (eq $component "single")) }}
           {{- if $paused }}
           command:
@@ -104,6 +107,12 @@ spec:
             {{- if $.Values.apply }}
             - {name: OZONE__CLUSTER__APPLY, value: /etc/ozone/apply.toml}
             {{- end }}
+            {{- end }}
+            {{- /* Only single sign-on needs this setting, which the images of earlier releases refuse. */}}
+            {{- $configured := print $.Values.settings "\n" (toJson $.Values.extraEnv) }}
+            {{- if and $manager (not $gateway) (regexMatch "(?im)console(\\.|__)oidc|^\\s*oidc\\b" $configured) }}
+            - name: OZONE__CONSOLE__STS_ENDPOINT
+              value: http://{{ include "ozone.domain" (list $ "s3") }}:9878
             {{- end }}
             {{- if $gateway }}
             # A stopping gateway serves new requests until every node has removed it from the Services.
@@ -166,7 +175,17 @@ spec:
         - name: settings
           configMap: {name: {{ include "ozone.name" $ }}}
         - name: secrets
-          secret: {secretName: {{ quote $.Values.secretName }}, defaultMode: 288} # 0440
+          secret:
+            secretName: {{ quote $.Values.secretName }}
+            defaultMode: 288 # 0440
+            {{- if not $manager }}
+            # A pod that has joined needs no token.
+            optional: true
+            items:
+              {{- range include "ozone.secretKeys" (list $ $component) | fromJsonArray }}
+              - {key: {{ quote . }}, path: {{ quote . }}}
+              {{- end }}
+            {{- end }}
         {{- if and $gateway $.Values.tlsSecretName }}
         - name: tls
           secret: {secretName: {{ quote $.Values.tlsSecretName }}, defaultMode: 288}

@@ -1,0 +1,122 @@
+"""Checks the manifests that the Helm chart renders, without a cluster."""
+
+import json
+from typing import Any
+
+import yaml
+
+from harness import ROOT
+from harness.program import attempt, output
+from harness.tools import tool
+from suites.deployment.monitoring_files import MONITORING, promtool
+
+HA = {"image": {"repository": "localhost/ozone"}, "secretName": "ozone", "mode": "ha"}
+SECRETS = "/run/secrets/ozone"
+
+
+def render(kind: str, values: Any, release: str = "a") -> list[Any]:
+    command = [tool("helm"), "template", release, ROOT / "packaging/helm/ozone", "--namespace=ns", "--values=-"]
+    documents = yaml.safe_load_all(output(attempt(command, stdin=json.dumps(HA | values))))
+    return [document for document in documents if document and document["kind"] == kind]
+
+
+def pods(values: Any) -> dict[str, Any]:
+    templates = [stateful_set["spec"]["template"] for stateful_set in render("StatefulSet", values)]
+    return {pod["metadata"]["labels"]["app.kubernetes.io/component"]: pod["spec"] for pod in templates}
+
+
+def secret_keys(values: Any) -> dict[str, set[str] | None]:
+    """Returns the keys of the Secret that each component mounts. None stands for all."""
+    keys = {}
+    for component, pod in pods(values).items():
+        (secret,) = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "secrets"]
+        keys[component] = {item["key"] for item in secret.get("items", [])} or None
+    return keys
+
+
+def test_pods_mount_only_the_secrets_of_their_roles():
+    bootstrap = {"bootstrap-secret"}
+    assert secret_keys({}) == {"manager": None, "datanode": bootstrap, "gateway": bootstrap}
+    assert secret_keys({"mode": "single", "joinWithToken": True}) == {"single": None}
+    values = {
+        "joinWithToken": True,
+        "settings": f's3.kms = "file:{SECRETS}/kms.keys"\nbackup.key_file = "{SECRETS}/backup-key"',
+        "extraEnv": [
+            {"name": "OZONE__FS__KERBEROS__KEYTAB", "value": f"{SECRETS}/keytab"},
+            {"name": "SSL_CERT_FILE", "value": f"{SECRETS}/ca.pem"},
+            {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
+        ],
+        "extraVolumeMounts": [{"name": "secrets", "mountPath": "/etc/krb5.conf", "subPath": "krb5.conf"}],
+    }
+    shared = {"join-token", "ca.pem", "krb5.conf"}
+    assert secret_keys(values) == {"manager": None, "datanode": shared, "gateway": shared | {"kms.keys", "keytab"}}
+    assert {component: pod["containers"][0]["command"][-1] for component, pod in pods(values).items()} == {
+        "manager": f"--bootstrap-secret-file={SECRETS}/bootstrap-secret",
+        "datanode": f"--join-token-file={SECRETS}/join-token",
+        "gateway": f"--join-token-file={SECRETS}/join-token",
+    }
+
+
+def test_single_sign_on_uses_the_s3_service_if_the_pod_has_no_gateway():
+    def endpoints(values: Any) -> dict[str, str]:
+        variables = [(name, entry) for name, pod in pods(values).items() for entry in pod["containers"][0]["env"]]
+        return {name: entry["value"] for name, entry in variables if entry["name"] == "OZONE__CONSOLE__STS_ENDPOINT"}
+
+    assert "a-ozone-s3" in [service["metadata"]["name"] for service in render("Service", {})]
+    for values in (
+        {"settings": '[console.oidc]\nissuer = "https://idp.test"'},
+        {"settings": '[console]\noidc.issuer = "https://idp.test"'},
+        {"extraEnv": [{"name": "OZONE__CONSOLE__OIDC__ISSUER", "value": "https://idp.test"}]},
+    ):
+        assert endpoints(values) == {"manager": "http://a-ozone-s3.ns.svc.cluster.local:9878"}
+    assert endpoints({}) == endpoints({"mode": "single", "settings": "[console.oidc]"}) == {}
+
+
+def target_labels(release: str, relabelings: list[Any]) -> dict[str, dict[str, str]]:
+    """Returns the labels that the Prometheus Operator gives to one pod's target of each role."""
+    values = {"serviceMonitor": {"enabled": True, "relabelings": relabelings}}
+    (monitor,) = render("ServiceMonitor", values, release)
+    services = {port["name"]: one for one in render("Service", values, release) for port in one["spec"]["ports"]}
+    targets = {}
+    for endpoint in monitor["spec"]["endpoints"]:
+        service = services[endpoint["port"]]["metadata"]["name"]
+        labels = {"job": service, "namespace": "ns", "instance": f"{service}-0:{endpoint['port']}"}
+        for rule in endpoint["relabelings"]:
+            assert rule.keys() == {"action", "targetLabel", "replacement"} and rule["action"] == "replace"
+            labels[rule["targetLabel"]] = rule["replacement"]
+        targets[endpoint["port"].removeprefix("status-")] = labels
+    return targets
+
+
+def test_alerts_tell_roles_and_releases_apart(tmp_path):
+    """Release `a` has lost its OMs and its SCMs' quorum, and its datanodes cannot be scheduled. `b` is healthy."""
+    broken = target_labels("a", [])
+    healthy = target_labels("b", [])
+    renamed = target_labels("b", [{"action": "replace", "targetLabel": "cluster", "replacement": "prod"}])
+    assert renamed["om"]["cluster"] == "prod"
+
+    def series(name: str, labels: dict[str, str], values: str) -> Any:
+        return {"series": name + "{" + ",".join(f'{k}="{v}"' for k, v in labels.items()) + "}", "values": values}
+
+    def alert(summary: str, anchor: str, **labels: str) -> Any:
+        annotations = {"summary": summary, "runbook_url": f"docs/operations/troubleshooting.md#{anchor}"}
+        return {"exp_labels": {"severity": "critical", "cluster": "ns/a"} | labels, "exp_annotations": annotations}
+
+    inputs = [series("up", labels, "1x90") for labels in healthy.values()]
+    outages = {"om": "1 0x90", "datanode": "1 stale"}
+    inputs += [series("up", labels, outages.get(role, "1x90")) for role, labels in broken.items()]
+    for targets, values in ((broken, "0x90"), (healthy, "1x90")):
+        inputs.append(series("ozone_consensus_has_leader", targets["scm"] | {"group": "scm"}, values))
+    down = [
+        alert(f"Prometheus cannot scrape any instance of {job}.", "a-role-is-down-or-restarts", job=job)
+        for job in ("ozone-om", "ozone-datanode")
+    ]
+    no_leader = alert("The scm group has no leader.", "a-group-has-no-leader", group="scm")
+    cases = [
+        {"alertname": "OzoneServiceDown", "eval_time": "5m", "exp_alerts": down},
+        {"alertname": "OzoneServiceDown", "eval_time": "70m", "exp_alerts": down[:1]},
+        {"alertname": "OzoneNoLeader", "eval_time": "5m", "exp_alerts": [no_leader]},
+    ]
+    test = {"interval": "1m", "input_series": inputs, "alert_rule_test": cases}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": [test]}))
+    promtool("test", "rules", tmp_path / "test.yml")
