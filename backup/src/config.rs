@@ -24,7 +24,7 @@ pub struct Config {
     pub interval: TimeSpan,
     /// How long a scheduled backup is kept. The newest one is never deleted.
     pub retention: TimeSpan,
-    /// Whether a backup pins its blocks for `retention`. The space of deleted keys is then freed only after that time.
+    /// Whether a backup pins its blocks for `retention`. Keys that it contains then keep their space for that time.
     pub pin: bool,
     /// Maximum number of bytes per second that a backup copies. 0 means no limit.
     pub bandwidth: ByteSize,
@@ -33,6 +33,7 @@ pub struct Config {
     /// Region of the S3 service.
     pub s3_region: String,
     /// Private file with the lines `aws_access_key_id = ID` and `aws_secret_access_key = SECRET`, for the S3 service.
+    /// Temporary credentials also need `aws_session_token = TOKEN`. The file is read again for each request.
     pub s3_credentials_file: Option<PathBuf>,
     /// PEM file with CA certificates for the S3 service, in addition to the system's.
     pub s3_ca_file: Option<PathBuf>,

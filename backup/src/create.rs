@@ -1,7 +1,8 @@
 //! Makes a backup of a running cluster.
 //!
 //! The order is what makes it consistent: the pin, then the OM's checkpoint, then the SCM's. The pin therefore covers
-//! every block that the OM's copy refers to, and the SCM's copy knows every container of those blocks.
+//! every block that the OM's copy refers to, and the SCM's copy knows every container of those blocks. Once the OM's
+//! checkpoint exists, the pin is narrowed, so that it keeps no block that is written later.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_client::proto::consensus::v1::checkpoint_command::Command;
 use ozone_client::proto::consensus::v1::{CheckpointCommand, CheckpointReply, Empty, ReadCheckpoint};
-use ozone_client::proto::om::v1::{DeleteHoldList, ListDeleteHolds, PinBlocks, UnpinBlocks};
+use ozone_client::proto::om::v1::{DeleteHoldList, ListDeleteHolds, NarrowPin, PinBlocks, UnpinBlocks};
 use ozone_client::{CallContext, Client};
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
@@ -100,7 +101,7 @@ impl Cluster {
             salt: hex::encode(salt),
             expires_ms: request.retention.map_or(0, |retention| now_ms.saturating_add(retention.as_millis() as u64)),
             pinned_until_ms: 0,
-            warnings: Vec::new(),
+            warnings: Vec::from_iter(request.target.warning().map(str::to_owned)),
             om_layout: 0,
             scm_layout: 0,
             part_bytes: PART_BYTES,
@@ -179,6 +180,15 @@ impl Cluster {
         })
     }
 
+    /// ORDER: the OM's checkpoint must exist, because the pin keeps no block that is committed after this call.
+    async fn narrow_pin(&self, id: BackupId) -> Result<()> {
+        match self.client.narrow_pin(&self.context(&self.om_user), NarrowPin { backup: id.into() }).await {
+            // An OM of release 0.1.1 keeps all blocks.
+            Err(error) if error.code == ErrorCode::NotSupported => Ok(()),
+            narrowed => narrowed.map(drop).map_err(|error| error.context("failed to narrow the pin")),
+        }
+    }
+
     /// Copies a new checkpoint of a manager, and returns its description.
     async fn copy(
         &self,
@@ -189,7 +199,13 @@ impl Cluster {
     ) -> Result<CheckpointReply> {
         let created = self.call(section, Command::Create(Empty {})).await?;
         let writer = Writer::new(directory, request.key, manifest, section);
-        let copied = self.copy_files(section, &created, writer, request.bandwidth).await;
+        let copy = async {
+            if section == Section::Om && manifest.pinned_until_ms != 0 {
+                self.narrow_pin(manifest.id).await?;
+            }
+            self.copy_files(section, &created, writer, request.bandwidth).await
+        };
+        let copied = copy.await;
         if let Err(error) = self.call(section, Command::Release(created.checkpoint)).await {
             tracing::warn!(%error, "failed to release a checkpoint; the manager drops it once it is idle");
         }

@@ -14,6 +14,7 @@ use ozone_kvstore::{Read, Result};
 use tokio_util::sync::CancellationToken;
 
 use crate::core::buckets::quota::bucket_used_bytes;
+use crate::core::statistics::space;
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket::{self, BucketRow};
@@ -56,11 +57,13 @@ pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
 
 fn report(view: &dyn Read) -> Result<()> {
     let (mut samples, mut keys, mut bytes) = (Vec::new(), 0.0, 0.0);
+    let mut split = space::of_deleted_blocks(view)?;
     for entry in view.scan_prefix(bucket::TABLE, &[], Bound::Unbounded)? {
         let (row_key, value) = entry?;
         let row: BucketRow = decode(bucket::TABLE, value)?;
         if row.link.is_none() {
             let used = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
+            space::add_bucket(&mut split, &row, &used);
             keys += used.keys as f64;
             bytes += used.bytes as f64;
             let (used_bytes, names) = (bucket_used_bytes(&row, &used), used.keys.saturating_add(used.directories));
@@ -72,6 +75,17 @@ fn report(view: &dyn Read) -> Result<()> {
     gauge!("ozone_om_keys").set(keys);
     gauge!("ozone_om_key_bytes").set(bytes);
     gauge!("ozone_om_used_bytes").set(samples.iter().map(|sample| sample.used_bytes as f64).sum::<f64>());
+    let pins = split.pins.iter().filter_map(|pin| pin.bytes).fold(0, u64::saturating_add);
+    for (kind, bytes) in [
+        ("live", split.live),
+        ("versions", split.versions),
+        ("snapshots", split.snapshots),
+        ("pins", pins),
+        ("uploads", split.uploads),
+        ("deleting", split.deleting),
+    ] {
+        gauge!("ozone_om_space_bytes", "kind" => kind).set(bytes as f64);
+    }
     for index in select(&samples) {
         let sample = &samples[index];
         let (volume, bucket) = bucket::split(&sample.row_key)?;

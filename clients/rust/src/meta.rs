@@ -541,6 +541,8 @@ operations! {
     explain_access: ExplainAccess => AccessExplanation(om::AccessExplanation);
     /// Keeps the blocks that a backup refers to from being freed. For admins only.
     pin_blocks: PinBlocks => Empty(om::Empty);
+    /// Limits a pin to the blocks of its backup, once the backup's checkpoint of the OM exists. For admins only.
+    narrow_pin: NarrowPin => Empty(om::Empty);
     /// Removes the pin of a backup. For admins only.
     unpin_blocks: UnpinBlocks => Empty(om::Empty);
     /// Returns the pins and the other holds that keep deleted blocks from being freed. For admins only.
@@ -571,6 +573,8 @@ operations! {
     describe_user: DescribeUser => Caller(om::CallerInfo);
     /// Returns the total size of the datanodes' disks.
     get_capacity: GetCapacity => Capacity(om::Capacity);
+    /// Returns what the cluster's space is used for.
+    get_space: GetSpace => Space(om::Space);
     /// Returns the OM's status.
     om_status: Status => Status(om::StatusReply);
 }

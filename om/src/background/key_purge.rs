@@ -5,7 +5,7 @@
 //! overlap only repeats blocks that the SCM already has, and a batch whose number the SCM has already acknowledged
 //! contains no new blocks.
 //!
-//! A batch ends before the first row that a [hold](crate::tables::hold) covers.
+//! A batch ends before the first row that a [hold](crate::tables::hold) without a window covers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,7 +23,7 @@ use crate::core::command::{Command, PinChange};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
-use crate::tables::{decode, hold};
+use crate::tables::{decode, hold, pinned};
 
 /// LIMIT: maximum number of queue rows in a batch.
 const ROWS_MAX: usize = 10_000;
@@ -57,7 +57,10 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
     let rows = view.scan(deleted::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
     // ORDER: read the holds after the scan has begun. A hold that they lack then covers none of the scanned rows.
     let holds = hold::all(view)?;
-    let held_from = holds.iter().map(|(_, hold)| hold.from_sequence).min().unwrap_or(u64::MAX);
+    // The blocks of a pin with a window are not in the queue.
+    let windows = pinned::windows(view)?;
+    let starts = holds.iter().map(|(_, hold)| hold.from_sequence);
+    let held_from = starts.filter(|from| !pinned::has_window(&windows, *from)).min().unwrap_or(u64::MAX);
     plan.hold_expires_ms = holds.iter().map(|(_, hold)| hold.expires_ms).filter(|ms| *ms != 0).min();
     for (index, entry) in rows.take(ROWS_MAX).enumerate() {
         let (key, value) = entry?;

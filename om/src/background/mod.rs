@@ -51,7 +51,7 @@ impl Wakers {
     pub fn wake(&self, hint: Hint) {
         match hint {
             Hint::DeletedBlocks => self.deleted.notify_one(),
-            Hint::DeletedParts | Hint::DeletedDirectories | Hint::DeletedSnapshots => {
+            Hint::DeletedParts | Hint::DeletedDirectories | Hint::DeletedSnapshots | Hint::EndedPins => {
                 self.reclaim.notify_one();
             }
             Hint::Grants => self.grants.notify_one(),

@@ -1,8 +1,9 @@
-//! Moves unreachable blocks to the queue of deleted blocks. The blocks come from three sources:
+//! Moves unreachable blocks to the queue of deleted blocks. The blocks come from four sources:
 //!
 //! - parts of multipart uploads that were aborted or whose object was deleted,
-//! - the contents of deleted directories, and
-//! - keys that were visible only in deleted snapshots.
+//! - the contents of deleted directories,
+//! - keys that were visible only in deleted snapshots, and
+//! - deleted blocks whose pins have ended.
 //!
 //! Client requests wait while the leader executes a command of this loop, so each command is small and a pause follows
 //! it. A command does not wait for the previous one to become durable, because a slow disk would then limit the loop's
@@ -15,16 +16,16 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use ozone_common::Error;
-use ozone_kvstore::{Direction, Read};
+use ozone_kvstore::Read;
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
-use crate::core::command::Command;
+use crate::core::command::{Command, PinChange};
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::{deleted, snapshot};
+use crate::tables::{deleted, pinned, snapshot};
 
-/// LIMIT: maximum number of parts, directory entries or snapshot changes that one command processes.
+/// LIMIT: maximum number of parts, directory entries, snapshot changes or pinned rows that one command processes.
 const ROWS_MAX: usize = 64;
 /// Interval between two commands, which allows 32,000 rows per second.
 const COMMAND_INTERVAL: Duration = Duration::from_millis(2);
@@ -48,28 +49,32 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Erro
     if !om.can_run_background_work().await {
         return Ok(Step::Idle);
     }
-    let queues = [
+    let mut next_step = Step::Idle;
+    // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
+    for command in pending_work(&om.log.view()).map_err(|error| crate::error::store(&error))? {
+        let paced = (0..commands).map(|index| {
+            let command = command.clone();
+            async move {
+                tokio::time::sleep(index * COMMAND_INTERVAL).await;
+                om.log.propose_internal(command).await
+            }
+        });
+        try_join_all(paced).await?;
+        next_step = Step::Again;
+    }
+    Ok(next_step)
+}
+
+/// Returns the command for each source that has blocks.
+fn pending_work(view: &dyn Read) -> ozone_kvstore::Result<Vec<Command>> {
+    let mut commands = Vec::new();
+    for (queue, command) in [
         (deleted::DIRECTORIES, Command::ReclaimDirectory { limit: ROWS_MAX }),
         (snapshot::DELETED, Command::ReclaimSnapshot { limit: ROWS_MAX }),
         (deleted::PARTS, Command::ReclaimParts { limit: ROWS_MAX }),
-    ];
-    let mut next_step = Step::Idle;
-    // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
-    for (queue, command) in queues {
-        let first = (om.log.view().scan(queue, Bound::Unbounded, Bound::Unbounded, Direction::Forward))
-            .and_then(|mut rows| rows.next().transpose())
-            .map_err(|error| crate::error::store(&error))?;
-        if first.is_some() {
-            let paced = (0..commands).map(|index| {
-                let command = command.clone();
-                async move {
-                    tokio::time::sleep(index * COMMAND_INTERVAL).await;
-                    om.log.propose_internal(command).await
-                }
-            });
-            try_join_all(paced).await?;
-            next_step = Step::Again;
-        }
+    ] {
+        commands.extend(view.scan_prefix(queue, &[], Bound::Unbounded)?.next().transpose()?.map(|_| command));
     }
-    Ok(next_step)
+    commands.extend(pinned::first_ended(view)?.map(|_| Command::ChangePins(PinChange::Release { limit: ROWS_MAX })));
+    Ok(commands)
 }

@@ -1,8 +1,10 @@
 //! Checks of the invariants that hold after every command. They keep the whole namespace in memory, so only tests
 //! use them.
 //!
-//! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted`, or
-//!   an unused ID of a live grant.
+//! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted` or
+//!   `pinned`, or an unused ID of a live grant.
+//! - *Pins*: every window has a hold, and holds the rows of `pinned` that it owns. Each owner's share is the sum of its
+//!   rows. The running totals in `deleted` ascend.
 //! - *Granted once*: every used block of a live grant is referenced or freed, and no two live grants share a block.
 //! - *Usage*: the usage counters of buckets and directories match a recount. Only the usage row of an existing
 //!   directory has quotas.
@@ -50,13 +52,14 @@ use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
+use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::setting;
 use crate::tables::snapshot::{self, Scope, SnapshotRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
-use crate::tables::{corrupt, decode, inode, split_u64, value};
+use crate::tables::{corrupt, decode, hold, inode, split_u64, value};
 
 /// Checks all invariants and returns a description of each violation.
 ///
@@ -72,6 +75,8 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_delete_queue(view)?;
     checker.check_snapshots(view)?;
     checker.violations.extend(super::snapshots::skip_pointer::check(view)?);
+    checker.violations.extend(super::snapshots::reclaim::check_indexes(view)?);
+    checker.violations.extend(super::multipart::index::check(view)?);
     checker.check_usage(view)?;
     checker.violations.extend(statistics::check(view)?);
     checker.violations.extend(super::lifecycle::invariants::check(view)?);
@@ -474,6 +479,7 @@ impl Checker {
     }
 
     fn check_delete_queue(&mut self, view: &dyn Read) -> Result<()> {
+        let mut totals = Vec::new();
         for (row_key, row_value) in rows(view, deleted::TABLE)? {
             let sequence = deleted::split(&row_key)?;
             let row: DeletedRow = decode(deleted::TABLE, row_value)?;
@@ -482,6 +488,38 @@ impl Checker {
                     self.add_owner(span.first + offset, format!("delete {sequence}"));
                 }
             }
+            totals.push(row.bytes_before);
+        }
+        totals.push(meta::get(view, GlobalCounter::DeletedBytes)?);
+        if !totals.is_sorted() {
+            self.violations.push(format!("the running totals of the delete queue do not ascend: {totals:?}"));
+        }
+        self.check_pins(view)
+    }
+
+    fn check_pins(&mut self, view: &dyn Read) -> Result<()> {
+        let (windows, holds) = (pinned::windows(view)?, hold::all(view)?);
+        let has_hold = |window: &pinned::Window| holds.iter().any(|(_, hold)| hold.from_sequence == window.from);
+        if !windows.iter().all(has_hold) || !windows.is_sorted_by(|a, b| a.from < b.from) {
+            self.violations.push(format!("the windows {windows:?} are out of order or do not match {holds:?}"));
+        }
+        let mut counted = BTreeMap::<u64, u64>::new();
+        for (row_key, row_value) in rows(view, pinned::TABLE)? {
+            let (owner, lifetime) = pinned::split(&row_key)?;
+            let row: PinnedRow = decode(pinned::TABLE, row_value)?;
+            *counted.entry(owner).or_default() += row.bytes;
+            let newest = windows.iter().rfind(|window| window.holds(lifetime)).map(|window| window.from);
+            if pinned::has_window(&windows, owner) && newest != Some(owner) {
+                self.violations.push(format!("pin {owner} owns {lifetime:?}, whose newest pin is {newest:?}"));
+            }
+            for block in row.ranges.iter().flat_map(|span| span.first..span.first + span.count()) {
+                self.add_owner(block, format!("delete {} under pin {owner}", lifetime.freed));
+            }
+        }
+        let shares = pinned::shares(view)?;
+        let recorded: BTreeMap<u64, u64> = shares.into_iter().map(|(owner, share)| (owner, share.bytes)).collect();
+        if recorded != counted {
+            self.violations.push(format!("shares of the pins: {recorded:?} recorded, {counted:?} counted"));
         }
         Ok(())
     }

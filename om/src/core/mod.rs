@@ -16,6 +16,7 @@ pub(crate) mod buckets;
 pub(crate) mod directories;
 pub(crate) mod event;
 pub(crate) mod files;
+mod freed;
 pub(crate) mod fsck;
 mod grants;
 pub(crate) mod identity;
@@ -31,6 +32,10 @@ mod transaction;
 pub(crate) mod versions;
 mod view;
 
+#[cfg(test)]
+mod cost_test;
+#[cfg(test)]
+mod metered_bucket;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
@@ -92,6 +97,8 @@ pub enum Hint {
     DeletedDirectories,
     /// A snapshot was deleted, so the rows that only it retained can be reclaimed.
     DeletedSnapshots,
+    /// A pin has ended, so the blocks that only it held can be released.
+    EndedPins,
     /// A grant was created, or its expiry time changed.
     Grants,
     /// An event was queued for a bucket notification.
@@ -289,7 +296,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::CreateSnapshot { address, caller, name } => snapshot::create(tx, &address, &caller, &name),
         Command::DeleteSnapshot { address, caller, name } => snapshot::delete(tx, &address, &caller, &name),
         Command::RenameSnapshot { address, caller, name, to } => snapshot::rename(tx, &address, &caller, &name, &to),
-        Command::ReclaimSnapshot { limit } => snapshot::reclaim(tx, limit),
+        Command::ReclaimSnapshot { limit } => snapshots::reclaim::reclaim(tx, limit),
         Command::CheckInodeIndex => inodes::check_enabled(tx),
         Command::IndexBucket { bucket, limit } => inodes::index_bucket(tx, bucket, limit),
         Command::BackfillStatistics { bucket, limit } => statistics::backfill::backfill(tx, bucket, limit),
@@ -308,6 +315,18 @@ pub fn lookup(
 ) -> Result<ozone_proto::om::v1::KeyInfo, Error> {
     let found = read::find_key(view, address, key, read::KeySelector::default())?;
     Ok(read::describe_key(view, key, &found, true)?.info)
+}
+
+/// Returns one page of a snapshot diff. Used by benchmarks.
+///
+/// # Errors
+/// Returns the same errors as the `DiffSnapshots` operation.
+pub fn diff_snapshots(
+    view: &NamespaceView<'_>,
+    address: &command::Address,
+    request: &ozone_proto::om::v1::DiffSnapshots,
+) -> Result<ozone_proto::om::v1::SnapshotDiff, Error> {
+    Ok(snapshots::diff::page(view, address, request, None)?)
 }
 
 /// Returns one page of a bucket's keys. Used by benchmarks and offline tools.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{BucketName, VolumeName};
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::{Effects, Stamp};
 use ozone_kvstore::{Batch, Read};
@@ -20,14 +21,15 @@ use super::buckets::quota::{self, BucketQuota};
 use super::command::{Address, Caller};
 use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
+use super::freed::Freed;
 use super::grants::per_user::UserCounts;
 use super::lifecycle::index::Updates;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
 use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::tables::bucket::{self, BucketRow, Layout};
-use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
-use crate::tables::key::{self, KeyRow, Slice};
+use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
+use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 use crate::tables::open;
 use crate::tables::statistics::{self, Node};
@@ -46,8 +48,7 @@ pub(crate) struct Tx<'a> {
     pub caller: Caller,
     pub batch: Batch,
     pub hints: Vec<Hint>,
-    freed: Vec<BlockSpan>,
-    freed_not_before_ms: u64,
+    pub(super) freed: Freed,
     freed_uploads: u16,
     freed_directories: u16,
     new_directories: u16,
@@ -148,8 +149,7 @@ impl<'a> Tx<'a> {
             caller,
             batch: Batch::new(),
             hints: Vec::new(),
-            freed: Vec::new(),
-            freed_not_before_ms: stamp.now_ms.saturating_add(settings.read_token_ttl_ms),
+            freed: Freed::new(stamp.now_ms.saturating_add(settings.read_token_ttl_ms)),
             freed_uploads: 0,
             freed_directories: 0,
             new_directories: 0,
@@ -174,7 +174,7 @@ impl<'a> Tx<'a> {
 
     /// Returns whether this command has reached its size limits and should leave remaining work to the next command.
     pub fn is_full(&self) -> bool {
-        self.freed.len() > FREED_MAX || self.batch.size() > ROWS_BYTES_MAX
+        self.freed.span_count > FREED_MAX || self.batch.size() > ROWS_BYTES_MAX
     }
 
     /// Returns the row of a bucket, following links, and records the bucket's quotas and latest snapshot.
@@ -311,28 +311,13 @@ impl<'a> Tx<'a> {
         id
     }
 
-    /// Queues blocks for deletion.
-    pub fn free(&mut self, spans: impl IntoIterator<Item = BlockSpan>) {
-        self.freed.extend(spans);
-    }
-
-    /// Queues blocks for deletion no earlier than `not_before_ms`, if that is later than the default time.
-    pub fn free_not_before(&mut self, spans: impl IntoIterator<Item = BlockSpan>, not_before_ms: u64) {
-        self.freed_not_before_ms = self.freed_not_before_ms.max(not_before_ms);
-        self.free(spans);
-    }
-
-    /// Queues the blocks of `slices` for deletion.
-    pub fn free_slices(&mut self, slices: &[Slice]) {
-        self.free(slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 }));
-    }
-
     /// Queues all parts of an upload for deletion by a background task.
-    pub fn free_upload(&mut self, bucket: BucketId, upload: Bytes) {
+    pub fn free_upload(&mut self, bucket: BucketId, upload: Bytes, replication: Replication) {
         let row = DeletedPartsRow {
-            not_before_ms: self.freed_not_before_ms,
+            not_before_ms: self.freed.not_before_ms,
             bucket: bucket.get(),
             upload,
+            replication: if self.tracks_blocks() { key::replication_number(replication) } else { 0 },
             ..Default::default()
         };
         self.batch.put(
@@ -346,7 +331,7 @@ impl<'a> Tx<'a> {
 
     /// Queues the contents of an unreachable directory for deletion by a background task.
     pub fn free_directory(&mut self, bucket: BucketId, directory: DirectoryId) {
-        self.free_directory_at(bucket, directory, self.freed_not_before_ms, self.stamp.sequence);
+        self.free_directory_at(bucket, directory, self.freed.not_before_ms, self.stamp.sequence);
     }
 
     /// Like [`Self::free_directory`], but frees no blocks before `not_before_ms`, and records `removed` as the sequence
@@ -363,15 +348,13 @@ impl<'a> Tx<'a> {
     /// Frees the blocks, inline value or parts that `row` references. Blocks are freed no earlier than `not_before_ms`,
     /// if that is later than the default time. The caller must update or delete the row itself.
     pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) {
-        self.free_not_before(
-            row.slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 }),
-            not_before_ms,
-        );
+        self.delay_frees(not_before_ms);
+        self.free_slices(&row.slices, row);
         if row.inline_replicas != 0 {
             self.batch.delete(value::TABLE, value::key(bucket, row.generation).to_vec());
         }
         if !row.upload.is_empty() {
-            self.free_upload(bucket, row.upload.clone());
+            self.free_upload(bucket, row.upload.clone(), row.replication());
         }
     }
 
@@ -451,12 +434,7 @@ impl<'a> Tx<'a> {
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         self.preserve_touched_directories()?;
         self.update_expiry_index()?;
-        if !self.freed.is_empty() {
-            deleted::merge(&mut self.freed);
-            let row = DeletedRow { not_before_ms: self.freed_not_before_ms, ranges: std::mem::take(&mut self.freed) };
-            self.batch.put(deleted::TABLE, deleted::key(self.stamp.sequence).to_vec(), encode(&row));
-            self.hints.push(Hint::DeletedBlocks);
-        }
+        self.write_freed()?;
         self.record_changed_directories()?;
         self.update_volume_usage()?;
         for (id, row) in &self.usage {

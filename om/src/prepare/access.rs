@@ -161,12 +161,15 @@ fn snapshot_directory(address: &Bucket, right: Right, name: &str) -> Required {
     in_bucket(address, right, split_snapshot_name(name).0.to_owned().into(), Operation::Access(READ))
 }
 
-/// Requires permission to read all directories on both sides of a diff.
+/// Requires permission to read all directories on both sides of a diff. A later page checks only the directories of
+/// its own changes, as it finds them.
 fn diff(request: &om::DiffSnapshots) -> Required {
     let (directory, from) = split_snapshot_name(&request.from);
+    let is_continued = request.cursor.as_ref().is_some_and(|cursor| !cursor.is_empty());
     let side = |name: &str| {
+        let operation = if is_continued { Operation::Access(READ) } else { Operation::ReadTree(READ) };
         let path = if name.is_empty() { directory.to_owned() } else { format!("{directory}.snapshot/{name}") };
-        in_bucket(&request.bucket, Right::Read, path.into(), Operation::ReadTree(READ))
+        in_bucket(&request.bucket, Right::Read, path.into(), operation)
     };
     Ok([side(from)?, side(&request.to)?].concat())
 }
@@ -301,6 +304,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::ListVolumes(_)
         | Op::GetCaller(_)
         | Op::GetCapacity(_)
+        | Op::GetSpace(_)
         | Op::AcquireGrant(_)
         | Op::RenewGrant(_)
         | Op::ReleaseGrant(_)
@@ -330,6 +334,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::GetWriteStream(_)
         | Op::Checkpoint(_)
         | Op::PinBlocks(_)
+        | Op::NarrowPin(_)
         | Op::UnpinBlocks(_)
         | Op::ListDeleteHolds(_)
         | Op::DescribeUser(_)

@@ -207,6 +207,8 @@ actions! {
     GetCaller = "GET_CALLER", false;
     /// Get the total size of the datanodes' disks.
     GetCapacity = "GET_CAPACITY", false;
+    /// Reads what the cluster's space is used for.
+    GetSpace = "GET_SPACE", false;
     /// Get the map of namespace shards.
     GetShardMap = "GET_SHARD_MAP", false;
     /// Create a checkpoint of the store for a backup.
@@ -215,6 +217,8 @@ actions! {
     ReadCheckpoint = "READ_CHECKPOINT", false;
     /// Pin the blocks of a backup.
     PinBlocks = "PIN_BLOCKS", true;
+    /// Limits a pin to the blocks of its backup.
+    NarrowPin = "NARROW_PIN", true;
     /// Remove the pin of a backup.
     UnpinBlocks = "UNPIN_BLOCKS", true;
     /// List the holds on the delete queue.
@@ -402,10 +406,12 @@ pub fn classify(op: &Op) -> (Action, Resource) {
             _ => (Action::ReadCheckpoint, Resource::Cluster),
         },
         Op::PinBlocks(r) => (Action::PinBlocks, Resource::Backup(r.backup.clone())),
+        Op::NarrowPin(r) => (Action::NarrowPin, Resource::Backup(r.backup.clone())),
         Op::UnpinBlocks(r) => (Action::UnpinBlocks, Resource::Backup(r.backup.clone())),
         Op::ListDeleteHolds(_) => (Action::ListDeleteHolds, Resource::Cluster),
         Op::GetCaller(_) => (Action::GetCaller, Resource::Cluster),
         Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
+        Op::GetSpace(_) => (Action::GetSpace, Resource::Cluster),
         Op::DescribeUser(r) => (Action::DescribeUser, Resource::Identity(r.user.clone())),
         Op::StartFsck(_) => (Action::StartFsck, Resource::Cluster),
         Op::GetFsck(_) => (Action::GetFsck, Resource::Cluster),

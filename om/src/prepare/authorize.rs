@@ -53,7 +53,7 @@ pub const fn rule(action: Action) -> Rule {
         // Grants and leases belong to a process, and the block tokens in a `RenewRead` are its authorization.
         A::AcquireGrant | A::RenewGrant | A::ReleaseGrant | A::ReportFailedWrite | A::RenewRead => Rule::Process,
         A::RenewLease | A::DescribeGroup => Rule::Process,
-        A::Status | A::GetShardMap => Rule::Status,
+        A::Status | A::GetShardMap | A::GetSpace => Rule::Status,
         A::CreateBucket | A::InfoBucket | A::ListBuckets | A::UpdateBucket | A::DeleteBucket => Rule::Data,
         A::PutSetting | A::GetSetting => Rule::Data,
         A::CommitKey | A::LookupKey | A::StatKeys | A::ListKeys | A::ListVersions | A::RenameKey => Rule::Data,
@@ -78,7 +78,8 @@ pub const fn rule(action: Action) -> Rule {
         A::PutAccessKey | A::CheckAccessKey => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ListUsers | A::ChangeIdentity => Rule::Admin,
         A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore | A::RepairFsck => Rule::Recovery,
-        A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
+        A::CreateCheckpoint | A::ReadCheckpoint => Rule::Backup,
+        A::PinBlocks | A::NarrowPin | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
         A::StartFsck | A::GetFsck | A::CancelFsck | A::ListAffectedKeys => Rule::Admin,
         A::LookupSecret => Rule::S3Gateway,
         A::VerifyLogin => Rule::Console,

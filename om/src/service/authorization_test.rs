@@ -146,7 +146,7 @@ const ALLOWED: &[(&str, &str)] = &[
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
-    ("nuorcisptSAFNKJCWwX", "Status GetShardMap"),
+    ("nuorcisptSAFNKJCWwX", "Status GetShardMap GetSpace"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
@@ -155,7 +155,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
     ("rcsKW", "PutPolicy ListPolicies ListUsers ChangeIdentity"),
     ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
-    ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),
+    ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks NarrowPin UnpinBlocks ListDeleteHolds"),
     ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys"),
     ("SAKJ", "LookupSecret"),
     ("WwXKJ", "VerifyLogin"),

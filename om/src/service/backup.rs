@@ -32,6 +32,11 @@ impl<L: Log> Om<L> {
         self.propose_change(context, Command::ChangePins(change)).await
     }
 
+    pub(super) async fn narrow_pin(&self, context: &Context<'_>, request: om::NarrowPin) -> Result<Bytes, Error> {
+        let change = PinChange::Narrow { backup: backup_id(request.backup)? };
+        self.propose_change(context, Command::ChangePins(change)).await
+    }
+
     pub(super) async fn unpin_blocks(&self, context: &Context<'_>, request: om::UnpinBlocks) -> Result<Bytes, Error> {
         let change = PinChange::Unpin { backup: backup_id(request.backup)? };
         self.propose_change(context, Command::ChangePins(change)).await

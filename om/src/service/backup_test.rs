@@ -7,7 +7,7 @@ use ozone_proto::om::v1::om_request::Op;
 use ozone_proto::om::v1::{self as om, OmRequest, om_response};
 
 use super::service_test::{ServiceFixture, address, gateway, setup};
-use crate::background::{Step, key_purge};
+use crate::background::{Step, key_purge, reclaim};
 use crate::core::Core;
 use crate::core::command::{Command, PinChange};
 use crate::core::maintenance::pin::HOLDS_MAX;
@@ -26,19 +26,23 @@ fn pin(backup: &str, ttl_ms: u64) -> Op {
     Op::PinBlocks(om::PinBlocks { backup: backup.into(), ttl_ms })
 }
 
-/// Runs the purge after `ms`, and returns the number of blocks that the SCM has received so far.
+/// Runs the background work after `ms`, and again when the blocks that it queues are due. Returns the number of blocks
+/// that the SCM has received so far.
 async fn freed_after(fixture: &ServiceFixture, ms: u64) -> u32 {
-    fixture.clock.advance(ms);
-    while key_purge::step(&fixture.om).await.unwrap() == Step::Again {}
+    for ms in [ms, fixture.om.config.read_token_ttl.as_millis()] {
+        fixture.clock.advance(ms);
+        while key_purge::step(&fixture.om).await.unwrap() == Step::Again {}
+        while reclaim::step(&fixture.om, 1).await.unwrap() == Step::Again {}
+    }
     let deletes = fixture.scm.deletes.lock();
     deletes.iter().flat_map(|batch| &batch.containers).flat_map(|blocks| &blocks.ranges).map(|range| range.count).sum()
 }
 
 #[tokio::test]
-async fn pins_hold_back_later_deletes_until_they_expire_or_are_removed() {
+async fn pins_hold_the_blocks_of_their_backups_until_they_expire_or_are_removed() {
     let fixture = setup(1000, |_| {});
     fixture.create_bucket().await;
-    let grant = fixture.acquire_grant(3).await;
+    let grant = fixture.acquire_grant(4).await;
     for (index, key) in (0..).zip(["a", "b", "c"]) {
         fixture.put(key, &grant, index).await.unwrap();
     }
@@ -52,14 +56,22 @@ async fn pins_hold_back_later_deletes_until_they_expire_or_are_removed() {
     delete("c").await.unwrap();
     // A repeated request must not move the pin past the deletes that it holds.
     as_admin(&fixture, pin("first", 2 * HOUR_MS)).await.unwrap();
+    for backup in ["first", "second"] {
+        as_admin(&fixture, Op::NarrowPin(om::NarrowPin { backup: backup.into() })).await.unwrap();
+    }
+    fixture.put("later", &grant, 3).await.unwrap();
+    delete("later").await.unwrap();
 
-    assert_eq!(freed_after(&fixture, 2 * HOUR_MS - 1).await, 1);
-    assert_eq!(freed_after(&fixture, 1).await, 2);
+    assert_eq!(freed_after(&fixture, HOUR_MS).await, 2);
+    let space = as_admin(&fixture, Op::GetSpace(om::GetSpace {})).await.unwrap();
+    let om_response::Op::Space(space) = space else { panic!("{space:?}") };
+    assert!(space.pins.len() == 2 && space.pins.iter().all(|pin| pin.bytes > Some(0)), "{space:?}");
+    assert_eq!(freed_after(&fixture, HOUR_MS).await, 3);
     let listed = as_admin(&fixture, Op::ListDeleteHolds(om::ListDeleteHolds {})).await.unwrap();
     let om_response::Op::DeleteHolds(list) = listed else { panic!("{listed:?}") };
     assert_eq!(list.holds.iter().map(|hold| hold.name.as_str()).collect::<Vec<_>>(), ["backup/second"]);
     as_admin(&fixture, Op::UnpinBlocks(om::UnpinBlocks { backup: "second".into() })).await.unwrap();
-    assert_eq!(freed_after(&fixture, 0).await, 3);
+    assert_eq!(freed_after(&fixture, 0).await, 4);
     fixture.check_invariants();
 }
 

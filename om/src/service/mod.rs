@@ -31,6 +31,8 @@ mod grant;
 mod identity;
 pub(crate) mod inline_limit;
 mod key;
+#[cfg(test)]
+mod linearizability_test;
 mod login;
 mod multipart;
 #[cfg(test)]
@@ -134,6 +136,7 @@ pub(crate) struct Om<L> {
     pub tasks: TaskTracker,
     write_status: status::WriteStatusCache,
     capacity: status::CapacityCache,
+    space: usage::SpaceCache,
 }
 
 /// A call and the identity of its caller.
@@ -244,6 +247,7 @@ impl<L: Log> Om<L> {
             tasks: TaskTracker::new(),
             write_status: status::WriteStatusCache::default(),
             capacity: status::CapacityCache::default(),
+            space: usage::SpaceCache::default(),
             config,
         }
     }
@@ -295,7 +299,7 @@ impl<L: Log> Om<L> {
             let seconds = self.env.clock.boot().saturating_sub(started).as_secs_f64();
             op.seconds.record(seconds);
             // Probes would make an idle cluster look busy.
-            if !matches!(action, Action::Status | Action::DescribeGroup | Action::GetShardMap) {
+            if !matches!(action, Action::Status | Action::DescribeGroup | Action::GetShardMap | Action::GetSpace) {
                 traffic::OM.request(seconds, result.as_ref().is_err_and(|error| error.code.is_server_fault()));
             }
         }
@@ -419,6 +423,7 @@ impl<L: Log> Om<L> {
             Op::DescribeUser(request) => self.describe_user(request).await,
             Op::Checkpoint(request) => self.checkpoint(request).await,
             Op::PinBlocks(request) => self.pin_blocks(context, request).await,
+            Op::NarrowPin(request) => self.narrow_pin(context, request).await,
             Op::UnpinBlocks(request) => self.unpin_blocks(context, request).await,
             Op::ListDeleteHolds(_) => self.list_delete_holds().await,
             Op::Status(_) => self.status().await,
@@ -430,6 +435,7 @@ impl<L: Log> Om<L> {
             Op::ReleaseRestore(_) => self.propose_change(context, Command::ReleaseRestore).await,
             Op::GetCaller(_) => Ok(authentication::describe_caller(context)),
             Op::GetCapacity(_) => self.capacity().await,
+            Op::GetSpace(_) => self.get_space().await,
             Op::StartFsck(request) => self.start_fsck(request).await.map(om_response::Op::Fsck).map(reply),
             Op::GetFsck(request) => self.get_fsck(request).await.map(om_response::Op::Fsck).map(reply),
             Op::CancelFsck(_) => self.cancel_fsck().await,

@@ -1,4 +1,6 @@
-//! The handler for usage statistics.
+//! The handlers for usage statistics, and for the split of the cluster's space.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -10,10 +12,16 @@ use super::read_check::CallerRights;
 use super::{Context, Om, reply};
 use crate::core::command::Address;
 use crate::core::statistics::query::{self, Authorizer, Budget, Query, Scope, WithPermissions};
+use crate::core::statistics::space;
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::statistics::Ranking;
+
+/// The last response to `GetSpace`, and the time until which it is reused.
+#[derive(Default)]
+pub(super) struct SpaceCache(tokio::sync::Mutex<Option<(Duration, Bytes)>>);
 
 /// Authorizes each bucket of a query as if the caller had asked for a listing of it.
 impl Authorizer for CallerRights {
@@ -65,6 +73,21 @@ fn parse(request: om::GetUsage) -> Result<Query, Error> {
 }
 
 impl<L: Log> Om<L> {
+    /// Returns the split of the cluster's space. A response is reused for a millisecond per bucket, so that polling
+    /// costs the same in a cluster of any size.
+    pub(super) async fn get_space(&self) -> Result<Bytes, Error> {
+        // The lock is held during the read, so that concurrent requests share it.
+        let mut cached = self.space.0.lock().await;
+        if let Some((_, response)) = cached.as_ref().filter(|(until, _)| self.env.clock.boot() < *until) {
+            return Ok(response.clone());
+        }
+        let read = self.read_blocking(|view| Ok((space::read(view)?, meta::get(view, GlobalCounter::Buckets)?)));
+        let (space, buckets) = read.await?;
+        let response = reply(Op::Space(space));
+        *cached = Some((self.env.clock.boot() + Duration::from_millis(buckets), response.clone()));
+        Ok(response)
+    }
+
     pub(super) async fn get_usage(&self, context: &Context<'_>, request: om::GetUsage) -> Result<Bytes, Error> {
         let query = parse(request)?;
         let rights = self.caller_rights(context).await?;

@@ -11,8 +11,12 @@
 //! of other tables are deleted one by one, resuming from a cursor, because every range tombstone slows down later reads
 //! of its table.
 
+use std::ops::Bound;
+
 use ozone_common::id::BlockId;
-use ozone_kvstore::{Result, Table};
+use ozone_kvstore::{Read, Result, Table};
+
+use super::meta::{self, GlobalCounter};
 
 /// The queue of blocks.
 pub const TABLE: Table = Table("deleted");
@@ -22,7 +26,7 @@ pub const PARTS: Table = Table("deleted_parts");
 /// The queue of directories.
 pub const DIRECTORIES: Table = Table("deleted_directory");
 
-/// The blocks that one command freed. Tags 1–2 in use.
+/// The blocks that one command freed. Tags 1–3 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedRow {
     /// Earliest time to delete the blocks, in milliseconds since the Unix epoch. Readers may hold valid tokens until
@@ -32,6 +36,9 @@ pub struct DeletedRow {
     /// The blocks to delete.
     #[prost(message, repeated, tag = "2")]
     pub ranges: Vec<BlockSpan>,
+    /// The value of [`GlobalCounter::DeletedBytes`] before this row was added.
+    #[prost(uint64, tag = "3")]
+    pub bytes_before: u64,
 }
 
 /// Consecutive blocks of one container. Tags 1–2 in use.
@@ -56,7 +63,7 @@ impl BlockSpan {
     }
 }
 
-/// An upload whose parts are waiting to be freed. Tags 1–4 in use.
+/// An upload whose parts are waiting to be freed. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedPartsRow {
     /// Earliest time to delete the blocks, as in [`DeletedRow`].
@@ -71,6 +78,9 @@ pub struct DeletedPartsRow {
     /// Key of the last part row that was freed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: bytes::Bytes,
+    /// The number of the parts' `Replication`, from which their size is calculated; 0 = THREE.
+    #[prost(uint32, tag = "5")]
+    pub replication: u32,
 }
 
 /// A deleted directory whose contents are waiting to be freed. Tags 1–5 in use.
@@ -104,6 +114,14 @@ pub fn split(key: &[u8]) -> Result<u64> {
         (sequence, []) => Ok(sequence),
         _ => Err(super::corrupt(TABLE, "row key is longer than 8 bytes")),
     }
+}
+
+/// Returns the size after replication of the blocks in [`TABLE`]. It omits blocks that were never committed, were
+/// queued before layout version 3, or were queued again for a reader.
+pub fn queued_bytes(view: &dyn Read) -> Result<u64> {
+    let Some(first) = view.scan_prefix(TABLE, &[], Bound::Unbounded)?.next() else { return Ok(0) };
+    let row: DeletedRow = super::decode(TABLE, first?.1)?;
+    Ok(meta::get(view, GlobalCounter::DeletedBytes)?.saturating_sub(row.bytes_before))
 }
 
 /// Returns a row key in [`PARTS`] or [`DIRECTORIES`]. `index` distinguishes the rows that one command adds.
@@ -151,10 +169,16 @@ mod tests {
                 BlockSpan { first: 7 << 24 | 10, extra_count: 0 },
                 BlockSpan { first: 7 << 24 | 20, extra_count: 43 },
             ],
+            bytes_before: 0,
         };
         crate::tables::test_support::check_example(&row, "deleted");
-        let row =
-            DeletedPartsRow { not_before_ms: 61_000, bucket: 7, upload: vec![0xab; 16].into(), cursor: "k".into() };
+        let row = DeletedPartsRow {
+            not_before_ms: 61_000,
+            bucket: 7,
+            upload: vec![0xab; 16].into(),
+            cursor: "k".into(),
+            replication: 0,
+        };
         crate::tables::test_support::check_example(&row, "deleted_parts");
         let row =
             DeletedDirectoryRow { not_before_ms: 61_000, bucket: 7, directory: 9, removed: 11, cursor: "k".into() };

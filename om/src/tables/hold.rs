@@ -2,8 +2,9 @@
 //!
 //! `meta`: `delete_hold/` ‖ name → [`HoldRow`].
 //!
-//! A block that is in use at some sequence number can be queued only by a later command. Holding back the rest of the
-//! queue from that number on therefore keeps all those blocks, without listing them.
+//! A pin that has a [window](super::pinned::Window) keeps only the blocks that its backup may refer to, outside the
+//! queue. Every other hold stops the queue at its sequence number. That keeps all blocks that are in use then or later,
+//! because only a later command can queue them.
 
 use std::ops::Bound;
 
@@ -12,11 +13,13 @@ use ozone_kvstore::{Batch, Read, Result};
 use super::{decode, encode, meta};
 
 const PREFIX: &str = "delete_hold/";
+/// The start of the name of a pin, which continues with the backup's ID.
+pub const PIN_PREFIX: &str = "backup/";
 
 /// A hold. Tags 1–3 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct HoldRow {
-    /// The sequence number of the first row of `deleted` that is held back.
+    /// The sequence number from which freed blocks are held.
     #[prost(uint64, tag = "1")]
     pub from_sequence: u64,
     /// The time of its creation, in milliseconds since the Unix epoch.
@@ -36,6 +39,11 @@ impl HoldRow {
 
 fn key(name: &str) -> Vec<u8> {
     [PREFIX, name].concat().into_bytes()
+}
+
+/// Returns whether a key of `meta` is that of a hold.
+pub(crate) fn is_key(key: &[u8]) -> bool {
+    key.starts_with(PREFIX.as_bytes())
 }
 
 /// Returns the hold with this name.

@@ -16,11 +16,12 @@ use ozone_proto::common::v1 as common;
 use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
+use super::upload::UploadId;
 
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32, 40 and 41 in use.
+/// A key or directory. Tags 1–29, 32 and 40–42 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -38,7 +39,7 @@ pub struct KeyRow {
     /// The part count in the ETag's suffix `-N`; 0 = no suffix.
     #[prost(uint32, tag = "5")]
     pub etag_parts: u32,
-    /// The key's blocks, in order. Empty if the key has no data, or its data is inline or in parts.
+    /// The key's blocks in order, after those of its parts. Empty if the key has no data, or it is inline or in parts.
     #[prost(message, repeated, tag = "6")]
     pub slices: Vec<Slice>,
     /// The content type as a 1-based index into [`CONTENT_TYPES`]; 0 = absent, or stored in `meta`.
@@ -53,7 +54,7 @@ pub struct KeyRow {
     /// For an inline value, the number of replicas that it was counted as when written; 0 = the data is not inline.
     #[prost(uint32, tag = "10")]
     pub inline_replicas: u32,
-    /// The 16-byte id of the upload whose part rows hold the data. Empty unless the key is a multipart object.
+    /// The 16-byte id of the upload whose part rows hold the data that precedes `slices`. Empty if there is none.
     #[prost(bytes = "bytes", tag = "11")]
     pub upload: Bytes,
     /// The user that owns the key. Empty means the bucket's owner.
@@ -122,6 +123,9 @@ pub struct KeyRow {
     /// For a directory in the table `past`, the `entries_changed_ms` of its usage row at that time.
     #[prost(uint64, tag = "41")]
     pub entries_changed_ms: u64,
+    /// Number of slices that appends have moved from this row to part rows. See `core::files::spill`.
+    #[prost(uint32, tag = "42")]
+    pub spilled_slices: u32,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–5 in use.
@@ -172,7 +176,7 @@ impl AttributesRow {
     }
 }
 
-/// The byte range of one block that is part of a key, with the block's epoch and checksum. Tags 1–6 in use.
+/// The byte range of one block that is part of a key, with the block's epoch and checksum. Tags 1–7 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Slice {
     /// The block's id.
@@ -193,6 +197,10 @@ pub struct Slice {
     /// Number of bytes at the end of the block that do not belong to the key.
     #[prost(uint64, tag = "6")]
     pub hidden_length: u64,
+    /// Sequence number of the command that committed the block; 0 = not before the key's generation, or unknown for a
+    /// part. It decides which [pins](super::pinned) hold the block.
+    #[prost(uint64, tag = "7")]
+    pub committed: u64,
 }
 
 /// The retention and legal hold of a version. Tags 1–3 in use.
@@ -443,6 +451,7 @@ pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
             crc32c: block.crc32c,
             offset: 0,
             hidden_length: 0,
+            committed: 0,
         })
         .collect()
 }
@@ -540,6 +549,26 @@ impl KeyRow {
     /// Returns the key's blocks, or a corruption error if a block id is invalid.
     pub fn blocks(&self) -> Result<Vec<(BlockId, common::Block)>> {
         blocks(&self.slices, self.length).ok_or_else(|| super::corrupt(TABLE, "block id has no valid container id"))
+    }
+
+    /// Returns the ID under which the key's parts are stored, if it has any.
+    pub fn upload_id(&self) -> Result<Option<UploadId>> {
+        let parse = || {
+            UploadId::from_slice(&self.upload).ok_or_else(|| super::corrupt(TABLE, "upload id is not 16 bytes long"))
+        };
+        (!self.upload.is_empty()).then(parse).transpose()
+    }
+
+    /// Returns whether clients see the key's parts. After an append, a key is no longer a multipart object.
+    pub fn is_multipart(&self) -> bool {
+        !self.upload.is_empty() && self.etag_parts != 0
+    }
+
+    /// Returns the number of stored bytes that precede the row's slices: those of its parts, or of its inline value.
+    pub fn parts_length(&self) -> Result<u64> {
+        let length = |slice: &Slice| if slice.sealed_length == 0 { self.length } else { slice.sealed_length };
+        let rest = self.slices.iter().try_fold(self.length, |rest, slice| rest.checked_sub(length(slice)));
+        rest.ok_or_else(|| super::corrupt(TABLE, "block lengths do not add up to the key's length"))
     }
 
     /// Returns the replication of the key's blocks.

@@ -1,7 +1,7 @@
 //! Cluster-wide counters.
 //!
-//! `meta`: `shards`, `buckets`, `grants`, `snapshots` or `tokens` → a big-endian `u64`. The per-user counters
-//! `user_grants/NAME` and `user_files/NAME` have the same form.
+//! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens` or `deleted_bytes` → a big-endian `u64`. The per-user
+//! counters `user_grants/NAME` and `user_files/NAME` have the same form.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
@@ -21,6 +21,8 @@ pub enum GlobalCounter {
     Snapshots,
     /// Number of delegation tokens, including expired tokens that are still stored.
     Tokens,
+    /// Bytes after replication of all blocks that were ever added to the queue `deleted`, since layout version 3.
+    DeletedBytes,
 }
 
 impl GlobalCounter {
@@ -31,6 +33,7 @@ impl GlobalCounter {
             Self::Grants => b"grants",
             Self::Snapshots => b"snapshots",
             Self::Tokens => b"tokens",
+            Self::DeletedBytes => b"deleted_bytes",
         }
     }
 }

@@ -23,6 +23,7 @@ pub mod meta;
 pub mod open;
 pub mod part;
 pub mod past;
+pub mod pinned;
 pub mod restore;
 pub mod secret;
 pub mod setting;
@@ -59,6 +60,14 @@ pub const STATISTICS_LAYOUT: u32 = 2;
 pub const EXPIRY_INDEX_LAYOUT: u32 = 2;
 /// The first layout version with [`open::OpenRow::stream`]. Earlier builds would not recover the stream's data.
 pub const WRITE_STREAM_LAYOUT: u32 = 3;
+/// The first layout version with the rows of [`pinned`], and with the births and sizes of blocks. Earlier builds would
+/// never free those blocks.
+pub const PIN_WINDOWS_LAYOUT: u32 = 3;
+/// The first layout version with [`part::RUNS`] and [`key::KeyRow::spilled_slices`]. Earlier builds would misread the
+/// parts that a snapshot shows.
+pub const PART_INDEX_LAYOUT: u32 = 3;
+/// The first layout version with [`snapshot::MOVES`] and [`snapshot::RETAINED`]. Earlier builds would not update them.
+pub const SNAPSHOT_INDEX_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
@@ -77,6 +86,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (value::TABLE, TableOptions::Values),
     (upload::TABLE, TableOptions::Rows),
     (part::TABLE, TableOptions::Rows),
+    (part::RUNS, TableOptions::Rows),
     (past::TABLE, TableOptions::Listing),
     (past::DIRECTORIES, TableOptions::Rows),
     (version::TABLE, TableOptions::Listing),
@@ -85,6 +95,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (snapshot::SNAPSHOTTABLE, TableOptions::Rows),
     (snapshot::NAMES, TableOptions::Rows),
     (snapshot::CHANGES, TableOptions::Rows),
+    (snapshot::MOVES, TableOptions::Rows),
+    (snapshot::RETAINED, TableOptions::Queue),
     (snapshot::DELETED, TableOptions::Queue),
     (open::TABLE, TableOptions::Rows),
     (open::HOLDERS, TableOptions::Rows),
@@ -93,6 +105,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (deleted::TABLE, TableOptions::Queue),
     (deleted::PARTS, TableOptions::Queue),
     (deleted::DIRECTORIES, TableOptions::Queue),
+    (pinned::TABLE, TableOptions::Queue),
     (secret::TABLE, TableOptions::Rows),
     (delegation::TABLE, TableOptions::Rows),
     (delegation::EXPIRIES, TableOptions::Rows),
@@ -206,7 +219,10 @@ mod tests {
             let _ = setting::split(&bytes);
             let _ = upload::split(&bytes);
             let _ = part::split(&bytes);
+            let _ = snapshot::split_change_key(&bytes);
+            let _ = snapshot::split_retained_key(&bytes);
             let _ = deleted::split_parts(&bytes);
+            let _ = pinned::split(&bytes);
             let _ = grant::split_used(&bytes);
         }
     }

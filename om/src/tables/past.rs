@@ -66,7 +66,8 @@ impl PastRow {
                 let mut shared = row.clone();
                 let slices = shared.remove_last_blocks(self.replaced_slices as usize)?;
                 let length = row.length - shared.length;
-                Ok(Some(KeyRow { length, slices, replication: row.replication, ..KeyRow::default() }))
+                let (generation, replication) = (row.generation, row.replication);
+                Ok(Some(KeyRow { generation, length, slices, replication, ..KeyRow::default() }))
             }
             _ => Ok(None),
         }

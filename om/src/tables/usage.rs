@@ -241,6 +241,11 @@ impl UsageRow {
         *bytes = bytes.saturating_sub(delta);
     }
 
+    /// Returns the bytes after replication of the parts of uploads in progress, given the bucket's initial replication.
+    pub const fn upload_bytes(&self, initial: Replication) -> u64 {
+        initial.stored(self.part_bytes).saturating_add(self.replicated_part_bytes)
+    }
+
     /// Returns whether there are no keys and no directories.
     pub const fn is_empty(&self) -> bool {
         self.keys == 0 && self.directories == 0

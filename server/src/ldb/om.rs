@@ -5,7 +5,7 @@ use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle, meta, open,
-    part, past, secret, setting, snapshot, upload, usage, version, volume,
+    part, past, pinned, secret, setting, snapshot, upload, usage, version, volume,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -30,6 +30,7 @@ rows! {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
+        spilled_slices
     }
     key::AttributesRow { mode group accessed_ms extended block_size }
     key::ExtendedRow { name; text value }
@@ -47,16 +48,18 @@ rows! {
     past::DirectoryRow { removed; text name }
     upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
     part::PartRow { length modified_ms md5 slices checksum salt overhead }
-    snapshot::SnapshotRow { sequence created_ms root_attributes }
-    snapshot::ChangeRow { past_since is_hidden; text name }
-    snapshot::DeletedSnapshotRow { bucket sequence; text cursor }
+    part::RunRow { first_part count offset stored_offset length stored_length generation }
+    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed }
+    snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
+    snapshot::MoveRow { ; text from to }
+    snapshot::DeletedSnapshotRow { bucket sequence is_indexed; text cursor }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
     open::StreamRow { gateway writer block offset epoch }
     open::HolderRow { renewed_ms files }
     grant::GrantRow { holder expires_ms max_block_length replication ranges user }
     grant::GrantRange { container first_local count epoch epoch_increase }
-    deleted::DeletedRow { not_before_ms ranges }
-    deleted::DeletedPartsRow { not_before_ms bucket upload; text cursor }
+    deleted::DeletedRow { not_before_ms ranges bytes_before }
+    deleted::DeletedPartsRow { not_before_ms bucket upload replication; text cursor }
     deleted::DeletedDirectoryRow { not_before_ms bucket directory removed; text cursor }
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
@@ -78,6 +81,10 @@ rows! {
         under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
+    pinned::Window { from through }
+    pinned::WindowsRow { windows }
+    pinned::PinnedRow { bytes ranges }
+    pinned::ShareRow { bytes; text cursor }
     fsck::ProgressRow {
         id recovery started_ms next_container recheck keys blocks containers containers_partly_listed; text last_bucket
     }
@@ -93,6 +100,7 @@ impl ToJson for key::Slice {
             "crc32c": self.crc32c,
             "offset": self.offset,
             "hiddenLength": self.hidden_length,
+            "committed": self.committed,
         })
     }
 }
@@ -141,6 +149,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         inode::TABLE => ("inode", as_text),
         upload::TABLE => ("bucket", message::<upload::UploadRow>),
         part::TABLE => ("bucket", message::<part::PartRow>),
+        part::RUNS => ("bucket", message::<part::RunRow>),
         past::TABLE => ("bucket", message::<past::PastRow>),
         past::DIRECTORIES => ("bucket directory", message::<past::DirectoryRow>),
         version::TABLE => ("bucket", message::<version::VersionRow>),
@@ -149,6 +158,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         snapshot::SNAPSHOTTABLE => ("bucket directory", as_text),
         snapshot::NAMES => ("bucket snapshot", as_text),
         snapshot::CHANGES => ("bucket sequence", message::<snapshot::ChangeRow>),
+        snapshot::MOVES => ("bucket inode sequence", message::<snapshot::MoveRow>),
+        snapshot::RETAINED => ("bucket snapshot sequence", as_text),
         snapshot::DELETED => ("sequence", message::<snapshot::DeletedSnapshotRow>),
         open::TABLE => ("bucket lease", message::<open::OpenRow>),
         open::HOLDERS => ("", message::<open::HolderRow>),
@@ -157,6 +168,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         deleted::TABLE => ("sequence", message::<deleted::DeletedRow>),
         deleted::PARTS => ("sequence", message::<deleted::DeletedPartsRow>),
         deleted::DIRECTORIES => ("sequence", message::<deleted::DeletedDirectoryRow>),
+        pinned::TABLE => ("owner freed born", message::<pinned::PinnedRow>),
         secret::TABLE => ("", message::<secret::SecretRow>),
         delegation::TABLE => ("", message::<delegation::TokenRow>),
         delegation::EXPIRIES => ("expiresMs", as_text),
@@ -166,6 +178,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         usage::TABLE if row_key.get(16).is_some_and(|kind| *kind != b'p') => ("bucket", as_text),
         usage::TABLE if row_key.len() > 16 => ("bucket", message::<usage::UsageRow>),
         usage::TABLE => ("bucket directory", message::<usage::UsageRow>),
+        meta::TABLE if row_key == pinned::WINDOWS => ("", message::<pinned::WindowsRow>),
+        meta::TABLE if row_key.starts_with(pinned::SHARES) => ("", message::<pinned::ShareRow>),
         meta::TABLE if row_key == fsck::PROGRESS => ("", message::<fsck::ProgressRow>),
         meta::TABLE if row_key == expiry::UPLOAD_AGES_BACKFILL => ("", message::<expiry::BackfillRow>),
         meta::TABLE if row_key.starts_with(b"delete_hold/") => ("", message::<hold::HoldRow>),

@@ -40,7 +40,7 @@ fn quota_exceeded(message: String) -> CoreError {
 /// Returns the bytes after replication that count toward a bucket's quota: current keys, data retained by snapshots,
 /// noncurrent versions and parts of uploads in progress. `replication` is the bucket's initial replication.
 fn replicated_usage(row: &UsageRow, replication: Replication) -> u64 {
-    let parts = replication.stored(row.part_bytes).saturating_add(row.replicated_part_bytes);
+    let parts = row.upload_bytes(replication);
     row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(row.version_bytes).saturating_add(parts)
 }
 

@@ -256,7 +256,7 @@ pub enum Command {
         /// The sequence number of the last row, inclusive.
         through: u64,
     },
-    /// Creates or removes the pins of backups.
+    /// Changes the pins of backups, or releases the blocks of an ended pin.
     ChangePins(PinChange),
     /// Moves blocks that are still being read from these rows of `deleted` to the end of the queue.
     DeferDeletes {

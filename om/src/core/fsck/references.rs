@@ -7,11 +7,12 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::local_set::LocalSet;
 use super::rows;
-use crate::tables::deleted::DeletedRow;
+use crate::tables::deleted::{BlockSpan, DeletedRow};
 use crate::tables::grant::GrantRow;
 use crate::tables::key::{KeyRow, Slice};
 use crate::tables::part::PartRow;
 use crate::tables::past::PastRow;
+use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
     TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, lifecycle, meta, open, part,
@@ -27,6 +28,7 @@ enum Content {
     Parts,
     Grants,
     Deleted,
+    Pinned,
     /// The rows contain no block IDs. They may name rows of the other tables, which then stay until they are freed.
     NoBlocks,
 }
@@ -39,6 +41,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (part::TABLE, Content::Parts),
     (grant::TABLE, Content::Grants),
     (deleted::TABLE, Content::Deleted),
+    (pinned::TABLE, Content::Pinned),
     // An open file's synced blocks are in `key`, and its other blocks in a grant.
     (open::TABLE, Content::NoBlocks),
     (open::HOLDERS, Content::NoBlocks),
@@ -52,13 +55,16 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::SNAPSHOTTABLE, Content::NoBlocks),
     (snapshot::NAMES, Content::NoBlocks),
     (snapshot::CHANGES, Content::NoBlocks),
+    (snapshot::MOVES, Content::NoBlocks),
+    (snapshot::RETAINED, Content::NoBlocks),
+    (part::RUNS, Content::NoBlocks),
     (past::DIRECTORIES, Content::NoBlocks),
     (inode::TABLE, Content::NoBlocks),
     // An expiry entry names a row of `key`, `version` or `upload`.
     (lifecycle::TABLE, Content::NoBlocks),
     // All blocks of a live grant count, whether they are used or not.
     (grant::USED, Content::NoBlocks),
-    // A hold in `meta` keeps rows in `deleted`, as a read lease does.
+    // A hold in `meta` keeps rows in `deleted` or `pinned`.
     (meta::TABLE, Content::NoBlocks),
     (value::TABLE, Content::NoBlocks),
     (volume::TABLE, Content::NoBlocks),
@@ -110,8 +116,8 @@ impl Selection {
 pub(crate) struct Referenced {
     /// The blocks that hold data, and so must exist.
     pub needed: LocalSet,
-    /// The blocks that need not exist but must not be freed: those of grants, of the delete queue, and of rows that
-    /// no snapshot shows any more.
+    /// The blocks that need not exist but must not be freed: those of grants, of the delete queue, of pins, and of rows
+    /// that no snapshot shows any more.
     pub reserved: LocalSet,
 }
 
@@ -185,10 +191,12 @@ impl Collector<'_> {
                     self.add(table, first, range.count, false)
                 })
             }),
-            Content::Deleted => rows::<DeletedRow>(view, table, &[])?.try_for_each(|row| {
-                let spans = row?.1.ranges;
-                spans.iter().try_for_each(|span| self.add(table, span.first, span.extra_count.saturating_add(1), false))
-            }),
+            Content::Deleted => {
+                rows::<DeletedRow>(view, table, &[])?.try_for_each(|row| self.add_spans(table, &row?.1.ranges))
+            }
+            Content::Pinned => {
+                rows::<PinnedRow>(view, table, &[])?.try_for_each(|row| self.add_spans(table, &row?.1.ranges))
+            }
             Content::NoBlocks => Ok(()),
         }
     }
@@ -196,6 +204,10 @@ impl Collector<'_> {
     fn add_key(&mut self, table: Table, row: &KeyRow, is_needed: bool) -> Result<()> {
         self.references.keys += 1;
         self.add_slices(table, &row.slices, is_needed)
+    }
+
+    fn add_spans(&mut self, table: Table, spans: &[BlockSpan]) -> Result<()> {
+        spans.iter().try_for_each(|span| self.add(table, span.first, span.extra_count.saturating_add(1), false))
     }
 
     fn add_slices(&mut self, table: Table, slices: &[Slice], is_needed: bool) -> Result<()> {

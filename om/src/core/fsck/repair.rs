@@ -7,6 +7,7 @@ use ozone_proto::om::v1::om_response::Op;
 use super::tallies::Tally;
 use super::usage::{Correction, corrected};
 use crate::core::CoreError;
+use crate::core::freed::UNKNOWN_BIRTH;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::deleted::BlockSpan;
 use crate::tables::fsck::{self, ProgressRow};
@@ -39,7 +40,8 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: FsckCommand) -> Result<Op, CoreError
         FsckCommand::SaveProgress(row) => fsck::put_progress(&mut tx.batch, row.as_ref()),
         FsckCommand::FreeOrphans(spans) => {
             require_no_restore_hold(tx.view)?;
-            tx.free(spans);
+            // A backup may still have the rows that the OM has lost.
+            tx.free_spans(spans, UNKNOWN_BIRTH);
         }
         FsckCommand::CorrectUsage { repairs, corrections } => correct_usage(tx, repairs, &corrections)?,
         FsckCommand::Recount(tally) => tally.repair(tx)?,

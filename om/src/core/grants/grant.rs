@@ -176,7 +176,8 @@ fn end_grants(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Cor
                 number += 1;
             }
         }
-        tx.free(spans);
+        // A backup that contains the grant keeps these blocks, because its writer could commit them after a restore.
+        tx.free_spans(spans, id.get());
         tx.refund_user(UserCounter::Grants, &row.user)?;
         grant::remove(&mut tx.batch, *id, row);
     }

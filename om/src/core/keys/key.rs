@@ -195,8 +195,8 @@ impl Tx<'_> {
     ) -> Result<KeyRow, CoreError> {
         let AppendedBlocks { blocks, length, checksum, replaced_blocks, segments } = appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
-        if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX
-            || old_row.slices.len().saturating_sub(replaced_blocks) + blocks.len() > BLOCKS_PER_COMMIT_MAX
+        let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
+        if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + blocks.len() > BLOCKS_PER_COMMIT_MAX
         {
             let message = format!(
                 "the key would exceed the maximum of {OBJECT_LENGTH_MAX} bytes or {BLOCKS_PER_COMMIT_MAX} blocks"
@@ -213,8 +213,11 @@ impl Tx<'_> {
             checksum: checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter())),
             ..self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?
         };
+        let kept = row.slices.len();
         row.append(blocks, length);
+        self.mark_committed(&mut row.slices[kept..]);
         encryption::set_segments(&mut row.meta, segments);
+        self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
         self.count_entry(bucket, location, old_row, Sign::Subtract)?;
         self.count_entry(bucket, location, &row, Sign::Add)?;

@@ -18,6 +18,7 @@ use crate::core::CoreError;
 use crate::core::command::RewriteKey;
 use crate::core::directories::path::{Entry, find_object};
 use crate::core::grants::claim::claim;
+use crate::core::multipart::index::PartStart;
 use crate::core::snapshots::snapshot::check_writable;
 use crate::core::transaction::Tx;
 use crate::core::versions::{object_lock, version};
@@ -49,11 +50,12 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     claim(tx, holder, replication, &grants, &blocks, old.length)?;
 
     // After an append, a key is no longer a multipart object and does not need its parts.
-    let (slices, upload) = if old.upload.is_empty() || old.etag_parts == 0 {
+    let (mut slices, upload) = if old.upload.is_empty() || old.etag_parts == 0 {
         (key::slices(&blocks, old.length), Bytes::new())
     } else {
         (Vec::new(), copy_parts(tx, id, &old, &blocks)?)
     };
+    tx.mark_committed(&mut slices);
     tx.retire_entry(id, &location, &old)?;
     let row = KeyRow {
         since: tx.stamp.sequence,
@@ -63,6 +65,7 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
         inline_replicas: 0,
         inline_crc32c: None,
         snapshot_slice_bound: 0,
+        spilled_slices: 0,
         ..old
     };
     tx.put_entry(id, &location, &row)?;
@@ -76,7 +79,7 @@ fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Blo
     let from =
         UploadId::from_slice(&old.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
     let to = UploadId::new(tx.stamp.sequence, 0);
-    let view = tx.view;
+    let (view, mut copied) = (tx.view, Vec::new());
     for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, from), Bound::Unbounded)? {
         let (row_key, value) = entry?;
         let number = part::split(&row_key)?.2;
@@ -90,9 +93,17 @@ fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Blo
         }
         let (own, rest) = blocks.split_at(count);
         blocks = rest;
-        let row = PartRow { slices: key::slices(own, length), ..row };
+        let mut row = PartRow { slices: key::slices(own, length), ..row };
+        tx.mark_committed(&mut row.slices);
         tx.batch.put(part::TABLE, part::key(bucket, to, number).to_vec(), encode(&row));
+        copied.push((number, row));
     }
+    tx.index_parts(
+        (bucket, to),
+        old.generation,
+        PartStart::default(),
+        copied.iter().map(|(number, row)| (*number, row)),
+    );
     if !blocks.is_empty() {
         return Err(corrupt(key::TABLE, "part lengths do not add up to the key's length").into());
     }

@@ -1,6 +1,8 @@
 //! Commands that maintain the OM's own state: purging deleted blocks, rollback marks and timestamp repair.
 
 pub(crate) mod pin;
+#[cfg(test)]
+mod pin_test;
 pub(super) mod purge;
 pub(super) mod rollback;
 pub(crate) mod time_repair;

@@ -11,7 +11,9 @@ use ozone_proto::om::v1::om_response::Op;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
 use crate::tables::deleted::{self, BlockSpan, DeletedPartsRow, DeletedRow};
+use crate::tables::key::replication_of;
 use crate::tables::part::{self, PartRow};
+use crate::tables::pinned::PinnedRow;
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode, encode};
 
@@ -44,7 +46,7 @@ pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) ->
         if deferred.is_empty() {
             continue;
         }
-        tx.free(deferred);
+        tx.requeue(PinnedRow { bytes: 0, ranges: deferred });
         match kept.is_empty() {
             true => tx.batch.delete(deleted::TABLE, key),
             false => tx.batch.put(deleted::TABLE, key, encode(&DeletedRow { ranges: kept, ..row })),
@@ -77,8 +79,8 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreErr
             break;
         }
         let part: PartRow = decode(part::TABLE, value)?;
-        let spans = part.slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 });
-        tx.free_not_before(spans, row.not_before_ms);
+        tx.delay_frees(row.not_before_ms);
+        tx.free_part(&part, replication_of(row.replication));
         tx.batch.delete(part::TABLE, key.clone());
         row.cursor = key;
     }
@@ -86,6 +88,7 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreErr
         tx.batch.put(deleted::PARTS, queue_key, encode(&row));
         tx.hints.push(Hint::DeletedParts);
     } else {
+        tx.unindex_parts(BucketId(row.bucket), upload)?;
         tx.batch.delete(deleted::PARTS, queue_key);
     }
     Ok(empty_response())

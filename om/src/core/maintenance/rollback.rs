@@ -23,6 +23,8 @@ pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError>
 pub(crate) fn accept_rollback(tx: &mut Tx<'_>, lost: Mark) -> Result<Op, CoreError> {
     TIMELINE.accept_loss(tx.view, tx.stamp, lost, &mut tx.batch)?;
     if let Some(row) = restore::get(tx.view)? {
+        // A checkpoint predates the narrowing of its own pin.
+        super::pin::narrow(tx, &row.backup)?;
         restore::put(&mut tx.batch, &RestoreRow { is_accepted: true, ..row });
     }
     Ok(empty_response())

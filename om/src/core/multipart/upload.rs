@@ -1,7 +1,7 @@
 //! Multipart uploads. Each upload and each part has one row, and completing an upload moves no data.
 //!
 //! The completed key's row refers to its upload, whose part rows remain as the object's parts. Completing or deleting
-//! an object of 10,000 parts therefore writes a single row, and the key row identifies a retried completion.
+//! an object of 10,000 parts therefore rewrites none of them, and the key row identifies a retried completion.
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
@@ -13,7 +13,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, CompletedPart, om_response::Op};
 
 use super::checksum;
-use crate::core::CoreError;
+use super::index::{self, PartStart};
 use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Path, find_object};
@@ -22,11 +22,13 @@ use crate::core::keys::encryption::{Destination, check_default};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::versions::{assigned_id, object_lock, version};
-use crate::tables::bucket::Layout;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
 use crate::tables::key::{self, ChecksumRow, KeyRow};
-use crate::tables::part::{self, PartRow};
+use crate::tables::part::{self, PartRow, RunKey};
 use crate::tables::upload::{self, UploadId, UploadRow};
+use crate::tables::version::{VersionId, VersionRow};
 use crate::tables::{decode, encode};
 use std::ops::Bound;
 
@@ -103,9 +105,9 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
-        tx.free_slices(&old.slices);
+        tx.free_part(old, block_replication);
     }
-    let row = PartRow {
+    let mut row = PartRow {
         length: commit.length,
         modified_ms: tx.stamp.now_ms,
         md5: commit.md5,
@@ -114,6 +116,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
         salt: commit.salt,
         overhead: commit.overhead,
     };
+    tx.mark_committed(&mut row.slices);
     tx.batch.put(part::TABLE, part::key(bucket, commit.upload, commit.part).to_vec(), encode(&row));
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.add_part(replication, commit.length);
@@ -128,16 +131,15 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let bucket_row = tx.bucket(&complete.address)?;
     let bucket = BucketId(bucket_row.id);
     let Some(upload) = upload::get(tx.view, bucket, complete.key.as_bytes(), complete.upload)? else {
-        return match find_object(tx.view, &bucket_row, complete.key.as_bytes(), None)?.map(|entry| entry.row) {
-            // This is a retry of a completion that already succeeded.
-            Some(row) if row.upload == complete.upload.0.as_slice() => Ok(Op::KeyCommitted(om::KeyCommitted {
-                generation: row.generation,
-                modified_ms: row.modified_ms,
-                replaced: false,
-                version: version::id_string(&bucket_row, &row),
-            })),
-            _ => Err(upload_not_found(complete.upload).into()),
-        };
+        // This may be a retry of a completion that already succeeded.
+        let row = find_completed(tx.view, &bucket_row, complete.key.as_bytes(), complete.upload)?;
+        let row = row.ok_or_else(|| upload_not_found(complete.upload))?;
+        return Ok(Op::KeyCommitted(om::KeyCommitted {
+            generation: row.generation,
+            modified_ms: row.modified_ms,
+            replaced: false,
+            version: version::id_string(&bucket_row, &row),
+        }));
     };
     let (location, existing) = tx.prepare_location(&bucket_row, &complete.key, true, NewEntry::Object)?;
     complete.conditions.check(&complete.key, existing.as_ref())?;
@@ -148,9 +150,11 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.length));
     let key_checksum = object_checksum(&complete, &upload, &parts)?;
 
+    let numbers = complete.parts.iter().map(|part| part.part as u16);
+    tx.index_parts((bucket, complete.upload), tx.stamp.sequence, PartStart::default(), numbers.zip(&parts));
     let mut part_lengths: Vec<u64> = parts.iter().map(|part| part.length).collect();
     for (number, row) in unused {
-        tx.free_slices(&row.slices);
+        tx.free_part(&row, upload.replication().unwrap_or_else(|| bucket_row.initial_replication()));
         tx.batch.delete(part::TABLE, part::key(bucket, complete.upload, number).to_vec());
         part_lengths.push(row.length);
     }
@@ -195,9 +199,35 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     Ok(Op::KeyCommitted(committed))
 }
 
+/// Returns the row of the version that completing `upload` created, if it still exists.
+fn find_completed(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    name: &[u8],
+    upload: UploadId,
+) -> Result<Option<KeyRow>, CoreError> {
+    // A rewrite stores the parts under another upload ID, but keeps the version ID.
+    let is_its_version = |row: &KeyRow| row.upload == upload.0.as_slice() || row.assigned_id == Some(upload.into());
+    let current = find_object(view, bucket, name, None)?.map(|entry| entry.row).filter(is_its_version);
+    if current.is_some() || bucket.versioning() == Versioning::Off {
+        return Ok(current);
+    }
+    // The version's ID is the upload's, or `null`, or its generation if the upload's ID was not available.
+    let generation = index::find_run(view, BucketId(bucket.id), upload, RunKey::Offset(0))?.map(|run| run.generation);
+    for id in
+        generation.map(VersionId::Generation).into_iter().chain([VersionId::Assigned(upload.into()), VersionId::Null])
+    {
+        if let Some(row) = version::find(view, bucket, name, id)?.map(VersionRow::into_row).filter(is_its_version) {
+            return Ok(Some(row));
+        }
+    }
+    Ok(None)
+}
+
 /// Aborts an upload and queues its parts to be freed.
 pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: UploadId) -> Result<Op, CoreError> {
-    let bucket = BucketId(tx.bucket(address)?.id);
+    let bucket_row = tx.bucket(address)?;
+    let bucket = BucketId(bucket_row.id);
     let upload = upload::get(tx.view, bucket, key.as_bytes(), id)?.ok_or_else(|| upload_not_found(id))?;
     let (replication, mut has_parts) = (upload.replication(), false);
     for entry in tx.view.scan_prefix(part::TABLE, &part::prefix(bucket, id), Bound::Unbounded)? {
@@ -209,7 +239,8 @@ pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: Uploa
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
     if has_parts {
-        tx.free_upload(bucket, Bytes::copy_from_slice(&id.0));
+        let replication = replication.unwrap_or_else(|| bucket_row.initial_replication());
+        tx.free_upload(bucket, Bytes::copy_from_slice(&id.0), replication);
     }
     Ok(empty_response())
 }

@@ -21,7 +21,7 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::usage::{self, UsageRow};
-use crate::tables::{self, REPLACED_SLICES_LAYOUT, decode, encode};
+use crate::tables::{self, REPLACED_SLICES_LAYOUT, SNAPSHOT_INDEX_LAYOUT, decode, encode};
 
 /// The point in a bucket's history to read: a snapshot's sequence number, or `None` for the current state.
 pub(crate) type AsOf = Option<u64>;
@@ -36,6 +36,16 @@ pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], as_of: AsOf
     if current.as_ref().is_some_and(|row| row.since() <= sequence) {
         return Ok(current);
     }
+    Ok(past_row_at(view, bucket, name, sequence)?.map(|(row, _)| row))
+}
+
+/// Returns the row that `name` had at `sequence` if it has been removed since, and the command that removed it.
+pub(super) fn past_row_at(
+    view: &dyn Read,
+    bucket: BucketId,
+    name: &[u8],
+    sequence: u64,
+) -> Result<Option<(KeyRow, u64)>, CoreError> {
     let from = past::key(bucket, name, sequence);
     // Only the newest row written at or before the snapshot can be visible. Older rows were removed before it was
     // written.
@@ -43,7 +53,7 @@ pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], as_of: AsOf
         return Ok(None);
     };
     let PastRow { row, removed, .. } = decode(past::TABLE, entry?.1)?;
-    Ok(row.filter(|_| sequence < removed))
+    Ok(row.filter(|_| sequence < removed).map(|row| (row, removed)))
 }
 
 /// Scans the rows at `as_of` whose names start with `prefix`, beginning at `from`.
@@ -103,12 +113,34 @@ impl Tx<'_> {
     }
 
     /// Appends a change at `sequence` to the bucket's change journal. A `sequence` of 0 means the current command.
-    fn append_to_journal(&mut self, bucket: BucketId, sequence: u64, row: &ChangeRow) {
+    pub(super) fn append_to_journal(&mut self, bucket: BucketId, sequence: u64, row: &ChangeRow) {
         let command = self.stamp.sequence;
         let sequence = if sequence == 0 { command } else { sequence };
         let key = snapshot::change_key(bucket, sequence, command, self.journal_entries);
+        if row.first_snapshot != 0 {
+            self.batch.put(snapshot::RETAINED, snapshot::retained_key(bucket, row.first_snapshot, &key), Bytes::new());
+        }
         self.batch.put(snapshot::CHANGES, key, encode(row));
         self.journal_entries += 1;
+    }
+
+    /// Stores `past` as the row that `name` has had from the command `since`, and records that in the journal.
+    fn put_past_row(
+        &mut self,
+        bucket: BucketId,
+        (name, since): (&[u8], u64),
+        past: &PastRow,
+        is_hidden: bool,
+    ) -> Result<(), CoreError> {
+        self.batch.put(past::TABLE, past::key(bucket, name, since), encode(past));
+        let first_snapshot = match self.stamp.layout >= SNAPSHOT_INDEX_LAYOUT {
+            true => snapshot::first_after(self.view, bucket, past.needed_from().saturating_sub(1))?,
+            false => 0,
+        };
+        let name = Bytes::copy_from_slice(name);
+        let change = ChangeRow { name, past_since: since, is_hidden, first_snapshot, moved_inode: 0 };
+        self.append_to_journal(bucket, past.removed, &change);
+        Ok(())
     }
 
     /// Stores a key row. The caller must already have retired or superseded any previous row of that name.
@@ -204,7 +236,7 @@ impl Tx<'_> {
         let (snapshot, snapshot_slice_bound) = (self.last_snapshot(bucket)?, shortened.slices.len() as u32 + 1);
         let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.snapshot_slice_bound);
         if snapshot < row.since() && (snapshot < row.generation || is_newer_than_snapshots) {
-            self.free_slices(&replaced);
+            self.free_slices(&replaced, row);
             return Ok(shortened);
         }
         if self.stamp.layout < REPLACED_SLICES_LAYOUT {
@@ -218,9 +250,7 @@ impl Tx<'_> {
             shares_data: true,
             replaced_slices: replaced.len() as u32,
         };
-        self.batch.put(past::TABLE, past::key(bucket, name, row.since()), encode(&past));
-        let change = ChangeRow { name: Bytes::copy_from_slice(name), past_since: row.since(), is_hidden: false };
-        self.append_to_journal(bucket, 0, &change);
+        self.put_past_row(bucket, (name, row.since()), &past, false)?;
         if let Some(owned) = past.owned_data()? {
             self.usage(bucket, DirectoryId::ROOT)?.add_retained(&owned);
         }
@@ -259,9 +289,7 @@ impl Tx<'_> {
             self.preserved_directories.insert((bucket, directory));
         }
         let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0 };
-        self.batch.put(past::TABLE, key, encode(&past));
-        let name = Bytes::copy_from_slice(name);
-        self.append_to_journal(bucket, removed, &ChangeRow { name, past_since: row.since(), is_hidden });
+        self.put_past_row(bucket, (name, row.since()), &past, is_hidden)?;
         self.remove_directory_location(bucket, row, removed, true)?;
         Ok(())
     }

@@ -13,3 +13,4 @@ pub(crate) mod invariants;
 mod model_test;
 pub(crate) mod query;
 mod ranking;
+pub(crate) mod space;

@@ -1,0 +1,49 @@
+//! Splits the cluster's space by what it is used for. All figures come from counters, and are bytes after replication.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::{Read, Result};
+use ozone_proto::om::v1::{PinSpace, Space};
+
+use crate::tables::bucket::{self, BucketRow};
+use crate::tables::usage::{self, UsageRow};
+use crate::tables::{decode, deleted, hold, pinned};
+
+/// Returns the whole split. Reads two rows for each bucket and for each pin.
+pub(crate) fn read(view: &dyn Read) -> Result<Space> {
+    let mut space = of_deleted_blocks(view)?;
+    for entry in view.scan_prefix(bucket::TABLE, &[], Bound::Unbounded)? {
+        let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
+        add_bucket(&mut space, &row, &usage::get(view, BucketId(row.id), DirectoryId::ROOT)?);
+    }
+    Ok(space)
+}
+
+/// Returns the space that belongs to no bucket: that of the pins and of the delete queue.
+pub(crate) fn of_deleted_blocks(view: &dyn Read) -> Result<Space> {
+    let windows = pinned::windows(view)?;
+    let mut shares: BTreeMap<u64, u64> =
+        pinned::shares(view)?.into_iter().map(|(owner, share)| (owner, share.bytes)).collect();
+    let mut holds = hold::all(view)?;
+    holds.sort_by_key(|(_, hold)| hold.from_sequence);
+    let mut pins = Vec::new();
+    for (name, hold) in holds {
+        let Some(backup) = name.strip_prefix(hold::PIN_PREFIX) else { continue };
+        let is_counted = pinned::has_window(&windows, hold.from_sequence);
+        let bytes = is_counted.then(|| shares.remove(&hold.from_sequence).unwrap_or(0));
+        pins.push(PinSpace { backup: backup.to_owned(), bytes });
+    }
+    // The remaining shares are those of ended pins, whose blocks are being released.
+    let deleting = shares.into_values().fold(deleted::queued_bytes(view)?, u64::saturating_add);
+    Ok(Space { deleting, pins, ..Space::default() })
+}
+
+/// Adds the usage of a bucket.
+pub(crate) fn add_bucket(space: &mut Space, row: &BucketRow, used: &UsageRow) {
+    space.live = space.live.saturating_add(used.replicated_bytes);
+    space.versions = space.versions.saturating_add(used.version_bytes);
+    space.snapshots = space.snapshots.saturating_add(used.retained_bytes);
+    space.uploads = space.uploads.saturating_add(used.upload_bytes(row.initial_replication()));
+}
