@@ -154,6 +154,11 @@ OVERVIEW: Sections = {
                 "bytes",
                 {name: f"max(ozone_scm_{name}_bytes)" for name in ("capacity", "used", "available")},
             ),
+            chart(
+                "Used space",
+                "bytes",
+                {"{{kind}}": "max by (kind) (ozone_om_space_bytes)", "compaction": "max(ozone_scm_dead_bytes)"},
+            ),
             chart("Datanodes", "short", {"{{health}}": f"max by (health) (ozone_scm_nodes {ON_SCM_LEADER})"}),
         ],
     ],

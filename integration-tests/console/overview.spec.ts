@@ -22,6 +22,18 @@ test("the figures are those of the admin commands", async ({ page, cluster, logI
   await expect(page.getByRole("figure", { name: "Capacity trend" })).toContainText(/Stored [\d.]+ MiB/);
 });
 
+test("the used space is split by what it is used for", async ({ page, cluster, logIn }) => {
+  const body = "x".repeat(1 << 20);
+  await cluster.s3("PUT", "overview-space");
+  await cluster.s3("PUT", "overview-space/key", { body });
+  await cluster.ozone("sh", "snapshot", "create", "/s3v/overview-space", "before");
+  await cluster.s3("DELETE", "overview-space/key");
+  await logIn("/");
+  const space = page.getByRole("region", { name: "Used space" });
+  await expect(space).toContainText(/Snapshots\s*3(\.0+)? MiB/);
+  await expect(space).toContainText(/Backup pins\s*0 B/);
+});
+
 test("the charts follow the load on the chosen service", async ({ page, cluster, logIn }) => {
   await cluster.s3("PUT", "overview-load");
   await logIn("/");

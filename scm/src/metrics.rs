@@ -130,6 +130,7 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
     }
     let capacity = gauge!("ozone_scm_capacity_bytes");
     let used = gauge!("ozone_scm_used_bytes");
+    let dead = gauge!("ozone_scm_dead_bytes");
     let available = gauge!("ozone_scm_available_bytes");
     for (node, (health, usage)) in nodes.iter().zip(observations) {
         let state = states.get(&node.id).copied().unwrap_or_default();
@@ -141,6 +142,7 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
         if health != NodeHealth::Dead && !is_leaving {
             capacity.increment(usage.capacity as f64);
             used.increment(usage.used as f64);
+            dead.increment(usage.dead as f64);
             available.increment(usage.available as f64);
         }
     }

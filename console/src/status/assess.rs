@@ -11,6 +11,7 @@ use super::gather::Evidence;
 use super::managers::{self, Assessed, UNREACHABLE};
 use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level, Status};
 use super::problem::{Problem, ProblemCode as Code, Severity};
+use super::space;
 use super::storage::{self, report};
 use super::text::count;
 use crate::time::Time;
@@ -32,6 +33,7 @@ pub fn assess(evidence: &Evidence) -> Status {
     let datanodes = overview.map(|overview| storage::datanodes(overview, problems));
     let drains = overview.map(|overview| storage::drains(overview, problems)).unwrap_or_default();
     let capacity = overview.and_then(|overview| storage::capacity(overview, problems));
+    let space = overview.and_then(|overview| space::split(evidence.space.as_ref().ok()?, overview, problems));
     if let Ok(reply) = &evidence.om {
         check_om(reply, problems);
     }
@@ -51,7 +53,7 @@ pub fn assess(evidence: &Evidence) -> Status {
         Some(Severity::Info) | None => Level::Ok,
     };
     let (time, problems, om, scm) = (Time(evidence.time_ms), found, om.status, scm.status);
-    Status { time, level, data, problems, containers, repair, drains, capacity, datanodes, om, scm, gateways }
+    Status { time, level, data, problems, containers, repair, drains, capacity, space, datanodes, om, scm, gateways }
 }
 
 /// Decides whether the data is safe. Bad news counts even from incomplete knowledge, but good news does not.
@@ -108,12 +110,14 @@ fn check_om(reply: &StatusReply, problems: &mut Vec<Problem>) {
 
 fn check_scm(overview: &Overview, problems: &mut Vec<Problem>) {
     let safe_mode = overview.safe_mode.join("; ");
+    let repack_obstacles = overview.repack_obstacles.join("; ");
     // Safe mode explains a refusal by itself.
     let refusal = if safe_mode.is_empty() { overview.allocation_error.as_str() } else { "" };
     for (code, introduction, detail) in [
         (Code::ScmOlderState, "The SCM allocates and repairs nothing: ", overview.behind.as_str()),
         (Code::SafeMode, "The SCM is in safe mode and allocates no blocks: ", safe_mode.as_str()),
         (Code::WritesRefused, "New blocks cannot be placed: ", refusal),
+        (Code::RepackingBlocked, "Deleted small objects keep their space: ", repack_obstacles.as_str()),
         (Code::BackupOverdue, "Metadata ", overview.backup_warning.as_str()),
         (Code::TopologyOutdated, "The topology is not current: ", overview.topology_warning.as_str()),
     ] {
@@ -143,6 +147,18 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
         let roles = activity.roles.iter().filter(|role| role.alerts.contains(&i32::from(alert)));
         report(problems, code, &roles.map(|role| role.address.clone()).collect::<Vec<_>>(), noun, predicate);
     }
+    let full_disks = activity.roles.iter().flat_map(|role| {
+        // A role that serves no clients reports the port 0.
+        let (service, host) = (&role.service, role.address.strip_suffix(":0").unwrap_or(&role.address));
+        role.full_disks.iter().map(move |disk| format!("`{}` on {host} ({service}: {})", disk.path, disk.contents))
+    });
+    report(
+        problems,
+        Code::RoleDiskFull,
+        &full_disks.collect::<Vec<_>>(),
+        "path",
+        "cannot be written for lack of space",
+    );
     for rates in &activity.services {
         let share = rates.errors / rates.latencies.iter().sum::<f64>().max(rates.errors);
         let name = match rates.service.as_str() {

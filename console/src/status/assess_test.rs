@@ -2,7 +2,7 @@
 
 use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::consensus::v1::{Group, Member, Time};
-use ozone_client::proto::om::v1::{RestoreInfo, StatusReply};
+use ozone_client::proto::om::v1::{PinSpace, RestoreInfo, Space, StatusReply};
 use ozone_client::proto::scm::v1::{
     ActiveRole, Activity, CapacitySample, DiskVolumeReport, ExpiringCertificate, NodeInfo, Overview, RepairProgress,
     ReplicationReport, RoleAlert, ServiceRates, Wait,
@@ -11,7 +11,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::DataState::{Degraded, Safe, Unavailable, Unknown};
 use super::gather::Views;
-use super::{DataState, Evidence, Level, ProblemCode, RepairState, Severity, assess, duration};
+use super::{DataState, Evidence, Level, ProblemCode, RepairState, Severity, SpaceStatus, assess, duration};
 
 const GIB: u64 = 1 << 30;
 const DAY_MS: u64 = 86_400_000;
@@ -40,7 +40,7 @@ fn healthy() -> Evidence {
         volumes: vec![DiskVolumeReport { capacity: 100, available: 50, ..DiskVolumeReport::default() }],
         ..NodeInfo::default()
     };
-    let gateway = ActiveRole { service: "s3".into(), address: "g:1".into(), version: "1".into(), alerts: Vec::new() };
+    let gateway = ActiveRole { service: "s3".into(), address: "g:1".into(), version: "1".into(), ..Default::default() };
     let rates = ServiceRates { service: "s3".into(), latencies: vec![100.0], ..ServiceRates::default() };
     let overview = Overview {
         containers: Some(ReplicationReport { healthy: 8, open: 2, ..ReplicationReport::default() }),
@@ -51,7 +51,14 @@ fn healthy() -> Evidence {
         dead_after_ms: 300_000,
         ..Overview::default()
     };
-    Evidence { time_ms: 1, om_views: views(), scm_views: views(), om: Ok(StatusReply::default()), scm: Ok(overview) }
+    Evidence {
+        time_ms: 1,
+        om_views: views(),
+        scm_views: views(),
+        om: Ok(StatusReply::default()),
+        space: Ok(Space::default()),
+        scm: Ok(overview),
+    }
 }
 
 fn scm(evidence: &mut Evidence) -> &mut Overview {
@@ -125,6 +132,17 @@ fn earlier(evidence: &mut Evidence, days: f64, used: u64) {
     scm(evidence).capacity.insert(0, CapacitySample { time_ms, used, ..CapacitySample::default() });
 }
 
+/// Sets the shares of the pins of the backups `b0`, `b1` and so on.
+fn pin(evidence: &mut Evidence, shares: &[Option<u64>]) {
+    let pins = shares.iter().enumerate().map(|(index, bytes)| PinSpace { backup: format!("b{index}"), bytes: *bytes });
+    evidence.space.as_mut().unwrap().pins = pins.collect();
+}
+
+fn fill_with_pins(evidence: &mut Evidence, shares: &[Option<u64>]) {
+    scm(evidence).capacity[0].available = 15;
+    pin(evidence, shares);
+}
+
 fn alert(evidence: &mut Evidence, alert: RoleAlert) {
     activity(evidence).roles[0].alerts.push(alert.into());
 }
@@ -156,12 +174,15 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| each(&mut e.scm_views, bad_clock), Safe, "SCM_TIME"),
     (|e| each(&mut e.om_views, |g| g.disk_available = 10 * GIB), Safe, "MANAGER_DISK_NEARLY_FULL"),
     (|e| each(&mut e.scm_views, |g| g.disk_available = GIB / 5), Safe, "MANAGER_DISK_FULL"),
+    (|e| each(&mut e.om_views, |g| g.disk_full = Some(true)), Safe, "MANAGER_DISK_FULL"),
+    (|e| activity(e).roles[0].full_disks.push(Default::default()), Safe, "ROLE_DISK_FULL"),
     (|e| each(&mut e.om_views, |g| g.layout_known = 2), Safe, "UPGRADE_NOT_FINALIZED"),
     (|e| e.om.as_mut().unwrap().behind = "x".into(), Unknown, "OM_OLDER_STATE"),
     (|e| e.om.as_mut().unwrap().restore = Some(RestoreInfo::default()), Safe, "RESTORE_HOLD"),
     (|e| scm(e).behind = "x".into(), Unknown, "SCM_OLDER_STATE"),
     (|e| scm(e).safe_mode = vec!["x".into()], Safe, "SAFE_MODE"),
     (|e| scm(e).allocation_error = "x".into(), Safe, "WRITES_REFUSED"),
+    (|e| scm(e).repack_obstacles = vec!["x".into()], Safe, "REPACKING_BLOCKED"),
     (|e| scm(e).backup_warning = "x".into(), Safe, "BACKUP_OVERDUE"),
     (|e| scm(e).topology_warning = "x".into(), Safe, "TOPOLOGY_OUTDATED"),
     (|e| scm(e).expiring.push(ExpiringCertificate::default()), Safe, "CERTIFICATE_EXPIRING"),
@@ -190,6 +211,9 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| activity(e).roles[0].version = "2".into(), Safe, "VERSIONS_DIFFER"),
     (|e| scm(e).capacity[0].available = 50, Safe, "CLUSTER_NEARLY_FULL"),
     (|e| scm(e).capacity[0].available = 15, Safe, "CLUSTER_FULL"),
+    (|e| pin(e, &[Some(200)]), Safe, ""),
+    (|e| fill_with_pins(e, &[Some(19)]), Safe, "CLUSTER_FULL"),
+    (|e| fill_with_pins(e, &[Some(20)]), Safe, "CLUSTER_FULL PINS_HOLD_SPACE"),
     (|e| earlier(e, 2.0, 100), Safe, "CLUSTER_FILLING_UP"),
     (|e| activity(e).services[0].errors = 4.0, Safe, ""),
     (|e| activity(e).services[0].errors = 6.0, Safe, "REQUESTS_FAILING"),
@@ -291,6 +315,45 @@ fn forecast_needs_a_day_of_growth() {
         let mut evidence = healthy();
         earlier(&mut evidence, days, used);
         assert_eq!(assess(&evidence).capacity.unwrap().full_in_days, expected, "{used} bytes {days} days ago");
+    }
+}
+
+#[test]
+fn used_space_is_split_without_a_gap() {
+    let mut evidence = healthy();
+    let counted = Space { live: 60, versions: 30, snapshots: 20, uploads: 10, deleting: 5, pins: Vec::new() };
+    evidence.space = Ok(counted);
+    scm(&mut evidence).nodes.iter_mut().for_each(|node| node.volumes[0].dead_bytes = 2);
+    switch_off(&mut evidence, "DECOMMISSIONED");
+    let mut split = |shares: &[Option<u64>]| {
+        pin(&mut evidence, shares);
+        assess(&evidence).space.unwrap()
+    };
+    let plain = SpaceStatus { live: 60, versions: 30, snapshots: 20, pins: 0, uploads: 10, reclaimable: 13, other: 67 };
+    assert_eq!(split(&[]), plain);
+    assert_eq!(split(&[Some(7), Some(40)]), SpaceStatus { pins: 47, other: 20, ..plain });
+    assert_eq!(split(&[None, Some(40)]), SpaceStatus { pins: 72, reclaimable: 8, other: 0, ..plain });
+    assert_eq!(split(&[Some(500)]), SpaceStatus { pins: 500, other: 0, ..plain });
+
+    evidence.space = Err(Error::new(ErrorCode::NotSupported, "old"));
+    assert_eq!((assess(&evidence).space, assess(&evidence).level), (None, Level::Ok));
+}
+
+#[test]
+fn a_full_cluster_names_the_pins_to_remove() {
+    let cases: [(&[Option<u64>], &str); 3] = [
+        (&[Some(100), Some(50)], "hold 75 % of the used space. To free 50 %, run `ozone admin backup unpin b0`."),
+        (
+            &[Some(2), Some(100), Some(50)],
+            "To free 51 %, remove the 2 oldest pins, up to that of b1, starting with `ozone admin backup unpin b0`.",
+        ),
+        (&[None, None, Some(50)], "hold 100 % of the used space. To free 75 %, remove the 2 oldest pins"),
+    ];
+    for (shares, text) in cases {
+        let mut evidence = healthy();
+        fill_with_pins(&mut evidence, shares);
+        let message = assess(&evidence).problems.pop().unwrap().message;
+        assert!(message.contains(text), "{message}");
     }
 }
 

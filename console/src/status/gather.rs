@@ -28,6 +28,8 @@ pub struct Evidence {
     pub(super) scm_views: Views,
     /// A success proves that the OM has a quorum.
     pub(super) om: Result<om::StatusReply>,
+    /// An OM of release 0.1.1 does not provide this.
+    pub(super) space: Result<om::Space>,
     /// A success proves that the SCM has a quorum.
     pub(super) scm: Result<scm::Overview>,
 }
@@ -53,11 +55,12 @@ impl Gatherer {
             client.shard_map(&leader, om::GetShardMap {}).await?;
             client.rollback_status(&leader, om::RollbackStatus {}).await
         };
+        let space = client.get_space(&leader, om::GetSpace {});
         let scm = async { client.scm()?.get_overview(&leader, scm::GetOverview {}).await };
         let om_views = query_members(client, Manager::Om, &mut self.oms, ctx);
         let scm_views = query_members(client, Manager::Scm, &mut self.scms, ctx);
-        let (om, scm, om_views, scm_views) = tokio::join!(om, scm, om_views, scm_views);
-        Evidence { time_ms, om_views, scm_views, om, scm }
+        let (om, space, scm, om_views, scm_views) = tokio::join!(om, space, scm, om_views, scm_views);
+        Evidence { time_ms, om_views, scm_views, om, space, scm }
     }
 }
 

@@ -29,6 +29,9 @@ pub struct Status {
     /// The raw space of the datanodes.
     #[schema(required = true)]
     pub capacity: Option<CapacityStatus>,
+    /// What the used space is used for.
+    #[schema(required = true)]
+    pub space: Option<SpaceStatus>,
     /// The datanodes by health.
     #[schema(required = true)]
     pub datanodes: Option<DatanodeTotals>,
@@ -175,6 +178,26 @@ pub struct CapacityStatus {
     /// When the cluster is full at the growth of the last week. Null if that is unknown or over ten years away.
     #[schema(required = true)]
     pub full_in_days: Option<u64>,
+}
+
+/// The used space by what it is used for, in bytes with all replicas and parity. The figures add up to the capacity's
+/// `used`, or to more if objects are stored inline or replicas are missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+pub struct SpaceStatus {
+    /// Current keys.
+    pub live: u64,
+    /// Noncurrent versions.
+    pub versions: u64,
+    /// Data that only snapshots retain.
+    pub snapshots: u64,
+    /// Deleted data that only the pins of backups retain.
+    pub pins: u64,
+    /// The parts of unfinished multipart uploads.
+    pub uploads: u64,
+    /// Deleted data that waits for its deletion from the datanodes, or for compaction.
+    pub reclaimable: u64,
+    /// The rest, such as writes in progress, surplus replicas, and small blocks that wait for packing or repacking.
+    pub other: u64,
 }
 
 /// A datanode and its space.

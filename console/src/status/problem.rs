@@ -87,6 +87,7 @@ codes! {
     ContainersMisReplicated "CONTAINERS_MIS_REPLICATED" Warning WAIT "ozone admin container report";
     RepairStopped "REPAIR_STOPPED" Warning ACT "ozone admin replicationmanager status";
     RepairBlocked "REPAIR_BLOCKED" Warning ACT "ozone admin container report";
+    RepackingBlocked "REPACKING_BLOCKED" Warning ACT "ozone admin datanode usageinfo --most-used";
     DatanodeDead "DATANODE_DEAD" Warning ACT "ozone admin datanode list --node-state DEAD";
     DatanodeStale "DATANODE_STALE" Warning ACT "ozone admin datanode list --node-state STALE";
     DatanodeOlderState "DATANODE_OLDER_STATE" Warning ACT "ozone admin rollback status";
@@ -95,7 +96,9 @@ codes! {
     DiskNearlyFull "DISK_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
     ClusterNearlyFull "CLUSTER_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
     ClusterFillingUp "CLUSTER_FILLING_UP" Warning ACT "ozone admin datanode usageinfo --most-used";
+    PinsHoldSpace "PINS_HOLD_SPACE" Warning ACT "ozone admin backup pins";
     ManagerDiskNearlyFull "MANAGER_DISK_NEARLY_FULL" Warning ACT "ozone admin status --json";
+    RoleDiskFull "ROLE_DISK_FULL" Warning ACT "ozone config show";
     DrainBlocked "DRAIN_BLOCKED" Warning ACT "ozone admin datanode status";
     OmMemberUnreachable "OM_MEMBER_UNREACHABLE" Warning ACT "ozone admin om roles";
     ScmMemberUnreachable "SCM_MEMBER_UNREACHABLE" Warning ACT "ozone admin scm roles";

@@ -36,6 +36,11 @@ pub(super) fn is_needed(node: &NodeInfo) -> bool {
     !matches!(node.operation.as_str(), "DECOMMISSIONED" | "IN_MAINTENANCE")
 }
 
+/// Returns whether a datanode's disks count toward the cluster's capacity.
+pub(super) fn has_capacity(node: &NodeInfo) -> bool {
+    node.operation == "IN_SERVICE" && node.health != "DEAD"
+}
+
 /// Adds a problem that lists `listed`, unless the list is empty.
 pub(super) fn report(problems: &mut Vec<Problem>, code: Code, listed: &[String], noun: &str, predicate: &str) {
     if !listed.is_empty() {
@@ -51,7 +56,11 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     report(problems, Code::DatanodeStale, &stale, "datanode", "stopped sending heartbeats");
     let mut failed = Vec::new();
     for node in needed() {
-        failed.extend(node.volumes.iter().filter(|disk| disk.failed).map(|disk| disk_name(node, disk)));
+        let with_cause = |disk: &DiskVolumeReport| match disk.failure.as_str() {
+            "" => disk_name(node, disk),
+            cause => format!("{} ({cause})", disk_name(node, disk)),
+        };
+        failed.extend(node.volumes.iter().filter(|disk| disk.failed).map(with_cause));
     }
     report(problems, Code::DiskFailed, &failed, "disk", "failed or went missing");
     let mut unscanned = Vec::new();
@@ -64,7 +73,7 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     let rolled_back: Vec<String> = overview.rolled_back.iter().map(host_and_port).collect();
     report(problems, Code::DatanodeOlderState, &rolled_back, "datanode", "started on older state");
     let corrupt: Vec<String> = needed().filter(|node| node.corrupt_blocks > 0).map(address).collect();
-    report(problems, Code::CorruptBlocks, &corrupt, "datanode", "found corrupt blocks since the SCM started");
+    report(problems, Code::CorruptBlocks, &corrupt, "datanode", "found corrupt blocks in the last day");
     let paused: Vec<String> = overview.nodes.iter().filter(|n| n.operation == "IN_MAINTENANCE").map(address).collect();
     report(problems, Code::DatanodeInMaintenance, &paused, "datanode", "went into maintenance");
     DatanodeTotals {
@@ -178,7 +187,7 @@ pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option
 pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Option<CapacityStatus> {
     let current = overview.capacity.last()?;
     let (mut nodes, mut full_disks) = (Vec::new(), Vec::new());
-    for node in overview.nodes.iter().filter(|node| node.operation == "IN_SERVICE" && node.health != "DEAD") {
+    for node in overview.nodes.iter().filter(|node| has_capacity(node)) {
         let disks = || node.volumes.iter().filter(|disk| !disk.failed && disk.capacity > 0);
         let full = disks().filter(|disk| percent_full(disk.capacity, disk.available) >= NEARLY_FULL_PERCENT);
         full_disks.extend(full.map(|disk| disk_name(node, disk)));

@@ -21,7 +21,12 @@ pub fn duration(seconds: u64) -> String {
 
 /// Returns the share of `total` that is not available, in percent and rounded down.
 pub fn percent_full(total: u64, available: u64) -> u64 {
-    (u128::from(total.saturating_sub(available)) * 100 / u128::from(total.max(1))) as u64
+    percent(total.saturating_sub(available), total)
+}
+
+/// Returns the share of `part` in `total`, in percent, rounded down and at most 100.
+pub(super) fn percent(part: u64, total: u64) -> u64 {
+    (u128::from(part.min(total)) * 100 / u128::from(total.max(1))) as u64
 }
 
 /// Joins the first few names, and counts the others.

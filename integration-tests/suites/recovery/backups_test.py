@@ -1,6 +1,7 @@
 """Makes and restores backups as docs/operations/backup.md describes."""
 
 import base64
+import json
 import os
 import random
 import re
@@ -14,6 +15,8 @@ import pytest
 from harness.objects import Objects
 from harness.program import give_files
 from harness.roles import CERTIFICATES, RoleCluster
+from harness.s3 import temporary_keys
+from harness.tools import self_signed_certificate
 from harness.wait import wait_for
 
 SIZE = 200_000
@@ -109,6 +112,36 @@ def test_backup_restores_a_host_that_lost_its_managers_and_keys(one_host, direct
     assert [pin["name"] for pin in report(cluster, "pins")] == [f"backup/{first['id']}", "restore"]
 
 
+def test_a_pin_holds_only_the_data_of_its_backup(one_host, directory):
+    """Data that is written after a backup is freed, and the status shows what the pin holds."""
+    cluster = one_host
+    cluster.init_shared_secret()
+    cluster.first.configure("om", 'read_token_ttl = "1s"')
+    report(cluster, "keygen")
+    cluster.start_with_secret()
+    objects, size = Objects(cluster.s3(), "data"), 4 << 20
+    objects.s3.create_bucket(Bucket="data")
+    objects.put("pinned", size)
+    made = report(cluster, "create", directory / "backups")
+    for _ in range(4):
+        objects.put("later", size)
+    objects.delete("pinned")
+
+    def has_space(live: int, pins: int) -> bool:
+        status = json.loads(cluster.operator.attempt("admin status --json").stdout)
+        if not status["space"]:
+            return False
+        is_rest_freed = 0 <= status["capacity"]["used"] - live - pins < size
+        return is_rest_freed and (status["space"]["live"], status["space"]["pins"]) == (live, pins)
+
+    wait_for("only the key and the backup's data remain", lambda: has_space(live=size, pins=size))
+    assert [pin["bytes"] for pin in report(cluster, "pins")] == [size]
+    assert "MiB backup pins" in cluster.operator.attempt("admin status").stdout
+    report(cluster, "unpin --yes", made["id"])
+    wait_for("the backup's data is freed", lambda: has_space(live=size, pins=0))
+    objects.check()
+
+
 def test_backup_schedule_warns_and_expires_backups_in_s3(one_host, directory):
     """A cluster with a shared secret backs up to S3 on a schedule. Its own gateway serves as the S3 service."""
     cluster = one_host
@@ -143,6 +176,43 @@ def test_backup_schedule_warns_and_expires_backups_in_s3(one_host, directory):
     secret.unlink()
     (om,) = host.json(f"restore {local} --only om --yes")["roles"]
     assert secret.read_bytes() == original and Path(om["movedTo"], "OM").exists()
+
+
+def test_backup_to_a_locked_bucket_with_temporary_credentials(one_host):
+    """The cluster's own gateway serves as the S3 service, over HTTPS with a self-signed certificate."""
+    cluster = one_host
+    host, credentials = cluster.first, cluster.first.directory / "s3.keys"
+    cluster.init_shared_secret()
+    self_signed_certificate(host.directory / "tls", host.address)
+    host.configure("s3", 'tls_certificate = "tls.pem"\ntls_key = "tls.key"')
+    host.configure(
+        "backup",
+        'target = "s3://locked/o3"\ninterval = 0\ns3_credentials_file = "s3.keys"\ns3_ca_file = "tls.pem"\n'
+        f's3_endpoint = "https://{host.address}:9879"',
+    )
+    report(cluster, "keygen")
+    cluster.start_with_secret()
+    keys = cluster.operator.access_key()
+    s3 = cluster.s3(keys)
+    s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}}
+    s3.put_object_lock_configuration(Bucket="locked", ObjectLockConfiguration=lock)
+    text = "".join(f"{name} = {value}\n" for name, value in temporary_keys(host.s3(keys, "sts")).items())
+
+    write_private(credentials, text.replace("AWS_SESSION_TOKEN", "SESSION_TOKEN"))
+    cluster.operator.fails("admin backup create", "ignoring line 3 of backup.s3_credentials_file")
+    write_private(credentials, text + "region = elsewhere\n")
+    made = report(cluster, "create")
+    assert made["state"] == "VERIFIED" and "ignoring line 4" in made["warnings"][0]
+    versions = s3.list_object_versions(Bucket="locked")["Versions"]
+    for version in versions:
+        stored = s3.head_object(Bucket="locked", Key=version["Key"], ChecksumMode="ENABLED")
+        assert stored["ObjectLockMode"] == "COMPLIANCE" and stored["ChecksumSHA256"], stored
+
+    # A delete only adds delete markers.
+    report(cluster, "delete --yes", made["id"])
+    assert report(cluster, "list") == report(cluster, "pins") == []
+    assert len(s3.list_object_versions(Bucket="locked")["Versions"]) == len(versions) > 0
 
 
 @pytest.mark.soak

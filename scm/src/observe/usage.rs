@@ -10,6 +10,8 @@ pub struct Usage {
     pub capacity: u64,
     /// Space used by containers.
     pub used: u64,
+    /// The part of `used` that waits for compaction.
+    pub dead: u64,
     /// Free space.
     pub available: u64,
     /// Free space on each media type, in the order of [`Media::ALL`].
@@ -29,6 +31,7 @@ impl Usage {
             }
             sum.capacity = sum.capacity.saturating_add(volume.capacity);
             sum.used = sum.used.saturating_add(volume.used);
+            sum.dead = sum.dead.saturating_add(volume.dead_bytes);
             sum.available = sum.available.saturating_add(volume.available);
             let media: Option<Media> = volume.media().into();
             for (_, available) in
@@ -49,15 +52,22 @@ mod tests {
 
     #[test]
     fn failed_volumes_have_no_space() {
-        let volume =
-            |available, failed| DiskVolumeReport { capacity: 10, used: 1, available, failed, ..Default::default() };
+        let volume = |available, failed| DiskVolumeReport {
+            capacity: 10,
+            used: 2,
+            dead_bytes: 1,
+            available,
+            failed,
+            ..Default::default()
+        };
         let with_media = |media: wire::Media, volume| DiskVolumeReport { media: media as i32, ..volume };
         let all = [
             with_media(wire::Media::Hdd, volume(5, false)),
             with_media(wire::Media::Ssd, volume(7, true)),
             volume(u64::MAX, false),
         ];
-        let expected = Usage { capacity: 20, used: 2, available: u64::MAX, available_on: [0, 5], failed_volumes: 1 };
+        let expected =
+            Usage { capacity: 20, used: 4, dead: 2, available: u64::MAX, available_on: [0, 5], failed_volumes: 1 };
         assert_eq!(Usage::from_volumes(&all), expected);
     }
 }

@@ -72,6 +72,7 @@ pub const LABELS: &[(&str, &str)] = &[
     ("group", "The Raft group, `om` or `scm`."),
     ("health", "The health of datanodes (3 values) or of containers (5 values)."),
     ("id", "The process's own ID. On the SCM leader, a datanode's ID, until `ozone admin datanode remove`."),
+    ("kind", "What space is used for; 6 values."),
     ("limit", "A limit of the gRPC server; 6 values."),
     ("member", "The address of a current member of the Raft group."),
     ("method", "A Hadoop RPC method that the gateway implements. Unknown methods are not recorded."),

@@ -32,6 +32,12 @@ pub(super) const OM: &[Metric] = &[
     gauge("ozone_om_key_bytes", "Size of the current keys in all buckets, before replication; leader only."),
     gauge("ozone_om_used_bytes", "Bytes of all buckets after replication, as quotas count them; leader only."),
     gauge(
+        "ozone_om_space_bytes",
+        "Bytes after replication by their use: `live`, `versions`, `snapshots`, `pins`, `uploads` or `deleting`; \
+         leader only.",
+    )
+    .by(&["kind"]),
+    gauge(
         "ozone_om_bucket_used_bytes",
         "Bytes of a bucket after replication, with versions, snapshots and uploads; leader only. Only the 50 largest \
          buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series.",

@@ -18,6 +18,7 @@ pub(super) const SCM: &[Metric] = &[
         "Size of the working disk volumes, without dead or decommissioning datanodes; only on the leader.",
     ),
     gauge("ozone_scm_used_bytes", "The part of the capacity that replicas occupy; only on the leader."),
+    gauge("ozone_scm_dead_bytes", "The part of the used bytes that waits for compaction; only on the leader."),
     gauge("ozone_scm_available_bytes", "The part of the capacity that is free for new data; only on the leader."),
     counter("ozone_scm_node_commands_dropped_total", "Commands dropped because a datanode's command queue was full."),
     counter("ozone_scm_handovers_total", "Leadership transfers to a member that reaches more datanodes, or the OM."),

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use ozone_backup::{BackupId, Cluster};
+use ozone_client::proto::om::v1::GetSpace;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 use serde_json::json;
@@ -17,6 +18,8 @@ struct Hold {
     name: String,
     created: String,
     expires: Option<String>,
+    /// The deleted data that this pin holds and no newer one does, after replication, if it is counted.
+    bytes: Option<u64>,
 }
 
 /// Returns whether a backup has a pin.
@@ -25,17 +28,27 @@ pub async fn is_pinned(managers: &Cluster, id: BackupId) -> Result<bool> {
 }
 
 pub fn list(cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let list = cluster.run(Manager::Om, None, async |connection| Ok(managers(&connection).holds().await?))?;
+    let (list, shares) = cluster.run(Manager::Om, None, async |connection| {
+        let list = managers(&connection).holds().await?;
+        match connection.client.get_space(&connection.context(), GetSpace {}).await {
+            Err(error) if error.code == ErrorCode::NotSupported => Ok((list, Vec::new())),
+            space => Ok((list, space?.pins)),
+        }
+    })?;
     let mut holds = Vec::new();
     for hold in list.holds {
         let expires = (hold.expires_ms != 0).then(|| render::time(hold.expires_ms));
-        holds.push(Hold { name: hold.name, created: render::time(hold.created_ms), expires });
+        let share = shares.iter().find(|share| hold.name.strip_prefix("backup/") == Some(share.backup.as_str()));
+        let bytes = share.and_then(|share| share.bytes);
+        holds.push(Hold { name: hold.name, created: render::time(hold.created_ms), expires, bytes });
     }
     Ok(output.show(&holds, || {
         let row = |hold: &Hold| {
-            vec![hold.name.clone(), hold.created.clone(), hold.expires.clone().unwrap_or_else(|| "never".into())]
+            let expires = hold.expires.clone().unwrap_or_else(|| "never".into());
+            vec![hold.name.clone(), hold.created.clone(), expires, hold.bytes.map_or_else(|| "-".into(), render::bytes)]
         };
-        render::table(&["NAME", "CREATED", "EXPIRES"].map(Column::Text), holds.iter().map(row))
+        let columns = [Column::Text("NAME"), Column::Text("CREATED"), Column::Text("EXPIRES"), Column::Number("HOLDS")];
+        render::table(&columns, holds.iter().map(row))
     })?)
 }
 
@@ -46,7 +59,7 @@ pub fn unpin(id: BackupId, consent: Consent, cluster: &ClusterArgs, output: Outp
     if !consent.dry_run {
         if !consent.yes {
             confirm(&format!(
-                "This frees the blocks of keys deleted since backup {id}, unless an older pin keeps them"
+                "This frees the blocks of keys deleted since backup {id}, unless another pin keeps them"
             ))?;
         }
         cluster.run(Manager::Om, None, async |connection| Ok(managers(&connection).unpin(id).await?))?;

@@ -571,6 +571,7 @@ export interface components {
       problems: components["schemas"]["StatusProblem"][];
       repair: components["schemas"]["RepairStatus"] | null;
       scm: components["schemas"]["ManagerGroupStatus"];
+      space: components["schemas"]["SpaceStatus"] | null;
       time: components["schemas"]["Time"];
     };
     Container: {
@@ -1176,6 +1177,15 @@ export interface components {
     SnapshotChangeKind: "deleted" | "renamed" | "created" | "modified";
     SnapshotName: {
       name: string;
+    };
+    SpaceStatus: {
+      live: number;
+      other: number;
+      pins: number;
+      reclaimable: number;
+      snapshots: number;
+      uploads: number;
+      versions: number;
     };
     StartedUpload: {
       uploadId: string;

@@ -5,6 +5,7 @@ import { CapacityTrend, Traffic } from "./charts";
 import { Events } from "./events";
 import { Figures } from "./figures";
 import { Health, Work } from "./health";
+import { UsedSpace } from "./space";
 import "./overview.css";
 
 export function OverviewPage() {
@@ -17,6 +18,7 @@ export function OverviewPage() {
             <Health status={current} isStale={status.error !== undefined} />
             <Work status={current} />
             <Figures status={current} />
+            <UsedSpace status={current} />
           </>
         )}
       </Loaded>
