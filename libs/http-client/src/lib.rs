@@ -9,6 +9,7 @@ mod error;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod verifier;
 
 use std::time::Duration;
 

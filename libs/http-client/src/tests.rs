@@ -129,37 +129,55 @@ async fn rejects_other_schemes_and_relative_urls() {
     }
 }
 
+/// Sends a GET to a server with `certificate`, and returns the error of a client that trusts `ca`.
+async fn https_error(certificate: &rcgen::Certificate, key: &rcgen::KeyPair, ca: &str) -> Option<String> {
+    let config = ServerConfig::builder_with_provider(tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        .unwrap();
+    let (listener, url) = listen("https").await;
+    let server = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return false };
+        read_until(&mut stream, "\r\n\r\n").await;
+        stream.write_all(HELLO.as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+        true
+    };
+    let client = Client::new(TIMEOUT, BodyLimit::Reject(100)).with_extra_ca(ca.as_bytes()).unwrap();
+    let (result, handshake_completed) = tokio::join!(client.send(get(&url)), server);
+    assert_eq!(handshake_completed, result.is_ok(), "{result:?}");
+    result.map(|response| assert_eq!(response.into_body(), "hello")).err().map(|error| error.to_string())
+}
+
 #[tokio::test]
-async fn https_requires_a_trusted_certificate_for_the_host() {
-    for (name, is_trusted, succeeds) in [("127.0.0.1", true, true), ("127.0.0.1", false, false), ("other", true, false)]
-    {
-        let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-        let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-        let config = ServerConfig::builder_with_provider(tls::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], key)
-            .unwrap();
-        let (listener, url) = listen("https").await;
-        let server = async {
-            let (stream, _) = listener.accept().await.unwrap();
-            let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return false };
-            read_until(&mut stream, "\r\n\r\n").await;
-            stream.write_all(HELLO.as_bytes()).await.unwrap();
-            stream.flush().await.unwrap();
-            true
+async fn https_requires_a_trusted_and_valid_certificate_for_the_host() {
+    for is_ca in [false, true] {
+        let self_signed = |name: &str, last_year: i32| {
+            let (mut params, key) =
+                (rcgen::CertificateParams::new([name.to_owned()]).unwrap(), rcgen::KeyPair::generate().unwrap());
+            params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+            if is_ca {
+                params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            }
+            (params.self_signed(&key).unwrap(), key)
         };
-        let unrelated = rcgen::generate_simple_self_signed(["unrelated".to_owned()]).unwrap();
-        let ca = if is_trusted { certified.cert.pem() } else { unrelated.cert.pem() };
-        let client = Client::new(TIMEOUT, BodyLimit::Reject(100)).with_extra_ca(ca.as_bytes()).unwrap();
-        let (result, handshake_completed) = tokio::join!(client.send(get(&url)), server);
-        assert_eq!(handshake_completed, succeeds, "{name}: {result:?}");
-        if succeeds {
-            assert_eq!(result.unwrap().into_body(), "hello");
-        } else {
-            let message = result.unwrap_err().to_string();
-            assert!(message.contains("invalid peer certificate"), "{message}");
+        let untrusted = if is_ca { "put exactly that certificate in the CA file" } else { "invalid peer certificate" };
+        for (name, last_year, is_trusted, expected) in [
+            ("127.0.0.1", 4000, true, None),
+            ("127.0.0.1", 4000, false, Some(untrusted)),
+            ("127.0.0.1", 2000, true, Some("expired")),
+            ("other", 4000, true, Some("not valid for name")),
+        ] {
+            let (certificate, key) = self_signed(name, last_year);
+            let ca = if is_trusted { certificate.pem() } else { self_signed(name, last_year).0.pem() };
+            let error = https_error(&certificate, &key, &ca).await;
+            assert_eq!(error.is_some(), expected.is_some(), "{is_ca} {name} {last_year} {is_trusted}: {error:?}");
+            if let Some((error, expected)) = error.zip(expected) {
+                assert!(error.contains(expected), "{error}");
+            }
         }
     }
 }

@@ -9,6 +9,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::Error;
+use crate::verifier::Verifier;
+
+const UNSUPPORTED_KEY: &str =
+    "the key is malformed or of an unsupported type; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits";
 
 /// The system's root certificates, and the first error from reading them. They are read once per process.
 static SYSTEM_ROOTS: LazyLock<(RootCertStore, Option<String>)> = LazyLock::new(|| {
@@ -33,7 +37,8 @@ pub struct TlsConfig(Arc<ClientConfig>);
 
 impl TlsConfig {
     /// Creates a configuration that trusts the system's root certificates and the certificates in `extra_ca_pem`, and
-    /// presents `identity` if the server requests a client certificate.
+    /// presents `identity` if the server requests a client certificate. `extra_ca_pem` may contain the server's own
+    /// self-signed certificate.
     ///
     /// # Errors
     /// Returns [`Error::InvalidCa`] or [`Error::InvalidIdentity`] if an argument is malformed, and [`Error::TlsConfig`]
@@ -41,10 +46,10 @@ impl TlsConfig {
     pub fn new(extra_ca_pem: Option<&[u8]>, identity: Option<ClientIdentity<'_>>) -> Result<Self, Error> {
         let (system_roots, system_error) = &*SYSTEM_ROOTS;
         let mut roots = system_roots.clone();
-        if let Some(pem) = extra_ca_pem {
-            for certificate in parse_certificates(pem).map_err(|error| Error::InvalidCa(error.into()))? {
-                roots.add(certificate).map_err(|error| Error::InvalidCa(error.into()))?;
-            }
+        let configured = extra_ca_pem.map_or(Ok(Vec::new()), parse_certificates);
+        let configured = configured.map_err(|error| Error::InvalidCa(error.into()))?;
+        for certificate in &configured {
+            roots.add(certificate.clone()).map_err(|error| Error::InvalidCa(error.into()))?;
         }
         // One unreadable file in the system's store must not disable the other certificates.
         if roots.is_empty()
@@ -52,16 +57,22 @@ impl TlsConfig {
         {
             return Err(Error::TlsConfig(error.clone().into()));
         }
-        let builder = ClientConfig::builder_with_provider(provider())
+        let provider = provider();
+        let verifier = Verifier { roots, configured, algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::TlsConfig(error.into()))?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let Some(identity) = identity else { return Ok(Self(Arc::new(builder.with_no_client_auth()))) };
         let chain =
             parse_certificates(identity.certificate_pem).map_err(|error| Error::InvalidIdentity(error.into()))?;
         // The parser's error may quote a line of the key, so it is not passed on.
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem)
             .map_err(|_| Error::InvalidIdentity("the PEM data contains no unencrypted private key".into()))?;
+        if provider.key_provider.load_private_key(key.clone_key()).is_err() {
+            return Err(Error::InvalidIdentity(UNSUPPORTED_KEY.into()));
+        }
         let config = builder.with_client_auth_cert(chain, key).map_err(|error| Error::InvalidIdentity(error.into()))?;
         Ok(Self(Arc::new(config)))
     }

@@ -134,6 +134,10 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
+/// The reason for refusing a private key that [`crypto_provider`] cannot load.
+pub(crate) const UNSUPPORTED_KEY: &str =
+    "the key is malformed or of an unsupported type; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits";
+
 /// Reads the PEM file that the setting `name` specifies. The PEM parser would skip a section after a byte-order mark.
 ///
 /// # Errors
@@ -161,6 +165,9 @@ impl Source {
             return Err(invalid_chain(&"the file contains no PEM certificate"));
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("tls_key", key_path, &error))?;
+        if crypto_provider().key_provider.load_private_key(key.clone_key()).is_err() {
+            return Err(invalid("tls_key", key_path, &UNSUPPORTED_KEY));
+        }
         let config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));

@@ -82,6 +82,9 @@ impl OwnIdentity {
         let subject = chain.first().ok_or_else(|| Error::invalid("the certificate chain is empty"))?.subject()?;
         let key = PrivateKeyDer::try_from(key.der().to_vec())
             .map_err(|reason| Error::invalid(format!("invalid private key: {reason}")))?;
+        if verify::PROVIDER.key_provider.load_private_key(key.clone_key()).is_err() {
+            return Err(Error::invalid(format!("invalid private key: {}", crate::https::UNSUPPORTED_KEY)));
+        }
         let encoded = chain.iter().map(|certificate| certificate.der().to_vec().into()).collect();
         let key = CertifiedKey::from_der(encoded, key, &verify::PROVIDER).map_err(|error| {
             Error::invalid(format!(
