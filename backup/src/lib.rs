@@ -11,6 +11,7 @@ mod backup_test;
 mod catalog;
 mod config;
 mod create;
+mod credentials;
 mod id;
 mod key;
 mod manifest;
@@ -27,7 +28,7 @@ pub use id::BackupId;
 pub use key::Key;
 pub use manifest::{Manifest, Section};
 use ozone_common::{Error, ErrorCode, Result};
-pub use retention::{expired, last_success_ms};
+pub use retention::{expired, expired_by_pin, last_success_ms};
 pub use target::Target;
 
 /// Returns the error for a backup that was damaged or modified.

@@ -4,20 +4,22 @@
 //! instance metadata service.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Uri;
 use http_body_util::BodyExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientOptions, RetryConfig};
-use ozone_common::peer::read_private;
 use ozone_common::{Error, Result};
 use ozone_http_client::{BodyLimit, Client};
 
 use crate::Config;
+use crate::credentials::CredentialsFile;
 use crate::target::FILE_BYTES_MAX;
 
 pub(crate) const SCHEME: &str = "s3://";
@@ -26,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// LIMIT: how often a failed request is repeated.
 const RETRIES_MAX: usize = 6;
 /// LIMIT: the maximum size of the credentials file and of the CA file, in bytes.
-const SETTINGS_FILE_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const SETTINGS_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Splits `s3://BUCKET/PREFIX` into the bucket and the prefix.
 pub(crate) fn split(location: &str) -> Result<(&str, object_store::path::Path)> {
@@ -52,20 +54,10 @@ pub(crate) fn required_settings(config: &Config) -> Result<&Path> {
     file.ok_or_else(|| Error::invalid("an s3:// target needs backup.s3_credentials_file"))
 }
 
-/// Returns the value of the only line `name = value` in a credentials file.
-fn credential<'a>(text: &'a str, name: &str) -> Result<&'a str> {
-    let pairs = text.lines().filter_map(|line| line.split_once('='));
-    let mut values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim());
-    match (values.next().map(|value| value.trim_matches(['"', '\''])), values.next()) {
-        (Some(value), None) if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(value),
-        _ => Err(Error::invalid(format!("backup.s3_credentials_file must have exactly one line `{name} = VALUE`"))),
-    }
-}
-
-/// Creates the client of a bucket. Blocks on disk I/O.
-pub(crate) fn connect(bucket: &str, config: &Config) -> Result<AmazonS3> {
-    let text = read_private(required_settings(config)?, SETTINGS_FILE_BYTES_MAX);
-    let text = text.map_err(|error| Error::invalid(format!("backup.s3_credentials_file: {error}")))?;
+/// Creates the client of a bucket. Also returns a warning if the credentials file has lines that are ignored. Blocks on
+/// disk I/O.
+pub(crate) fn connect(bucket: &str, config: &Config) -> Result<(AmazonS3, Option<String>)> {
+    let (credentials, warning) = CredentialsFile::open(required_settings(config)?)?;
     let mut client = Client::new(REQUEST_TIMEOUT, BodyLimit::Reject(FILE_BYTES_MAX));
     if let Some(path) = &config.s3_ca_file {
         let invalid = |reason: String| Error::invalid(format!("backup.s3_ca_file `{}`: {reason}", path.display()));
@@ -77,12 +69,14 @@ pub(crate) fn connect(bucket: &str, config: &Config) -> Result<AmazonS3> {
         .with_endpoint(config.s3_endpoint.as_str())
         .with_region(config.s3_region.as_str())
         .with_bucket_name(bucket)
-        .with_access_key_id(credential(&text, "aws_access_key_id")?)
-        .with_secret_access_key(credential(&text, "aws_secret_access_key")?)
+        .with_credentials(Arc::new(credentials))
+        // A bucket with Object Lock refuses a PUT without a checksum.
+        .with_checksum_algorithm(Checksum::SHA256)
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
         .with_http_connector(Transport(client))
         .build()
+        .map(|store| (store, warning))
         .map_err(|error| Error::invalid(format!("invalid settings for the S3 target: {error}")))
 }
 
@@ -101,7 +95,11 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+        let has_token = request.headers().contains_key("x-amz-security-token");
         match self.0.send(request).await {
+            Ok(response) if has_token && !response.status().is_success() => {
+                Ok(response.map(|body| without_details(body).into()))
+            }
             Ok(response) => Ok(response.map(Into::into)),
             // All requests of a backup are idempotent, so this kind makes `object_store` repeat them.
             Err(error @ (ozone_http_client::Error::Timeout(_) | ozone_http_client::Error::Transport(_))) => {
@@ -112,21 +110,24 @@ impl HttpService for Transport {
     }
 }
 
+/// Removes what follows the message of an S3 error. AWS repeats the session token there, and errors reach the log and
+/// the status port.
+fn without_details(mut body: Bytes) -> Bytes {
+    const END: &[u8] = b"</Message>";
+    if let Some(start) = body.windows(END.len()).position(|window| window == END) {
+        body.truncate(start + END.len());
+    }
+    body
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_must_occur_exactly_once() {
-        for (text, expected) in [
-            ("[default]\r\naws_access_key_id = a=b\r\n", Some("a=b")),
-            ("AWS_ACCESS_KEY_ID=\"a\"", Some("a")),
-            ("# aws_access_key_id = a", None),
-            ("aws_access_key_id =", None),
-            ("aws_access_key_id = a # mine", None),
-            ("[a]\naws_access_key_id = a\n[b]\naws_access_key_id = b", None),
-        ] {
-            assert_eq!(credential(text, "aws_access_key_id").ok(), expected, "{text}");
-        }
+    fn an_error_keeps_only_its_code_and_message() {
+        let start = "<Error><Code>ExpiredToken</Code><Message>expired</Message>";
+        assert_eq!(without_details(format!("{start}<Token-0>secret</Token-0></Error>").into()), start);
+        assert_eq!(without_details("Bad Gateway".into()), "Bad Gateway");
     }
 }

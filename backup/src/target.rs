@@ -10,7 +10,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use ozone_common::env::{Disk, RealDisk};
-use ozone_common::{Error, Result};
+use ozone_common::{Error, ErrorCode, Result};
 
 use crate::{BackupId, Config, blocking, corrupt, manifest, s3};
 
@@ -29,12 +29,18 @@ pub struct Target {
     /// The user and group that get the new files, if root writes to another user's directory. The schedule could
     /// otherwise not read them.
     owner: Option<(u32, u32)>,
+    /// A problem with the settings that does not prevent the target's use.
+    warning: Option<String>,
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.location)
     }
+}
+
+fn is_disk_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
 impl Target {
@@ -46,8 +52,9 @@ impl Target {
         let trimmed = location.trim_end_matches('/').to_owned();
         if location.starts_with(s3::SCHEME) {
             let (bucket, prefix) = s3::split(location)?;
-            let store = Arc::new(s3::connect(bucket, config)?);
-            return Ok(Self { store, prefix, location: trimmed, directory: None, owner: None });
+            let (store, warning) = s3::connect(bucket, config)?;
+            let store = Arc::new(store);
+            return Ok(Self { store, prefix, location: trimmed, directory: None, owner: None, warning });
         }
         if location.contains("://") {
             return Err(Error::invalid("a backup target must be a directory or s3://BUCKET/PREFIX"));
@@ -64,7 +71,13 @@ impl Target {
             location: trimmed,
             directory: Some(location.into()),
             owner: is_another_users.then(|| (metadata.uid(), metadata.gid())),
+            warning: None,
         })
+    }
+
+    /// Returns a problem with the settings that does not prevent the target's use.
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
     }
 
     /// Returns the directory of a backup.
@@ -82,12 +95,19 @@ impl Target {
     }
 
     fn error(&self, attempted: &str, name: &str, cause: impl fmt::Display) -> Error {
-        Error::invalid(format!("failed to {attempted} `{self}/{name}`: {cause}"))
+        // A misspelled credential may be the cause.
+        let warning = self.warning().map(|warning| format!("; {warning}")).unwrap_or_default();
+        Error::invalid(format!("failed to {attempted} `{self}/{name}`: {cause}{warning}"))
     }
 
     /// Atomically and durably writes a file.
     pub(crate) async fn put(&self, name: &str, data: Bytes) -> Result<()> {
-        self.store.put(&self.path(name), data.into()).await.map_err(|error| self.error("write", name, error))?;
+        self.store.put(&self.path(name), data.into()).await.map_err(|error| {
+            let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(&error), |cause| cause.source());
+            let is_full = causes.any(|cause| cause.downcast_ref().is_some_and(is_disk_full));
+            let error = self.error("write", name, &error);
+            if is_full { Error { code: ErrorCode::DiskFull, ..error } } else { error }
+        })?;
         if let (Some(directory), Some((user, group))) = (&self.directory, self.owner) {
             for path in [directory.join(name), directory.clone()] {
                 // A network file system may map root to another user, and then refuses this.

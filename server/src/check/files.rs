@@ -127,10 +127,15 @@ impl Check<'_> {
     /// An SCM starts although its backups cannot work.
     fn backups(&mut self) {
         let config = &self.settings.backup;
-        if config.is_scheduled()
-            && let Err(error) = Key::load(&config.key_file).and_then(|_| Target::open(&config.target, config))
-        {
-            self.findings.add(false, format!("scheduled backups will fail: {}", error.message));
+        if !config.is_scheduled() {
+            return;
+        }
+        let warning = match Key::load(&config.key_file).and_then(|_| Target::open(&config.target, config)) {
+            Ok(target) => target.warning().map(str::to_owned),
+            Err(error) => Some(format!("scheduled backups will fail: {}", error.message)),
+        };
+        if let Some(warning) = warning {
+            self.findings.add(false, warning);
         }
     }
 
