@@ -5,6 +5,7 @@
 //! segment is kept for a while, for reads that were planned before the rewrite. [`crate::volume::pressure`] decides
 //! which segments are worth compacting, and [`super::scheduled_compaction`] when the others are compacted anyway.
 
+use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::format::manifest::Corruption;
 use crate::format::record::{HEADER_BYTES, Header, Kind, PAGE, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::format::row::{BlockLayout, RecordLocation};
 use crate::replica::registry::Shared;
-use crate::replica_state::{Phase, Removal, Replica, Segment};
+use crate::replica_state::{FileSpace, Phase, Removal, Replica, Segment};
 use crate::segment::scan::{ExpectedSegment, scan};
 use crate::segment::write_end;
 use crate::volume::DiskVolume;
@@ -72,15 +73,18 @@ pub(crate) fn punch_holes(shared: &Shared, volume: &DiskVolume, moving: Option<C
     if holes.is_empty() {
         return Ok(false);
     }
-    let mut punched = 0;
+    let mut punched = BTreeMap::new();
     for hole in &holes {
         let Some(replica) = shared.get(hole.container).filter(|replica| replica.volume == volume.number) else {
             continue;
         };
         let Some(segment) = replica.totals.lock().segments.get(&hole.segment).copied() else { continue };
         let file = volume.files.get(&replica, hole.segment, segment.paged);
-        match file.and_then(|file| file.punch_hole(hole.start, hole.length)) {
-            Ok(()) => punched += hole.length / PAGE * PAGE,
+        match file.and_then(|file| file.punch_hole(hole.start, hole.length).map(|()| file)) {
+            Ok(file) => {
+                let (_, _, bytes) = punched.entry((hole.container, hole.segment)).or_insert((replica, file, 0));
+                *bytes += hole.length / PAGE * PAGE;
+            }
             // Some file systems cannot punch holes. The space is then freed when the segment is removed.
             Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {}
             Err(error) => return Err(volume.write_error("punch a hole in a segment", &error)),
@@ -90,8 +94,31 @@ pub(crate) fn punch_holes(shared: &Shared, volume: &DiskVolume, moving: Option<C
     edit.remove_holes(&holes);
     edit.commit()?;
     // Count the space only after the commit, because after an error all these holes are punched again.
-    volume.subtract_used(punched);
+    for ((_, number), (replica, file, bytes)) in punched {
+        account_holes(volume, &replica, number, &*file, bytes)?;
+    }
     Ok(holes.len() == HOLE_BATCH_MAX)
+}
+
+/// Accounts for `bytes` of whole pages that were punched in a segment.
+///
+/// An ended segment is measured instead, because after a restart or a move some of these pages were holes already. An
+/// active segment has seen neither, and cannot be measured while its writer appends.
+fn account_holes(
+    volume: &DiskVolume,
+    replica: &Replica,
+    number: u32,
+    file: &dyn DiskFile,
+    bytes: u64,
+) -> Result<(), Error> {
+    let is_active = replica.totals.lock().segments.get(&number).is_some_and(|segment| segment.active);
+    if is_active {
+        volume.update_segment(replica, number, |segment| segment.file.holes += bytes);
+    } else {
+        let space = FileSpace::measure(file).map_err(|error| volume.io_error("get the size of a segment", &error))?;
+        volume.update_segment(replica, number, |segment| segment.file = space);
+    }
+    Ok(())
 }
 
 /// Adds a replica's dead and sparse segments to `found`. If an active segment would be dead or sparse once ended, asks
@@ -196,7 +223,7 @@ fn remove_segment(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, 
     let path = replica.segment_path(number, segment.paged);
     let removed = volume.disk.remove_file(&path).and_then(|()| volume.disk.sync_dir(&replica.dir));
     removed.map_err(|error| volume.error(format_args!("failed to remove a segment: {error}")))?;
-    volume.subtract_used(segment.row.applied);
+    volume.account(replica);
     metrics::counter!("ozone_datanode_segments_removed_total").increment(1);
     Ok(())
 }
@@ -288,6 +315,7 @@ pub(crate) fn rewrite(
     let overhead = moved.1.saturating_sub(moved.0.iter().map(live).sum());
     replica.totals.lock().overhead.insert(target, overhead);
     switch_to_copies(volume, replica, number, target, moved.0, moved.1)?;
+    volume.account(replica);
     // ORDER: record this before writing the manifest, which can fail on a full disk. The removal writes the manifest
     // again.
     obsolete.push(ObsoleteSegment { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
@@ -350,7 +378,7 @@ fn copy_live_records(
     let end = builder.end;
     file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a rewritten segment: {error}")))?;
     let end = write_end(&*file, replica.id, target, end).map_err(failed)?;
-    volume.add_used(end);
+    volume.update_segment(replica, target, |segment| segment.file.length = end);
     Ok(Some((moved, end)))
 }
 

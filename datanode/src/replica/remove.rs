@@ -87,7 +87,7 @@ pub(crate) fn advance(shared: &Arc<Shared>, replica: &Arc<Replica>) {
                 shared.handle_disk_error(&volume, &error);
                 return cancel(shared, replica, error);
             }
-            shared.unregister(replica.id);
+            shared.unregister(replica);
             let outcome = if replica.state.lock().on_disk { remove(shared, &volume, replica) } else { Ok(()) };
             if outcome.is_ok() {
                 tracing::info!(container = %replica.id, "removed a replica");
@@ -152,10 +152,9 @@ pub(crate) fn purge(shared: &Shared, volume: &DiskVolume, replica: &Replica) -> 
     // ORDER: make the deletion of the rows durable before deleting the directory. Otherwise the next startup would
     // report the replica as lost.
     volume.flush_index(shared.clock.boot())?;
-    for (number, segment) in std::mem::take(&mut replica.totals.lock().segments) {
-        volume.files.evict(replica.id, number);
-        volume.subtract_used(segment.row.applied);
-    }
+    let segments = std::mem::take(&mut replica.totals.lock().segments);
+    segments.into_keys().for_each(|number| volume.files.evict(replica.id, number));
+    volume.account(replica);
     let removed = volume.disk.remove_dir_all(&volume.removed_dir(replica.id));
     removed.map_err(|error| volume.error(format_args!("failed to remove a replica: {error}")))
 }

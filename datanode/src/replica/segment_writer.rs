@@ -236,6 +236,7 @@ impl SegmentWriter {
             error
         })?;
         let (length, zeros) = (head.len() as u64, ZeroFill::default());
+        self.volume.update_segment(replica, number, |segment| segment.file.length = length);
         Ok(ActiveSegment { number, file: Some(file), length, synced: 0, zeros, last_used: self.tick })
     }
 
@@ -297,7 +298,12 @@ impl SegmentWriter {
             let synced = segment.map_or(batch.start, |segment| segment.synced);
             edit.set_coverage(&batch.replica, batch.number, synced.min(batch.end), batch.end);
         }
-        edit.commit()
+        edit.commit()?;
+        for SegmentBatch { replica, number, end, .. } in batches.values() {
+            // The file may already be longer, because of its zeros.
+            self.volume.update_segment(replica, *number, |segment| segment.file.length = segment.file.length.max(*end));
+        }
+        Ok(())
     }
 
     fn write(&mut self, batch: &mut SegmentBatch, entries: &mut [BatchEntry]) -> Result<(), Error> {
@@ -305,7 +311,6 @@ impl SegmentWriter {
         let appended_bytes = batch.end - batch.start;
         match written {
             Ok(()) => {
-                self.volume.add_used(appended_bytes);
                 if let Some(segment) = self.active.get_mut(&batch.replica.id) {
                     segment.length = batch.end;
                 }
@@ -320,6 +325,7 @@ impl SegmentWriter {
                         .volume
                         .error(format_args!("failed to truncate a segment on a full disk: {error}")));
                 }
+                self.volume.update_segment(&batch.replica, batch.number, |segment| segment.file.length = batch.start);
                 for (_, entry) in &batch.records {
                     if let Some(entry) = entries.get_mut(*entry) {
                         entry.outcome = Err(disk_full.clone());
@@ -341,8 +347,14 @@ impl SegmentWriter {
                     Err(error) if !is_full(&error) => {
                         return Err(self.volume.error(format_args!("failed to extend a segment: {error}")));
                     }
-                    // The zeros only speed up later syncs, so a full disk does without them.
-                    _ => {}
+                    Ok(false) => {}
+                    // The zeros only speed up later syncs, so a full disk does without the rest of them.
+                    Ok(true) | Err(_) => {
+                        let length = batch.file.len();
+                        let length =
+                            length.map_err(|error| self.volume.io_error("get the size of a segment", &error))?;
+                        self.volume.update_segment(&batch.replica, batch.number, |it| it.file.length = length);
+                    }
                 }
             }
             let started = self.shared.clock.boot();
@@ -448,14 +460,14 @@ impl SegmentWriter {
             file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))?;
             active.synced = active.length;
         }
-        let end = write_end(&*file, replica.id, active.number, active.length).map_err(write_error)?;
-        let number = active.number;
-        if let Some(segment) = replica.totals.lock().segments.get_mut(&number) {
-            segment.active = false;
-        }
+        let (number, length) = (active.number, active.length);
+        volume.update_segment(replica, number, |segment| segment.file.length = length);
+        let end = write_end(&*file, replica.id, number, length).map_err(write_error)?;
+        volume.update_segment(replica, number, |segment| (segment.active, segment.file.length) = (false, end));
         let mut edit = volume.index.edit();
         edit.set_coverage(replica, number, end, end);
         edit.commit()?;
+        volume.account(replica);
         self.active.remove(&replica.id);
         self.volume.files.evict(replica.id, number);
         // The segment's dead space can be reclaimed from now on.

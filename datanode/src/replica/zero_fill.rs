@@ -26,7 +26,7 @@ pub(super) struct ZeroFill {
 
 impl ZeroFill {
     /// Writes zeros after a batch that is about to be synced, if the next batches are likely to profit. The batch has
-    /// `batch_bytes` and ends at `length`. The segment is ended at `length_max`.
+    /// `batch_bytes` and ends at `length`. The segment is ended at `length_max`. Returns whether it wrote any.
     ///
     /// # Errors
     /// Fails if a write fails. The records are intact in that case, and some of the zeros may have been written.
@@ -36,10 +36,10 @@ impl ZeroFill {
         batch_bytes: u64,
         length: u64,
         length_max: u64,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         self.small_batches = if batch_bytes <= SMALL_BATCH_MAX { self.small_batches.saturating_add(1) } else { 0 };
         if self.small_batches < SMALL_BATCHES_MIN || length < self.end {
-            return Ok(());
+            return Ok(false);
         }
         // At most doubling the file keeps the zeros in proportion to the data.
         self.end = (length + length.min(FILL_BYTES_MAX)).min(length_max);
@@ -49,7 +49,7 @@ impl ZeroFill {
             file.write_all_at(&mut [IoSlice::new(&ZEROS[..count as usize])], position)?;
             position += count;
         }
-        Ok(())
+        Ok(self.end > length)
     }
 
     /// Removes the zeros after `length`. Returns whether there were any, in which case the file needs a sync.

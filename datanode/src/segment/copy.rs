@@ -14,7 +14,7 @@ use super::read::RecordReader;
 use super::verify::{Verifier, VerifyDepth, read_full};
 use crate::format::row::container_key_ranges;
 use crate::index::index_error;
-use crate::replica_state::Segment;
+use crate::replica_state::{FileSpace, Segment};
 
 /// Number of bytes copied per read.
 const COPY_BYTES: usize = 1 << 20;
@@ -52,8 +52,9 @@ pub(crate) fn copy_segments(
     let ended = segments.into_iter().filter(|(number, segment)| !segment.active && !copied.contains_key(number));
     for (number, segment) in ended {
         copy.replica.totals.lock().segments.insert(number, segment);
-        copy.volume.add_used(segment.row.applied);
-        copy_segment(original, copy, number, segment, pace)?;
+        copy.volume.account(copy.replica);
+        let file = copy_segment(original, copy, number, segment, pace)?;
+        copy.volume.update_segment(copy.replica, number, |segment| segment.file = file);
     }
     let synced = copy.volume.disk.sync_dir(&copy.replica.dir);
     synced.map_err(|error| {
@@ -61,13 +62,14 @@ pub(crate) fn copy_segments(
     })
 }
 
+/// Returns the size of the copy.
 fn copy_segment(
     original: &RecordReader<'_>,
     copy: &RecordReader<'_>,
     number: u32,
     segment: Segment,
     pace: &mut Pace<'_>,
-) -> Result<(), CopyError> {
+) -> Result<FileSpace, CopyError> {
     let write_error = |error: io::Error| CopyError::Copy(copy.volume.write_error("copy a segment", &error));
     let from = original.direct_file(number).map_err(CopyError::Original)?;
     let path = copy.replica.segment_path(number, segment.paged);
@@ -75,7 +77,7 @@ fn copy_segment(
     let direct = copy.volume.disk.open_direct(&path).map_err(write_error)?;
     let length = segment.row.applied;
     let mut bytes = PAYLOADS.take(COPY_BYTES);
-    let mut at = 0;
+    let (mut at, mut holes) = (0, 0);
     while at < length {
         let read =
             read_full(&*from, &mut bytes, at).map_err(|error| CopyError::Original(original.read_error(&error)))?;
@@ -86,22 +88,24 @@ fn copy_segment(
             return Err(CopyError::Original(Error::new(ErrorCode::Corrupt, text)));
         }
         let (pages, rest) = bytes[..count].split_at(count - count % DIRECT_ALIGN);
-        write_sparse(&*direct, pages, at).map_err(write_error)?;
-        write_sparse(&*file, rest, at + pages.len() as u64).map_err(write_error)?;
+        holes += write_sparse(&*direct, pages, at).map_err(write_error)?;
+        holes += write_sparse(&*file, rest, at + pages.len() as u64).map_err(write_error)?;
         at += count as u64;
         if pace(count as u64) {
             return Err(CopyError::Stopped);
         }
     }
     file.set_len(length).map_err(write_error)?;
-    file.sync_data()
-        .map_err(|error| CopyError::Copy(copy.volume.error(format_args!("failed to sync a copied segment: {error}"))))
+    file.sync_data().map_err(|error| {
+        CopyError::Copy(copy.volume.error(format_args!("failed to sync a copied segment: {error}")))
+    })?;
+    Ok(FileSpace { length, holes })
 }
 
-/// Writes `bytes` at position `at`, leaving holes in place of long runs of zeros.
-fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
+/// Writes `bytes` at position `at`, leaving holes in place of long runs of zeros. Returns their total size.
+fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<u64> {
     let is_hole = |chunk: &&[u8]| chunk.len() == HOLE_BYTES && chunk.iter().all(|byte| *byte == 0);
-    let mut from = 0;
+    let (mut from, mut holes) = (0, bytes.len());
     while from < bytes.len() {
         let chunks_from = |from: usize| bytes[from..].chunks(HOLE_BYTES);
         from += chunks_from(from).take_while(is_hole).map(<[u8]>::len).sum::<usize>();
@@ -110,8 +114,9 @@ fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
             file.write_all_at(&mut [io::IoSlice::new(&bytes[from..from + data_length])], at + from as u64)?;
         }
         from += data_length;
+        holes -= data_length;
     }
-    Ok(())
+    Ok(holes as u64)
 }
 
 /// Reads all blocks of the copy back from disk, and verifies their checksums.
@@ -157,5 +162,7 @@ pub(crate) fn copy_rows(original: &RecordReader<'_>, copy: &RecordReader<'_>) ->
             segment.row = current.row;
         }
     }
+    drop((from, to));
+    copy.volume.account(copy.replica);
     Ok(())
 }

@@ -124,7 +124,7 @@ mod tests {
             (true, true, 900, 0, [End; 3]),
         ] {
             let row = SegmentRow { applied: length * MIB, live: live * MIB, ..SegmentRow::default() };
-            let segment = Segment { paged, active, row };
+            let segment = Segment { paged, active, row, file: Default::default() };
             let actions = [Pressure::None, Pressure::Low, Pressure::Full].map(|pressure| pressure.action(&segment, 0));
             assert_eq!(actions, expected, "{segment:?}");
         }
