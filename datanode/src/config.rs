@@ -33,7 +33,8 @@ pub struct Config {
     /// Directory for the datanode's own state, such as its identity and the SCM's latest term.
     pub data: PathBuf,
     /// Directories of the disk volumes, one per disk. If empty, the subdirectory `volume` of `data` is used. If the
-    /// kernel does not report the media type, give it as a prefix: `[SSD]/data1` or `[HDD]/data2`.
+    /// kernel does not report the media type, give it as a prefix: `[SSD]/data1` or `[HDD]/data2`. A disk volume that
+    /// is no longer listed stays in use until `ozone admin datanode disk remove`.
     #[serde(deserialize_with = "deserialize_volumes")]
     pub volumes: Vec<VolumeFolder>,
     /// Addresses of the SCMs.
@@ -60,7 +61,8 @@ pub struct Config {
     /// Maximum bandwidth for container replication, in bytes per second. Applies separately to inbound and outbound
     /// traffic. Unless it is set, it is 40MiB for each HDD and 200MiB for each SSD, but from 100MiB to 800MiB in total.
     pub copy_bandwidth: Option<ByteSize>,
-    /// A disk volume is marked as failed if a read or write takes this long.
+    /// A disk volume is marked as failed if a read or write takes this long. It returns by itself if that access
+    /// ends without an error.
     pub disk_timeout: TimeSpan,
     /// Read bandwidth per disk volume, in bytes per second, for the background scan that detects corruption. 0 disables
     /// the scan. Unless it is set, it is as high as `scan_interval` requires: from 10MiB to 100MiB on an HDD, or to
@@ -171,7 +173,12 @@ impl Config {
 
     /// Returns the directories of the disk volumes, or the default directory if none is configured.
     pub(crate) fn volume_folders(&self) -> Vec<VolumeFolder> {
-        if self.volumes.is_empty() { vec![self.data.join("volume").into()] } else { self.volumes.clone() }
+        if self.volumes.is_empty() { vec![self.default_volume().into()] } else { self.volumes.clone() }
+    }
+
+    /// Returns the directory that is used if no disk volume is configured.
+    pub(crate) fn default_volume(&self) -> PathBuf {
+        self.data.join("volume")
     }
 }
 

@@ -20,3 +20,14 @@ pub(crate) fn is_too_many_open_files(error: &io::Error) -> bool {
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
+
+/// Returns whether the error may come from a faulty disk or file system, and not from a limit, a missing file or an
+/// unsupported request.
+pub(crate) fn is_device_fault(error: &io::Error) -> bool {
+    use io::ErrorKind::{AlreadyExists, NotADirectory, NotFound, PermissionDenied, UnexpectedEof, Unsupported};
+    let is_refusal = matches!(
+        error.kind(),
+        NotFound | NotADirectory | AlreadyExists | PermissionDenied | UnexpectedEof | Unsupported
+    );
+    !is_refusal && !is_full(error) && !is_too_many_open_files(error)
+}

@@ -51,7 +51,7 @@ impl Identity {
             let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| fail(&e))? } else { Vec::new() };
             // Disk volumes may already be mounted inside the directory. Their own identity is checked later.
             let is_ours = |name: &String| {
-                ["lost+found", "DATANODE.tmp"].contains(&name.as_str())
+                ["lost+found", "DATANODE.tmp", ozone_common::spare::FILE].contains(&name.as_str())
                     || folders.iter().any(|dir| dir.starts_with(data.join(name)))
             };
             if let Some(name) = names.iter().find(|name| !is_ours(name)) {
@@ -103,6 +103,11 @@ impl Identity {
         self.volumes.iter().any(|volume| Path::new(volume) == path)
     }
 
+    /// Returns the directories that have ever been disk volumes of this datanode.
+    pub fn volumes(&self) -> impl Iterator<Item = PathBuf> {
+        self.volumes.iter().map(PathBuf::from)
+    }
+
     /// Adds the disk volumes that are now in use to the identity file.
     ///
     /// # Errors
@@ -111,7 +116,8 @@ impl Identity {
         let before = self.volumes.len();
         self.volumes.extend(folders.map(|dir| dir.to_string_lossy().into_owned()));
         if self.volumes.len() > before {
-            env.disk.write_atomic(&data.join(FILE), self.encode().as_bytes()).map_err(|e| directory_error(data, &e))?;
+            state_file::write(&*env.disk, &data.join(FILE), self.encode().as_bytes())
+                .map_err(|e| directory_error(data, &e))?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use ozone_common::config::{ByteSize, Updates};
@@ -26,6 +27,8 @@ use crate::service::access::Authorizer;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store};
 use crate::throttle::{BandwidthLimiter, Direction};
+use crate::volume::IoTracker;
+use crate::volume::identity::is_volume;
 
 /// A running datanode.
 pub struct Handle {
@@ -93,10 +96,11 @@ async fn start_services(
     let listeners = Listeners::bind(&config.data_bind, &config.http_bind, config.security_enabled).await?;
     let (data_address, http_address) = listeners.addresses()?;
     let host = ozone_rpc::address::advertised_host(&config.host, data_address, &config.scm_addresses).await?;
+    let state_io = Arc::new(IoTracker::new(env.clock.clone()));
     let opening = {
-        let (config, env) = (config.clone(), env.clone());
+        let (config, env, state_io) = (config.clone(), env.clone(), state_io.clone());
         tokio::task::spawn_blocking(move || {
-            open_storage(&config, credentials.cluster, &env).map(|opened| (opened, credentials))
+            open_storage(&config, credentials.cluster, &env, &state_io).map(|opened| (opened, credentials))
         })
     };
     let ((datanode, disks, term, marks), credentials) =
@@ -143,23 +147,29 @@ async fn start_services(
     tasks.spawn(hub.run(shutdown.clone()));
     let targets = Targets { seeds: config.scm_addresses, members: credentials.membership().scm.clone() };
     tasks.spawn(targets.run(reporter.clone(), tasks.clone(), shutdown.clone()));
-    let (ready, warnings) = (readiness_check(reporter, store.clone()), warnings(store.clone()));
+    let (ready, warnings) = (readiness_check(reporter, store.clone()), warnings(store.clone(), state_io));
     let status = status_http::serve_with_warnings(listeners.status, ready, warnings, shutdown.clone());
     track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %credentials.cluster, "datanode started");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
 }
 
-/// Loads the datanode's persistent state and opens the store. Blocks on disk I/O.
+/// Loads the datanode's persistent state and opens the store. Blocks on disk I/O. `state_io` tracks the
+/// writes of the term and the marks.
 fn open_storage(
     config: &Config,
     cluster: ozone_common::id::ClusterId,
     env: &Env,
+    state_io: &Arc<IoTracker>,
 ) -> Result<(DatanodeId, Disks, TermGuard, MarkFile)> {
-    let paths: Vec<_> = config.volume_folders().into_iter().map(|dir| dir.path).collect();
+    let mut paths: Vec<_> = config.volume_folders().into_iter().map(|dir| dir.path).collect();
+    // The default volume stays in use when the settings list others.
+    paths.extend(Some(config.default_volume()).filter(|path| !paths.contains(path) && is_volume(&*env.disk, path)));
     let identity = Identity::load_or_create(env, &config.data, &paths, cluster)?;
-    let term = TermGuard::load(env, &config.data)?;
-    let marks = MarkFile::load(env, &config.data)?;
+    ozone_common::spare::keep(&*env.disk, &config.data);
+    let state_env = Env { disk: state_io.wrap(env.disk.clone()), ..env.clone() };
+    let term = TermGuard::load(&state_env, &config.data)?;
+    let marks = MarkFile::load(&state_env, &config.data)?;
     let owner = Owner { cluster, datanode: identity.datanode };
     // Make the queue large enough that a writer with flow-control credit always finds space, alongside small blocks and
     // replication traffic.
@@ -203,10 +213,13 @@ fn readiness_check(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::R
     })
 }
 
-/// Returns the check that names each failed disk volume.
-fn warnings(store: Arc<Store>) -> status_http::ReadinessCheck {
+/// Returns the check that names each failed disk volume, and a data directory that hangs.
+fn warnings(store: Arc<Store>, state_io: Arc<IoTracker>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|reason| (volume.path, reason)));
-        failed.map(|(path, reason)| format!("disk volume `{}` has failed: {reason}", path.display())).collect()
+        let failed = failed.map(|(path, reason)| format!("disk volume `{}` has failed: {reason}", path.display()));
+        let hang = Some(state_io.longest_in_progress()).filter(|time| *time >= store.shared().options.disk_timeout);
+        let describe = |time: Duration| format!("a write to `datanode.data` has been hanging for {} s", time.as_secs());
+        failed.chain(hang.map(describe)).collect()
     })
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ozone_common::env::Env;
@@ -21,6 +22,7 @@ use crate::background::balancer::Balancer;
 use crate::background::maintenance::MaintenanceWorker;
 use crate::background::scanner::Scanner;
 use crate::background::watchdog;
+use crate::disk_error::is_transient;
 use crate::format::row::TABLES;
 use crate::recovery::open_replicas;
 use crate::replica::adopt::adopt;
@@ -72,15 +74,48 @@ impl Store {
     /// If the volume has replicas, they are registered while the guard that `pause_replication` returns is held.
     ///
     /// # Errors
-    /// Fails if the volume cannot be opened, or if a replica cannot be registered. In the second case, the caller must
-    /// retire the volume.
+    /// Fails if the volume cannot be opened, or if a replica cannot be registered. A new slot then reports the failure,
+    /// in place of all earlier slots of the directory.
     pub(crate) fn attach<G>(&self, config: &VolumeConfig, pause_replication: impl FnOnce() -> G) -> Result<(), Error> {
         let shared = self.shared();
         let number = shared.slots.read().len();
         let pending = start_open(number, config, &shared.options, &self.opener, Claims::default())?;
-        let opened = pending.wait(shared.options.disk_timeout);
-        let (volume, found) = opened.map_err(|(OpenError::Foreign(error) | OpenError::Failed(error))| error)?;
+        let (opened, accesses, thread) = pending.wait(shared.options.disk_timeout);
+        let outcome = match opened {
+            Ok((volume, found)) => self.register(volume, &found, pause_replication),
+            Err(OpenError::Foreign(error) | OpenError::Failed(error)) => {
+                shared.track_failed_open(config.path.clone(), thread);
+                Err(error)
+            }
+        };
+        let Err(error) = &outcome else { return outcome };
+        if is_transient(error) {
+            accesses.interrupt();
+        }
+        let earlier: Vec<_> = shared.numbered_usage().into_iter().filter(|(_, it)| it.path == config.path).collect();
+        // ORDER: retire the others after adding this slot, so that the directory is never without one.
+        shared.slots.write().push(VolumeSlot::unopened(config.path.clone(), error.message.clone(), accesses));
+        for (number, _) in earlier {
+            if let Ok(volume) = shared.volume(number) {
+                shared.handle_disk_error(&volume, &volume.error(&error.message));
+            }
+            shared.retire_volume(number, &config.path);
+        }
+        outcome
+    }
+
+    /// Puts an opened volume and its replicas into use.
+    fn register<G>(
+        &self,
+        volume: DiskVolume,
+        found: &[Arc<Replica>],
+        pause_replication: impl FnOnce() -> G,
+    ) -> Result<(), Error> {
+        let shared = self.shared();
         let _paused = (!found.is_empty()).then(pause_replication);
+        if shared.sleep_or_stop(Duration::ZERO) {
+            return Err(Error::new(ErrorCode::ShuttingDown, "the datanode is stopping"));
+        }
         let volume = Arc::new(volume);
         shared.slots.write().push(VolumeSlot::InUse(volume.clone()));
         shared.changes.record_volume_change(std::iter::empty());
@@ -117,7 +152,9 @@ fn start_open(
     let VolumeOpener { owner, env, open_index } = opener.clone();
     PendingOpen::spawn(env, move |env, accesses| {
         // A volume that is open under two paths would have its replicas discarded as duplicates of themselves.
-        let id = identity::load_or_create(env, &config.path, &owner, &config.admission)?;
+        let id = identity::load_or_create(env, &config.path, &owner, &config.admission);
+        // The right disk may still be mounted.
+        let id = id.inspect_err(|_| accesses.interrupt())?;
         if let Some(other) = claims.lock().insert(id, config.path.clone()) {
             return Err(OpenError::Foreign(Error::invalid(format!(
                 "`{}` and `{}` are the same disk volume; correct the mounts, or list only one in `datanode.volumes`",
@@ -126,7 +163,11 @@ fn start_open(
             ))));
         }
         let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
-        retry_with_reserve(&config, env, || open_and_recover(env, open))
+        let opened = retry_with_reserve(&config, env, || open_and_recover(env, open));
+        opened.inspect_err(|(OpenError::Foreign(error) | OpenError::Failed(error))| match is_transient(error) {
+            true => accesses.interrupt(),
+            false => accesses.record_error(&error.message),
+        })
     })
 }
 
@@ -137,12 +178,12 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
     // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
     // back.
     let mut duplicates = Vec::new();
-    let claims = Claims::default();
+    let (claims, mut failed_opens) = (Claims::default(), Vec::new());
     let pending =
         configs.iter().enumerate().map(|(number, config)| start_open(number, config, &options, opener, claims.clone()));
     let pending = pending.collect::<Result<Vec<_>, _>>()?;
     let opened: Vec<_> = pending.into_iter().map(|task| task.wait(options.disk_timeout)).collect();
-    for (config, opened) in configs.iter().zip(opened) {
+    for (config, (opened, accesses, thread)) in configs.iter().zip(opened) {
         match opened {
             Ok((volume, found)) => {
                 for replica in found {
@@ -163,7 +204,8 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
                     %error,
                     "failed to open a disk volume; starting without it"
                 );
-                slots.push(VolumeSlot::unopened(config.path.clone(), error.message));
+                slots.push(VolumeSlot::unopened(config.path.clone(), error.message, accesses));
+                failed_opens.push((config.path.clone(), thread));
             }
         }
     }
@@ -178,6 +220,7 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
         return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {reason}; {advice}")));
     }
     let shared = Arc::new(Shared::new(opener.owner.datanode, opener.env.clock.clone(), options, slots, replicas));
+    failed_opens.into_iter().for_each(|(path, thread)| shared.track_failed_open(path, thread));
     // LIMIT: a disk that starts to hang at this point blocks startup.
     for duplicate in duplicates {
         relocate::resolve_duplicate(&shared, &duplicate);
@@ -191,6 +234,7 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
 struct PendingOpen {
     accesses: Arc<IoTracker>,
     result: mpsc::Receiver<OpenResult>,
+    thread: JoinHandle<()>,
 }
 
 impl PendingOpen {
@@ -203,13 +247,19 @@ impl PendingOpen {
         let thread = std::thread::Builder::new()
             .name("open-volume".into())
             .spawn(move || drop(sender.send(open(&env, &tracked))));
-        thread.map_err(|error| Error::internal(format!("failed to start a thread to open a disk volume: {error}")))?;
-        Ok(Self { accesses, result })
+        let thread = thread
+            .map_err(|error| Error::internal(format!("failed to start a thread to open a disk volume: {error}")))?;
+        Ok(Self { accesses, result, thread })
+    }
+
+    /// Returns the result, the record of the disk accesses, and the thread, which still runs after a timeout.
+    fn wait(self, timeout: Duration) -> (OpenResult, Arc<IoTracker>, JoinHandle<()>) {
+        (self.receive(timeout), self.accesses, self.thread)
     }
 
     /// Waits for the result for as long as the open makes progress. Fails if no new disk access starts within
     /// `timeout`. This also detects a hang inside the index, whose accesses are not recorded.
-    fn wait(self, timeout: Duration) -> OpenResult {
+    fn receive(&self, timeout: Duration) -> OpenResult {
         let failed = |text: String| Err(OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text)));
         // A timeout must be seen twice in a row, because the whole process may have been suspended.
         let mut was_overdue = false;
@@ -221,6 +271,7 @@ impl PendingOpen {
             }
             let stalled = self.accesses.since_last_start();
             if was_overdue && stalled >= timeout {
+                self.accesses.interrupt();
                 return failed(format!("timeout: opening the volume made no progress for {} s", stalled.as_secs()));
             }
             was_overdue = stalled >= timeout;

@@ -81,7 +81,7 @@ enum Fault {
     FillDisk,
     /// Makes one disk read-only or unreadable until the datanode restarts.
     FailDisk,
-    /// Blocks writes to one disk until the datanode marks it as failed. The disk works again after a restart.
+    /// Blocks writes to one disk until the datanode marks it as failed. The disk then returns by itself.
     HangDisk,
 }
 
@@ -381,8 +381,7 @@ fn inject(fault: Fault, cluster: &mut Cluster, role: &str, disks: &[Disk], link:
                 has_failed_volume(cluster, role).then_some(())
             });
             unfreeze();
-            let restart = cluster.kill_role(role);
-            cluster.spawn_role(role, restart);
+            wait_until(REPAIR_TIMEOUT, "the disk returns", || (!has_failed_volume(cluster, role)).then_some(()));
         }
         Fault::FailDisk => {
             let disk = &disks[rng.below(2) as usize];

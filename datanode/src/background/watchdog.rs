@@ -2,6 +2,7 @@
 //! or forever. It also closes the files of failed volumes.
 //!
 //! Each volume has its own threads, so the other volumes keep working. Requests queued for the hung volume are refused.
+//! `disks::reopen` brings the volume back if the access ends without an error.
 //!
 //! LIMIT: a seal that reads an index row from a hung disk blocks a thread that also serves other volumes. A replica
 //! that is moving from or to a hung disk blocks all moves between the datanode's disks.
@@ -52,6 +53,7 @@ pub(crate) fn check_volumes(shared: &Shared, last_check: Duration) -> Duration {
     for volume in shared.volumes().filter(|volume| volume.failure().is_none()).filter(is_hung) {
         let seconds = volume.io_tracker.longest_in_progress().as_secs();
         let error = volume.error(format_args!("timeout: a disk access has been hanging for {seconds} s"));
+        volume.io_tracker.interrupt();
         shared.handle_disk_error(&volume, &error);
         volume.read_permits.close();
         [&volume.small_queue, &volume.bulk_queue].into_iter().for_each(|queue| queue.reject_all(&error));

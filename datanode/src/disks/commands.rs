@@ -10,11 +10,10 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{DiskAction, ManageDisk};
 use parking_lot::MutexGuard;
 
-use super::list::{DiskList, Intent};
-use super::{Disks, location};
+use super::list::{DiskList, Intent, is_listed};
+use super::{Disks, location, log_unlisted};
 use crate::config::{Config, VOLUMES_MAX};
 use crate::identity::Identity;
-use crate::replica::volumes::VolumeSlot;
 use crate::store::{Admission, VolumeConfig};
 use crate::volume::identity::{self, Contents};
 use crate::volume::{DiskVolume, VolumeFolder};
@@ -67,7 +66,7 @@ impl Disks {
     /// Starts to use the directories that reloaded settings add to `datanode.volumes`. Logs each failure.
     pub fn reload(&self, config: &Config) {
         let configured = config.volume_folders();
-        self.configured.lock().clone_from(&configured);
+        let previous = std::mem::replace(&mut *self.configured.lock(), configured.clone());
         let wanted = self.list.lock().folders(&configured);
         let current: Vec<PathBuf> = self.store.usage().into_iter().map(|volume| volume.path).collect();
         for folder in wanted.iter().filter(|folder| !current.contains(&folder.path)) {
@@ -78,13 +77,26 @@ impl Disks {
                 tracing::error!(volume = %folder.path.display(), %error, "failed to add a disk volume of the settings");
             }
         }
-        for path in current.iter().filter(|path| wanted.iter().all(|folder| folder.path != **path)) {
-            tracing::warn!(
-                volume = %path.display(),
-                "`datanode.volumes` no longer lists a disk volume, so the next start drops its replicas; \
-                 drain it first with `ozone admin datanode disk remove`"
-            );
+        let is_dropped = |path: &&PathBuf| is_listed(&previous, path) && !is_listed(&configured, path);
+        current.iter().filter(is_dropped).for_each(|path| log_unlisted(path));
+    }
+
+    /// Opens the volume `id` in place of the interrupted volume `number`, which must be closed. Unlike `disk enable`,
+    /// this changes nothing that an admin has decided. Does nothing while a command runs, or if `id` is another volume.
+    ///
+    /// # Errors
+    /// Fails if a state file cannot be written, or if the volume cannot be opened.
+    pub(super) fn reopen(&self, number: usize, path: &Path, id: DiskVolumeId) -> Result<()> {
+        let Some(identity) = self.identity.try_lock() else { return Ok(()) };
+        let list = self.list.lock().clone();
+        if !self.is_interrupted(number) || !list.expects(path, id) {
+            return Ok(());
         }
+        if list.path_of(id).is_none() {
+            self.update_list(|list| list.place(path, id).mount_point = location::mount_point(path))?;
+        }
+        let folder = path.to_path_buf().into();
+        Change { disks: self, identity, folder, force: false, dry_run: false }.open(id, Some(number))
     }
 
     fn begin(&self, mut folder: VolumeFolder, force: bool, dry_run: bool) -> Result<Change<'_>> {
@@ -304,7 +316,7 @@ impl Change<'_> {
         if let Err(error) = identity::set_drained(&*self.disks.env.disk, self.path(), false) {
             return self.refuse(format_args!("cannot be written by the datanode's user: {error}"));
         }
-        let is_configured = self.disks.configured.lock().iter().any(|folder| folder.path == self.folder.path);
+        let is_configured = is_listed(&self.disks.configured.lock(), self.path());
         self.disks.update_list(|list: &mut DiskList| {
             let entry = list.place(self.path(), id);
             (entry.intent, entry.media) = (Intent::Use, self.folder.media.or(entry.media));
@@ -320,25 +332,19 @@ impl Change<'_> {
         let configured = disks.configured.lock().clone();
         let folders = disks.list.lock().folders(&configured);
         let media = folders.into_iter().find(|folder| folder.path == path).and_then(|folder| folder.media);
-        let not_new = Some(format!("disk volume `{}` was unmounted during the command", path.display()));
+        let not_new = Some(format!("disk volume `{}` was unmounted while it was being opened", path.display()));
         let admission = Admission { not_new, known: Some(vec![id]), retired: Vec::new() };
         let config = VolumeConfig { path: path.clone(), media, reserved_bytes: disks.reserved_bytes, admission };
-        let opened = disks.store.attach(&config, || disks.replication_lock.blocking_write());
-        match &opened {
-            Ok(()) => tracing::info!(volume = %path.display(), %id, "started to use a disk volume"),
-            Err(error) => {
-                // One new slot reports the failure, in place of the old slot and of a volume that opened only in part.
-                let shared = disks.store.shared();
-                let earlier: Vec<_> = shared.numbered_usage().into_iter().filter(|(_, it)| it.path == path).collect();
-                shared.slots.write().push(VolumeSlot::unopened(path.clone(), error.message.clone()));
-                for (number, _) in earlier {
-                    if let Ok(volume) = shared.volume(number) {
-                        shared.handle_disk_error(&volume, &volume.error(&error.message));
-                    }
-                    shared.retire_volume(number, &path);
-                }
-            }
+        if let Some(number) = old {
+            // A move that hung may have registered a replica of the old volume since it failed.
+            disks.store.shared().handle_volume_failure(number);
         }
-        opened.and(disks.retire(old, &path))
+        let opened = disks.store.attach(&config, || disks.replication_lock.blocking_write());
+        opened.inspect_err(|_| disks.store.set_complete_since(None))?;
+        tracing::info!(volume = %path.display(), %id, "started to use a disk volume");
+        if let Status::Working(volume) = disks.status(&path) {
+            volume.set_draining(disks.list.lock().entries.get(&path).is_some_and(|it| it.intent == Intent::Drain));
+        }
+        disks.retire(old, &path)
     }
 }

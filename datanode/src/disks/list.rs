@@ -43,7 +43,7 @@ impl Intent {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Entry {
     pub intent: Intent,
-    /// Whether a command added the directory, so that it is used even if the settings do not list it.
+    /// Whether a command added the directory, and not the settings.
     pub is_added: bool,
     /// The media type that the command gave.
     pub media: Option<Media>,
@@ -59,6 +59,11 @@ pub(super) struct DiskList {
     pub entries: BTreeMap<PathBuf, Entry>,
     /// The volumes that were replaced or removed. Invariant: no entry has one of these IDs.
     pub retired: BTreeSet<DiskVolumeId>,
+}
+
+/// Returns whether `path` is one of the `configured` directories.
+pub(super) fn is_listed(configured: &[VolumeFolder], path: &Path) -> bool {
+    configured.iter().any(|folder| folder.path == path)
 }
 
 impl DiskList {
@@ -88,20 +93,64 @@ impl DiskList {
     /// Fails if the file cannot be written.
     pub fn save(&self, disk: &dyn Disk, data: &Path) -> Result<()> {
         let path = data.join(FILE);
-        let written = disk.write_atomic(&path, self.encode().as_bytes());
+        let written = state_file::write(disk, &path, self.encode().as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", path.display())))
     }
 
-    /// Returns the directories to use: the `configured` ones, then the added ones, without the removed ones.
+    /// Returns the directories to use: the `configured` ones without the removed ones, then all others to which a
+    /// volume belongs. Only a command ends the use of a volume, because it may have the last replica of a container.
     pub fn folders(&self, configured: &[VolumeFolder]) -> Vec<VolumeFolder> {
-        let is_configured = |path: &PathBuf| configured.iter().any(|folder| folder.path == *path);
-        let added = self.entries.iter().filter(|(path, entry)| entry.is_added && !is_configured(path));
-        let added = added.map(|(path, _)| VolumeFolder::from(path.clone()));
+        let unlisted = self.unlisted(configured).map(|(path, _)| VolumeFolder::from(path.clone()));
         let apply = |folder: VolumeFolder| match self.entries.get(&folder.path) {
             Some(entry) if entry.intent == Intent::Ignore => None,
             entry => Some(VolumeFolder { media: entry.and_then(|entry| entry.media).or(folder.media), ..folder }),
         };
-        configured.iter().cloned().chain(added).filter_map(apply).collect()
+        configured.iter().cloned().chain(unlisted).filter_map(apply).collect()
+    }
+
+    /// Returns the directories to which a volume belongs although they are not `configured`.
+    pub fn unlisted(&self, configured: &[VolumeFolder]) -> impl Iterator<Item = (&PathBuf, &Entry)> {
+        self.entries.iter().filter(move |(path, entry)| entry.id.is_some() && !is_listed(configured, path))
+    }
+
+    /// Returns whether the volume `id` may be used at `path` without a command: it belongs there, or neither the volume
+    /// nor the directory has a record.
+    pub fn expects(&self, path: &Path, id: DiskVolumeId) -> bool {
+        match self.entries.get(path).and_then(|entry| entry.id) {
+            Some(expected) => expected == id,
+            None => self.is_vacant(path) && self.path_of(id).is_none() && !self.retired.contains(&id),
+        }
+    }
+
+    /// Returns whether no volume belongs to a directory that was not removed.
+    fn is_vacant(&self, path: &Path) -> bool {
+        self.entries.get(path).is_none_or(|entry| entry.id.is_none() && entry.intent != Intent::Ignore)
+    }
+
+    /// Corrects the records of the volumes that are not `configured`. `find` returns the volume in a directory.
+    ///
+    /// Adds the volumes that are in the directories `unrecorded`. If a volume's directory was moved, the record follows
+    /// it, so that the old path is neither used nor reported as missing.
+    ///
+    /// LIMIT: a disk that hangs in `find` blocks startup. Directories that have a volume are therefore not examined.
+    pub fn locate_unlisted(
+        &mut self,
+        configured: &[VolumeFolder],
+        unrecorded: impl Iterator<Item = PathBuf>,
+        find: impl Fn(&Path) -> Option<DiskVolumeId>,
+    ) {
+        let unrecorded = unrecorded.filter(|path| !is_listed(configured, path));
+        // ORDER: the configured directories come last, so that they win if a volume is visible under two paths.
+        for path in unrecorded.chain(configured.iter().map(|folder| folder.path.clone())) {
+            let is_configured = is_listed(configured, &path);
+            if !self.is_vacant(&path) || is_configured && self.unlisted(configured).next().is_none() {
+                continue;
+            }
+            let Some(id) = find(&path).filter(|id| !self.retired.contains(id)) else { continue };
+            if self.path_of(id).map_or(!is_configured, |previous| !is_listed(configured, previous)) {
+                self.place(&path, id);
+            }
+        }
     }
 
     /// Returns the directory to which a volume belongs.
@@ -194,13 +243,51 @@ mod tests {
     fn commands_override_the_settings() {
         let folder = |text: &str| VolumeFolder::try_from(text.to_owned()).unwrap();
         let mut list = DiskList::default();
-        list.place(Path::new("/unlisted"), id(1));
         let added = list.place(Path::new("/added"), id(2));
         (added.is_added, added.media) = (true, Some(Media::Ssd));
         list.remove(Path::new("/removed"));
         let expected = ["[HDD]/new", "[SSD]/added"].map(folder);
         assert_eq!(list.folders(&["/removed", "[HDD]/new"].map(folder)), expected);
         assert_eq!(list.folders(&["[HDD]/new", "/added"].map(folder)), expected);
+    }
+
+    #[test]
+    fn unlisted_volumes_stay_in_use_and_follow_their_directories() {
+        type Volumes<'a> = &'a [(&'a str, u8)];
+        // Columns: the records, the volumes on the disks, and the directories to use if the settings list only `/new`.
+        let cases: [(Volumes, Volumes, &[&str]); 8] = [
+            (&[("/old", 1)], &[("/old", 1)], &["/new", "/old"]),
+            (&[("/old", 1)], &[], &["/new", "/old"]),
+            (&[("/old", 1)], &[("/new", 1)], &["/new"]),
+            (&[("/old", 1)], &[("/old", 1), ("/new", 1)], &["/new"]),
+            (&[("/old", 1)], &[("/default", 1)], &["/new", "/default"]),
+            (&[], &[("/default", 1), ("/new", 2)], &["/new", "/default"]),
+            (&[], &[("/default", 1), ("/new", 1)], &["/new"]),
+            (&[], &[("/default", 9)], &["/new"]),
+        ];
+        let configured = [VolumeFolder::from(PathBuf::from("/new"))];
+        for (records, disks, expected) in cases {
+            let mut list = DiskList { retired: [id(9)].into(), ..DiskList::default() };
+            for (path, n) in records {
+                list.place(Path::new(path), id(*n));
+            }
+            let find = |path: &Path| disks.iter().find(|(at, _)| Path::new(at) == path).map(|(_, n)| id(*n));
+            list.locate_unlisted(&configured, std::iter::once("/default".into()), find);
+            let used: Vec<String> = list.folders(&configured).iter().map(ToString::to_string).collect();
+            assert_eq!(used, expected, "{records:?}, {disks:?}");
+        }
+    }
+
+    #[test]
+    fn expects_only_the_volume_that_belongs_to_a_directory() {
+        let mut list = DiskList::default();
+        list.place(Path::new("/a"), id(1));
+        list.place(Path::new("/removed"), id(2));
+        list.remove(Path::new("/removed"));
+        for (path, expected) in [("/a", Some(1)), ("/removed", None), ("/unrecorded", Some(3))] {
+            let accepted: Vec<u8> = (1..=3).filter(|n| list.expects(Path::new(path), id(*n))).collect();
+            assert_eq!(accepted, Vec::from_iter(expected), "{path}");
+        }
     }
 
     #[test]

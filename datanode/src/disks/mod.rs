@@ -1,11 +1,13 @@
 //! Decides which directories are the datanode's disk volumes, and changes them while the datanode runs.
 //!
 //! All hosts may share one settings file, so each datanode records its own deviations from `datanode.volumes` in the
-//! [`list`]. Every change is recorded before it takes effect.
+//! [`list`]. Every change is recorded before it takes effect. The settings can add a volume, but only a command
+//! removes one.
 
 mod commands;
 mod list;
 mod location;
+mod reopen;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,17 +25,18 @@ use ozone_proto::common::v1::Media;
 use ozone_proto::scm::v1::{DiskInfo, DiskState};
 use parking_lot::Mutex;
 
-use self::list::{DiskList, Intent};
+use self::list::{DiskList, Intent, is_listed};
+use self::reopen::Outages;
 use crate::background::drain;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::replica_state::Phase;
 use crate::store::{Admission, Options, Owner, Store, VolumeConfig};
-use crate::volume::identity::set_drained;
+use crate::volume::identity::{find, set_drained};
 use crate::volume::{DiskVolume, VolumeFolder};
 use crate::volume_history;
 
-/// Interval between checks for completed drains.
+/// Interval between checks for completed drains and interrupted volumes.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The disk volumes of a running datanode.
@@ -82,25 +85,28 @@ fn collect_metrics(store: &Store) {
 }
 
 impl Disks {
-    /// Opens the store on the configured and the added disk volumes. Blocks on disk I/O.
+    /// Opens the store on the configured disk volumes and all others that were not removed. Blocks on disk I/O.
     ///
     /// # Errors
     /// Fails if a state file is corrupt or cannot be written, or like [`Store::open`].
     pub fn open(config: &Config, mut identity: Identity, owner: Owner, options: Options, env: &Env) -> Result<Self> {
         let (configured, reserved_bytes) = (config.volume_folders(), config.reserved.get());
         let stored = DiskList::load(&*env.disk, &config.data)?;
+        let mut list = stored.clone();
+        // Release 0.1.0 has no list, and records its volumes only in the identity.
+        let unrecorded = identity.volumes().filter(|_| stored.entries.is_empty()).chain([config.default_volume()]);
+        list.locate_unlisted(&configured, unrecorded, |path| find(&*env.disk, path, &owner));
+        list.unlisted(&configured).filter(|(_, entry)| !entry.is_added).for_each(|(path, _)| log_unlisted(path));
         let volume_config = |VolumeFolder { path, media }| {
-            let admission = admission(&stored, &identity, &path);
+            let admission = admission(&list, &identity, &path);
             VolumeConfig { path, media, reserved_bytes, admission }
         };
-        let volumes = stored.folders(&configured).into_iter().map(volume_config).collect();
+        let volumes = list.folders(&configured).into_iter().map(volume_config).collect();
         let store = Arc::new(Store::open(volumes, owner, options, env.clone())?);
         let since = volume_history::complete_since(env, &config.data, &store.usage(), identity.is_new())?;
         store.set_complete_since(since);
 
-        let mut list = stored.clone();
-        let is_configured = |path: &PathBuf| configured.iter().any(|folder| folder.path == *path);
-        list.entries.retain(|path, entry| entry.intent != Intent::Ignore || is_configured(path));
+        list.entries.retain(|path, entry| entry.intent != Intent::Ignore || is_listed(&configured, path));
         let working: Vec<_> = store.shared().volumes().filter(|volume| volume.failure().is_none()).collect();
         for volume in &working {
             let entry = list.place(&volume.path, volume.id);
@@ -124,11 +130,13 @@ impl Disks {
         })
     }
 
-    /// Completes drains and exports the metrics of the volumes. Never returns.
+    /// Completes drains, brings interrupted volumes back, and exports the metrics of the volumes. Never returns.
     pub async fn watch(self: Arc<Self>) {
         let store = self.store.clone();
         let _collector = Collector::register(move || collect_metrics(&store));
+        let mut outages = Outages::default();
         loop {
+            outages.follow(&self);
             if self.store.shared().volumes().any(|volume| volume.is_draining()) {
                 let disks = self.clone();
                 let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;
@@ -260,10 +268,19 @@ impl Disks {
     }
 }
 
+fn log_unlisted(path: &Path) {
+    tracing::warn!(
+        volume = %path.display(),
+        "`datanode.volumes` does not list a disk volume, which stays in use; list it, or drain it with \
+         `ozone admin datanode disk remove`"
+    );
+}
+
 /// Returns which volumes the directory `path` may hold at startup.
 fn admission(list: &DiskList, identity: &Identity, path: &Path) -> Admission {
     let (was_used, retired) = (identity.was_used(path), list.retired.iter().copied().collect());
-    if !was_used {
+    let is_recorded = list.entries.get(path).is_some_and(|entry| entry.id.is_some());
+    if !was_used && !is_recorded {
         let not_new = location::check_mounted(list, path).err().map(|error| error.message);
         return Admission { not_new, known: None, retired };
     }
@@ -272,7 +289,6 @@ fn admission(list: &DiskList, identity: &Identity, path: &Path) -> Admission {
         path.display()
     );
     // The IDs are unknown until a volume has been opened by a release that records them.
-    let is_recorded = list.entries.get(path).is_some_and(|entry| entry.id.is_some());
     let known: Vec<DiskVolumeId> = list.entries.values().filter_map(|entry| entry.id).collect();
     Admission { not_new: Some(not_new), known: is_recorded.then_some(known), retired }
 }

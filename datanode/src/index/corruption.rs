@@ -1,34 +1,42 @@
-//! A store wrapper that records whether corruption was detected in the block index.
+//! A store wrapper that records whether corruption or an I/O error was detected in the block index.
 //!
 //! A corrupt index loses no data, because the next startup rebuilds it from the segments.
 
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Direction, Error, Read, Result, Rows, Store, Table};
 
+use crate::disk_error::is_device_fault;
+
 /// Records whether corruption was detected. Once set, the flag is never cleared.
 #[derive(Default)]
-pub(crate) struct CorruptionFlag(AtomicBool);
+pub(crate) struct CorruptionFlag {
+    is_set: AtomicBool,
+    /// The first I/O error. The store's accesses bypass the volume's `IoTracker`.
+    pub io_error: OnceLock<String>,
+}
 
 impl CorruptionFlag {
     pub(super) fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.is_set.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.is_set.load(Ordering::Relaxed)
     }
 
-    /// Sets the flag if `outcome` is a corruption error, and passes `outcome` through.
+    /// Records a corruption error or an I/O error in `outcome`, and passes `outcome` through.
     fn observe<T>(&self, outcome: Result<T>) -> Result<T> {
-        outcome.inspect_err(|error| {
-            if matches!(error, Error::Corrupt { .. }) {
-                self.set();
+        outcome.inspect_err(|error| match error {
+            Error::Corrupt { .. } => self.set(),
+            Error::Io { source, .. } if is_device_fault(source) => {
+                self.io_error.get_or_init(|| error.to_string());
             }
+            _ => {}
         })
     }
 }

@@ -84,6 +84,12 @@ impl Index {
         self.store.corruption.is_set()
     }
 
+    /// Returns the first I/O error of the index, or that it is corrupt.
+    pub(crate) fn fault(&self) -> Option<&str> {
+        let io_error = self.store.corruption.io_error.get().map(String::as_str);
+        io_error.or_else(|| self.is_corrupt().then_some("the block index is corrupt"))
+    }
+
     fn corrupt_row(&self, table: Table, key: &[u8]) -> Error {
         self.store.corruption.set();
         Error::new(

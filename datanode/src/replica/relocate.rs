@@ -201,6 +201,8 @@ fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Resu
         (state.epoch, state.importing) = (epoch, false);
     }
     shared.save_closed(target, copy).map_err(CopyError::Copy)?;
+    // The target may have hung for so long that it was taken out of use.
+    target.check().map_err(CopyError::Copy)?;
     match shared.save_superseded(volume, original) {
         // Both replicas are complete, so the copy must be discarded before the original accepts changes again.
         Err(error) if is_transient(&error) => return Err(CopyError::Original(error)),

@@ -118,8 +118,21 @@ impl ReadTask {
             self.plan.bypass_cache();
         }
         loop {
-            let permit = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
-            self.call.reply.wait_for_capacity().await;
+            let client_is_ready = async {
+                let permit = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
+                self.call.reply.wait_for_capacity().await;
+                permit
+            };
+            // A client that has stopped reading must not keep a failed volume from closing and returning.
+            let ready = tokio::select! {
+                biased;
+                permit = client_is_ready => Ok(permit),
+                error = self.plan.wait_for_failure() => Err(error),
+            };
+            let permit = match ready {
+                Ok(permit) => permit,
+                Err(error) => return self.call.fail(error),
+            };
             if self.call.reply.is_closed() {
                 return;
             }

@@ -40,6 +40,12 @@ impl ReadPlan {
         self.plan.volume().acquire_read_permit().await
     }
 
+    /// Waits until the block's volume fails, and returns its error. The caller must then drop the plan, because it
+    /// keeps the volume from closing. cancel-safe.
+    pub(crate) async fn wait_for_failure(&self) -> Error {
+        self.plan.volume().wait_for_failure().await
+    }
+
     /// Keeps the block out of the page cache, because it will not be read again soon.
     pub(crate) fn bypass_cache(&mut self) {
         self.plan.bypass_cache();

@@ -83,6 +83,14 @@ pub(crate) fn inspect(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Con
     })
 }
 
+/// Returns the ID of the volume at `path`, if it is readable, belongs to `owner` and was not drained.
+pub(crate) fn find(disk: &dyn Disk, path: &Path, owner: &Owner) -> Option<DiskVolumeId> {
+    match inspect(disk, path, owner) {
+        Ok(Contents::Volume(id)) if !disk.exists(&path.join(DRAINED)) => Some(id),
+        _ => None,
+    }
+}
+
 /// Makes an empty or missing directory the disk volume `id`.
 pub(crate) fn create(disk: &dyn Disk, path: &Path, owner: &Owner, id: DiskVolumeId) -> io::Result<()> {
     disk.create_dir_all(path)?;

@@ -1,22 +1,32 @@
 //! Tracks the disk operations in progress. An operation that never completes indicates a hung disk.
+//!
+//! The tracker also decides whether a failed volume may return without an admin: only if it was *interrupted*, for
+//! example by a hang or an unmount, and no operation has failed. Errors are recorded here, at their source, because an
+//! operation that hung ends long after the volume was taken out of use, when its caller no longer reports them.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ozone_common::env::{Clock, DirectoryLock, Disk, DiskFile, Space};
 use parking_lot::Mutex;
 
-/// The start times of one disk's operations in progress.
+use crate::disk_error::{is_device_fault, is_full};
+
+/// The operations of one opening of a disk volume.
 pub(crate) struct IoTracker {
     clock: Arc<dyn Clock>,
     /// The start time of each operation in progress, by the boot clock.
     in_progress: Mutex<BTreeMap<u64, Duration>>,
     /// The start time of the most recent operation.
     last_start: Mutex<Duration>,
+    is_interrupted: AtomicBool,
+    /// The first error that puts the disk's health in doubt.
+    error: OnceLock<String>,
 }
 
 /// Marks an operation as in progress until the guard is dropped.
@@ -27,7 +37,8 @@ pub(crate) struct IoGuard<'a> {
 
 impl IoTracker {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { last_start: Mutex::new(clock.boot()), clock, in_progress: Mutex::default() }
+        let (in_progress, is_interrupted, error) = Default::default();
+        Self { last_start: Mutex::new(clock.boot()), clock, in_progress, is_interrupted, error }
     }
 
     /// Wraps `disk` so that this tracker records its operations.
@@ -55,6 +66,56 @@ impl IoTracker {
         let oldest = self.in_progress.lock().values().min().copied();
         oldest.map_or(Duration::ZERO, |started| self.clock.boot().saturating_sub(started))
     }
+
+    /// Records that the volume cannot be used for a cause that may end by itself.
+    pub(crate) fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.is_interrupted.load(Ordering::SeqCst)
+    }
+
+    /// Records an error after which only an admin or a restart may open the volume again.
+    pub(crate) fn record_error(&self, error: impl std::fmt::Display) {
+        self.error.get_or_init(|| error.to_string());
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.error.get().map(String::as_str)
+    }
+
+    /// Returns whether the volume may return by itself. The result is final once the volume is closed.
+    pub(crate) fn may_return(&self) -> bool {
+        self.is_interrupted() && self.error().is_none()
+    }
+
+    /// Runs a read. Its error counts only after an interruption, because a volume stays in use with a bad sector.
+    fn read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.run(read, |error| self.is_interrupted() && is_device_fault(error))
+    }
+
+    fn change<T>(&self, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.run(change, is_device_fault)
+    }
+
+    /// Runs a sync. Even a full disk counts as an error here, because the kernel may have dropped the dirty pages.
+    fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.run(sync, |error| is_device_fault(error) || is_full(error))
+    }
+
+    fn run<T>(
+        &self,
+        operation: impl FnOnce() -> io::Result<T>,
+        counts: impl FnOnce(&io::Error) -> bool,
+    ) -> io::Result<T> {
+        let _guard = self.begin();
+        operation().inspect_err(|error| {
+            if counts(error) {
+                self.record_error(error);
+            }
+        })
+    }
 }
 
 impl Drop for IoGuard<'_> {
@@ -71,19 +132,16 @@ struct TrackedDisk {
 
 impl TrackedDisk {
     fn open_tracked(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
-        let _guard = self.tracker.begin();
-        Ok(Arc::new(TrackedFile { file: open()?, tracker: self.tracker.clone() }))
+        Ok(Arc::new(TrackedFile { file: self.tracker.change(open)?, tracker: self.tracker.clone() }))
     }
 }
 
 impl Disk for TrackedDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.create_dir_all(path)
+        self.tracker.change(|| self.disk.create_dir_all(path))
     }
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let _guard = self.tracker.begin();
-        self.disk.list(path)
+        self.tracker.read(|| self.disk.list(path))
     }
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         self.open_tracked(|| self.disk.open(path, create))
@@ -92,36 +150,29 @@ impl Disk for TrackedDisk {
         self.open_tracked(|| self.disk.open_direct(path))
     }
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let _guard = self.tracker.begin();
-        self.disk.read(path)
+        self.tracker.read(|| self.disk.read(path))
     }
     fn exists(&self, path: &Path) -> bool {
         let _guard = self.tracker.begin();
         self.disk.exists(path)
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.rename(from, to)
+        self.tracker.change(|| self.disk.rename(from, to))
     }
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.link(from, to)
+        self.tracker.change(|| self.disk.link(from, to))
     }
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.remove_file(path)
+        self.tracker.change(|| self.disk.remove_file(path))
     }
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.remove_dir_all(path)
+        self.tracker.change(|| self.disk.remove_dir_all(path))
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.disk.sync_dir(path)
+        self.tracker.sync(|| self.disk.sync_dir(path))
     }
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let _guard = self.tracker.begin();
-        self.disk.space(path)
+        self.tracker.read(|| self.disk.space(path))
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         self.disk.is_rotational(path)
@@ -138,39 +189,31 @@ struct TrackedFile {
 
 impl DiskFile for TrackedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _guard = self.tracker.begin();
-        self.file.read_at(buffer, offset)
+        self.tracker.read(|| self.file.read_at(buffer, offset))
     }
     fn read_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
         self.file.read_at_cached(buffer, offset)
     }
     fn write_all_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.write_all_at(slices, offset)
+        self.tracker.change(|| self.file.write_all_at(slices, offset))
     }
     fn sync_data(&self) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.sync_data()
+        self.tracker.sync(|| self.file.sync_data())
     }
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.set_len(length)
+        self.tracker.change(|| self.file.set_len(length))
     }
     fn allocate(&self, length: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.allocate(length)
+        self.tracker.change(|| self.file.allocate(length))
     }
     fn len(&self) -> io::Result<u64> {
-        let _guard = self.tracker.begin();
-        self.file.len()
+        self.tracker.read(|| self.file.len())
     }
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.punch_hole(offset, length)
+        self.tracker.change(|| self.file.punch_hole(offset, length))
     }
     fn allocated(&self) -> io::Result<u64> {
-        let _guard = self.tracker.begin();
-        self.file.allocated()
+        self.tracker.read(|| self.file.allocated())
     }
     fn disable_read_ahead(&self) {
         self.file.disable_read_ahead();
@@ -180,11 +223,48 @@ impl DiskFile for TrackedFile {
         self.file.prefetch(range);
     }
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.read_exact_at(buffer, offset)
+        self.tracker.read(|| self.file.read_exact_at(buffer, offset))
     }
     fn read_vectored_at(&self, buffers: &mut [IoSliceMut<'_>], offset: u64) -> io::Result<()> {
-        let _guard = self.tracker.begin();
-        self.file.read_vectored_at(buffers, offset)
+        self.tracker.read(|| self.file.read_vectored_at(buffers, offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::ManualClock;
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn volume_may_return_only_after_an_interruption_without_a_fault() {
+        type Operation = fn(&IoTracker, io::Result<()>) -> io::Result<()>;
+        let read: Operation = |tracker, outcome| tracker.read(|| outcome);
+        let change: Operation = |tracker, outcome| tracker.change(|| outcome);
+        let sync: Operation = |tracker, outcome| tracker.sync(|| outcome);
+        // The last column is the result if the operation fails before the interruption, and if it fails afterwards.
+        for (operation, errno, expected) in [
+            (read, Errno::IO, [true, false]),
+            (read, Errno::NOENT, [true, true]),
+            (change, Errno::IO, [false, false]),
+            (change, Errno::ROFS, [false, false]),
+            (change, Errno::NOSPC, [true, true]),
+            (change, Errno::MFILE, [true, true]),
+            (sync, Errno::IO, [false, false]),
+            (sync, Errno::NOSPC, [false, false]),
+        ] {
+            let may_return = [false, true].map(|fails_afterwards| {
+                let tracker = IoTracker::new(Arc::new(ManualClock::at(0)));
+                assert!(!tracker.may_return());
+                if fails_afterwards {
+                    tracker.interrupt();
+                }
+                operation(&tracker, Err(errno.into())).unwrap_err();
+                tracker.interrupt();
+                tracker.may_return()
+            });
+            assert_eq!(may_return, expected, "{errno}");
+        }
     }
 }

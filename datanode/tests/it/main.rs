@@ -10,4 +10,5 @@ mod node;
 mod read;
 mod replication;
 mod token;
+mod volumes;
 mod write;

@@ -159,7 +159,7 @@ def start_without_a_disk(operator: Operator, objects: Objects, volumes: list[Pat
     host.wait_until_ready("datanode")
     assert operator.states(host) == ["HEALTHY", "FAILED"] and not list(volumes[1].parent.iterdir())
     drives[1].mount(volumes[1])
-    operator.run(f"disk enable {host.address} {volumes[1]}")
+    wait_for("the disk returns by itself", lambda: operator.states(host) == ["HEALTHY"] * 2)
     change(objects, puts=10)
     objects.check()
 

@@ -76,8 +76,8 @@ impl From<DiskVolumeReport> for DatanodeDisk {
     fn from(disk: DiskVolumeReport) -> Self {
         let state = state_name(if disk.failed { DiskState::Failed } else { DiskState::Healthy });
         let media = media_name(disk.media());
-        let DiskVolumeReport { path, capacity, used, available, .. } = disk;
-        Self { path, state, detail: None, media, capacity, used, available, replicas: None }
+        let DiskVolumeReport { path, capacity, used, available, failure, .. } = disk;
+        Self { path, state, detail: non_empty(failure), media, capacity, used, available, replicas: None }
     }
 }
 
