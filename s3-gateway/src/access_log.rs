@@ -71,11 +71,13 @@ pub(crate) struct Batch {
     pub text: String,
     /// Whether the last attempt to write the batch failed.
     pub has_failed: bool,
+    /// The size in bytes at which the batch is flushed early. A failure raises it, which spaces the retries out.
+    flush_size: usize,
 }
 
 #[derive(Default)]
 struct Buffer {
-    /// The batches, keyed by `volume/bucket`.
+    /// The batches, keyed by [`batch_key`].
     batches: HashMap<String, Batch>,
     /// The size of all batches, in bytes.
     size: usize,
@@ -176,8 +178,9 @@ const fn authentication_fields(method: AuthMethod) -> (&'static str, &'static st
     }
 }
 
-fn batch_key(volume: &str, bucket: &str) -> String {
-    [volume, "/", bucket].concat()
+/// Returns `volume/bucket/owner`, so that no owner's log gets the lines of an earlier or later owner of the bucket.
+fn batch_key(volume: &str, bucket: &str, owner: &str) -> String {
+    [volume, bucket, owner].join("/")
 }
 
 fn or_dash(text: &str) -> &str {
@@ -229,7 +232,7 @@ impl AccessLog {
     /// Appends a line to its bucket's batch.
     pub fn record(&self, entry: &LogEntry<'_>, destination: &om::Logging) {
         let buffer = &mut *self.buffer.lock();
-        let batch = buffer.batches.entry(batch_key(entry.volume, entry.bucket)).or_insert_with(|| Batch {
+        let batch = buffer.batches.entry(batch_key(entry.volume, entry.bucket, entry.owner)).or_insert_with(|| Batch {
             volume: entry.volume.into(),
             bucket: entry.bucket.to_owned(),
             owner: entry.owner.to_owned(),
@@ -237,9 +240,10 @@ impl AccessLog {
             started_ms: entry.time_ms,
             text: String::new(),
             has_failed: false,
+            flush_size: FLUSH_SIZE,
         });
-        if batch.has_failed && batch.owner == entry.owner && batch.destination != *destination {
-            (batch.destination, batch.has_failed) = (destination.clone(), false);
+        if batch.has_failed && batch.destination != *destination {
+            (batch.destination, batch.has_failed, batch.flush_size) = (destination.clone(), false, FLUSH_SIZE);
         }
         let previous_size = batch.text.len();
         entry.write(&mut batch.text);
@@ -247,18 +251,19 @@ impl AccessLog {
         buffer.size += line_size;
         if !batch.has_failed {
             buffer.added += line_size;
-            if batch.text.len() >= FLUSH_SIZE || buffer.added >= BUFFERED_MAX / 2 {
-                self.flush_needed.notify_one();
-            }
+        }
+        if batch.text.len() >= batch.flush_size || buffer.added >= BUFFERED_MAX / 2 {
+            self.flush_needed.notify_one();
         }
         self.dropped.increment(buffer.evict() as u64);
     }
 
     /// Removes and returns the batches, so that the caller can write them. Those that have failed before come last, and
-    /// only if `include_failed` is set.
+    /// only if `include_failed` is set or they have doubled since, so that a busy log survives a brief failure.
     pub fn take(&self, include_failed: bool) -> Vec<Batch> {
         let buffer = &mut *self.buffer.lock();
-        let taken = buffer.batches.extract_if(|_, batch| include_failed || !batch.has_failed);
+        let is_due = |batch: &Batch| include_failed || !batch.has_failed || batch.text.len() >= batch.flush_size;
+        let taken = buffer.batches.extract_if(|_, batch| is_due(batch));
         let mut taken: Vec<Batch> = taken.map(|(_, batch)| batch).collect();
         buffer.size -= taken.iter().map(|batch| batch.text.len()).sum::<usize>();
         buffer.added = 0;
@@ -270,12 +275,13 @@ impl AccessLog {
     pub fn requeue(&self, batch: Batch) {
         let buffer = &mut *self.buffer.lock();
         buffer.size += batch.text.len();
-        let key = batch_key(&batch.volume, &batch.bucket);
+        let key = batch_key(&batch.volume, &batch.bucket, &batch.owner);
         let batch = match buffer.batches.remove(&key) {
             Some(newer) => Batch { text: [&*batch.text, &*newer.text].concat(), started_ms: batch.started_ms, ..newer },
             None => batch,
         };
-        buffer.batches.insert(key, Batch { has_failed: true, ..batch });
+        let flush_size = FLUSH_SIZE.max(2 * batch.text.len());
+        buffer.batches.insert(key, Batch { has_failed: true, flush_size, ..batch });
         self.dropped.increment(buffer.evict() as u64);
     }
 
@@ -375,16 +381,43 @@ mod tests {
         let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
         log.record(&entry(&headers, "a"), &destination);
         let first = log.take(true).pop().unwrap();
-        let length = first.text.len();
         log.record(&LogEntry { request_id: "LATER", ..entry(&headers, "a") }, &destination);
         log.requeue(first);
         let both = log.take(true).pop().unwrap();
         assert!(both.text.find(" ID ").unwrap() < both.text.find(" LATER ").unwrap());
-        for _ in 0..2 * BUFFERED_MAX / length {
-            log.record(&entry(&headers, "a"), &destination);
+        let request_line = &"k".repeat(8 << 10);
+        for _ in 0..2 * BUFFERED_MAX / request_line.len() {
+            log.record(&LogEntry { request_line, ..entry(&headers, "a") }, &destination);
         }
         let buffered: usize = log.take(true).iter().map(|batch| batch.text.len()).sum();
-        assert!(buffered <= BUFFERED_MAX + length);
+        assert!((BUFFERED_MAX - 2 * EVICTION_SIZE..=BUFFERED_MAX).contains(&buffered));
+    }
+
+    #[test]
+    fn a_busy_log_is_retried_each_time_it_doubles() {
+        let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
+        let (request_line, mut attempts) = (&"k".repeat(8 << 10), Vec::new());
+        for _ in 0..2 * BUFFERED_MAX / request_line.len() {
+            log.record(&LogEntry { request_line, ..entry(&headers, "a") }, &destination);
+            if log.flush_needed.notified().now_or_never().is_some() {
+                let batch = log.take(false).pop().unwrap();
+                attempts.push(batch.text.len() / FLUSH_SIZE);
+                log.requeue(batch);
+            }
+        }
+        assert_eq!(attempts, [1, 2, 4, 8]);
+    }
+
+    #[test]
+    fn owners_of_one_bucket_name_have_separate_logs() {
+        let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
+        log.record(&entry(&headers, "a"), &destination);
+        let failed = log.take(true).pop().unwrap();
+        log.record(&LogEntry { owner: "bob", ..entry(&headers, "a") }, &destination);
+        log.requeue(failed);
+        let batches = log.take(true);
+        let logs = Vec::from_iter(batches.iter().map(|batch| (&*batch.owner, batch.text.lines().count())));
+        assert_eq!(logs, [("bob", 1), ("alice", 1)]);
     }
 
     #[test]
@@ -403,9 +436,9 @@ mod tests {
     #[test]
     fn undeliverable_logs_neither_displace_nor_flush_other_logs() {
         let (headers, log, destination) = (LoggedHeaders::default(), AccessLog::new(), om::Logging::default());
-        let key = "k".repeat(8 << 10);
+        let request_line = &"k".repeat(8 << 10);
         let record = |bucket: &str, lines: usize| {
-            (0..lines).for_each(|_| log.record(&LogEntry { key: &key, ..entry(&headers, bucket) }, &destination));
+            (0..lines).for_each(|_| log.record(&LogEntry { request_line, ..entry(&headers, bucket) }, &destination));
         };
         // Each of these batches is smaller than the one that must survive.
         let broken: Vec<_> = (0..100).map(|number| format!("broken{number}")).collect();
