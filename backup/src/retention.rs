@@ -32,15 +32,21 @@ pub fn expired(entries: &[Entry], cluster: ClusterId, latest: BackupId, expiry_m
 }
 
 /// Returns the scheduled backups that are dated in the future and have outlived their retention. Their pins show that,
-/// because the OM moves a pin back when its time is corrected. Returns none while the OM's own time is in doubt.
-pub fn expired_by_pin(entries: &[Entry], cluster: ClusterId, holds: &DeleteHoldList) -> Vec<BackupId> {
+/// because the OM moves a pin back when its time is corrected. Returns none while the OM's own time is in doubt,
+/// and never `latest`.
+pub fn expired_by_pin(
+    entries: &[Entry],
+    cluster: ClusterId,
+    latest: BackupId,
+    holds: &DeleteHoldList,
+) -> Vec<BackupId> {
     let is_time_right = holds.now_ms <= holds.expiry_ms.saturating_add(FUTURE_MAX_MS);
     let has_pin = |id: BackupId| holds.holds.iter().any(|hold| hold.name == format!("backup/{id}"));
     let manifests = entries.iter().filter_map(|entry| own_manifest(entry, cluster));
     let pinned = manifests.filter(|manifest| manifest.expires_ms != 0 && manifest.pinned_until_ms != 0);
     pinned
         .map(|manifest| manifest.id)
-        .filter(|id| is_time_right && id.is_future(holds.now_ms) && !has_pin(*id))
+        .filter(|id| is_time_right && *id != latest && id.is_future(holds.now_ms) && !has_pin(*id))
         .collect()
 }
 
@@ -91,13 +97,14 @@ mod tests {
             (LATER, 0, 2 * LATER, false, NOW, false),
             (LATER, 2 * LATER, 0, false, NOW, false),
         ] {
+            let (id, latest) = (manifest(created_ms).id, manifest(NOW).id);
             let manifest = Manifest { expires_ms, pinned_until_ms, ..manifest(created_ms) };
             let mut holds = DeleteHoldList { now_ms: NOW, expiry_ms, ..Default::default() };
-            holds
-                .holds
-                .extend(has_pin.then(|| DeleteHold { name: format!("backup/{}", manifest.id), ..Default::default() }));
+            holds.holds.extend(has_pin.then(|| DeleteHold { name: format!("backup/{id}"), ..Default::default() }));
             let entries = [other(created_ms, State::Complete(manifest))];
-            assert_eq!(!expired_by_pin(&entries, CLUSTER, &holds).is_empty(), is_expired, "{entries:?} {holds:?}");
+            let expired = |latest| expired_by_pin(&entries, CLUSTER, latest, &holds);
+            assert_eq!(!expired(latest).is_empty(), is_expired, "{entries:?} {holds:?}");
+            assert_eq!(expired(id), []);
         }
     }
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metrics::{counter, gauge};
-use ozone_backup::{Cluster, Config, Key, Request, Target};
+use ozone_backup::{BackupId, Cluster, Config, Entry, Key, Request, Target};
 use ozone_client::{Authentication, Client, Identity};
 use ozone_common::env::Env;
 use ozone_common::time::Utc;
-use ozone_common::{Error, Result};
+use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
 use ozone_scm::BackupHost;
 use tokio::sync::watch;
@@ -181,18 +181,37 @@ impl Schedule {
             retention: Some(retention),
             bandwidth: self.config.bandwidth.get(),
         };
-        let manifest = self.cluster.create(&request, &self.env).await?.manifest;
+        let created = self.cluster.create(&request, &self.env).await;
+        // A manager whose own disk is full returns the same code.
+        let is_target_full =
+            |error: &Error| error.code == ErrorCode::DiskFull && error.message.contains(&format!("`{target}/"));
+        if created.as_ref().is_err_and(is_target_full)
+            && let Some(latest) = entries.iter().rfind(|entry| Some(entry.id.created_ms) == last_success_ms)
+        {
+            // Expired backups otherwise go only after a success, for which they may leave no space.
+            self.delete_expired(&target, &entries, latest.id).await?;
+        }
+        let manifest = created?.manifest;
         tracing::info!(backup = %manifest.id, bytes = manifest.bytes(), "made a backup");
         for warning in &manifest.warnings {
             tracing::warn!(backup = %manifest.id, "{warning}");
         }
         self.progress.send_modify(|progress| progress.last_success_ms = Some(manifest.id.created_ms));
+        self.delete_expired(&target, &entries, manifest.id).await?;
+        // A pause of its own keeps the backups apart even if the OM's time, which dates them, differs from the SCM's.
+        Ok(self.config.interval.duration())
+    }
+
+    /// Deletes the expired backups among `entries`, except `latest`.
+    async fn delete_expired(&self, target: &Target, entries: &[Entry], latest: BackupId) -> Result<()> {
         let holds = self.cluster.holds().await?;
         // Until a restore is released, the admin may still need another backup.
         if holds.holds.iter().any(|hold| hold.name == ozone_om::tables::restore::HOLD) {
             tracing::info!("keeping the expired backups until `ozone admin restore release`");
         } else {
-            for id in ozone_backup::expired(&entries, cluster, manifest.id, holds.expiry_ms) {
+            let cluster = self.credentials.cluster;
+            let expired = ozone_backup::expired(entries, cluster, latest, holds.expiry_ms);
+            for id in expired.into_iter().chain(ozone_backup::expired_by_pin(entries, cluster, latest, &holds)) {
                 // ORDER: the pin goes last, so that a backup that looks complete has it.
                 let deleted = async {
                     target.delete(id).await?;
@@ -207,8 +226,7 @@ impl Schedule {
                 }
             }
         }
-        // A pause of its own keeps the backups apart even if the OM's time, which dates them, differs from the SCM's.
-        Ok(self.config.interval.duration())
+        Ok(())
     }
 }
 
