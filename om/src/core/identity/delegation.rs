@@ -111,6 +111,11 @@ fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, CoreError> {
     let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
     verify_password(&row, &request.password)?;
     require_caller(tx, &[&token.renewer], "only its renewer may renew a token")?;
+    // The maximum lifetime is part of the identifier, so no repair can move it back.
+    if token.issued_ms > tx.stamp.now_ms + RENEW_INTERVAL_MS {
+        let text = format!("{token} is dated in the future and cannot be renewed; get a new token");
+        return Err(Error::new(ErrorCode::InvalidToken, text).into());
+    }
     rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
     Ok(begin_interval(tx, &token, request.identifier, row))
 }
@@ -277,6 +282,17 @@ mod tests {
         assert_eq!(stored_count(fixture), 2);
         issue_token(fixture, "").unwrap();
         assert_eq!(stored_count(fixture), 1);
+    }
+
+    #[test]
+    fn token_that_is_dated_over_a_day_ahead_cannot_be_renewed() {
+        let fixture = &mut CoreFixture::new(2);
+        fixture.now_ms += 2 * RENEW_INTERVAL_MS;
+        let token = issue_token(fixture, "yarn").unwrap();
+        fixture.now_ms -= RENEW_INTERVAL_MS + 1;
+        assert_eq!(run(fixture, "yarn", renewal(&token)).err(), Some(ErrorCode::InvalidToken));
+        fixture.now_ms += 1;
+        assert_eq!(run(fixture, "yarn", renewal(&token)).unwrap().expires_ms, fixture.now_ms + RENEW_INTERVAL_MS);
     }
 
     #[test]
