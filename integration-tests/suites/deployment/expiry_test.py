@@ -5,7 +5,7 @@ import time
 import pytest
 
 from harness.objects import Objects
-from harness.server import SETTINGS
+from harness.server import SETTINGS, form_cluster
 from harness.wait import wait_for
 
 EXPIRY = "ozone_node_certificate_expiry_timestamp_seconds"
@@ -67,3 +67,33 @@ def test_manager_starts_by_itself_after_expiry_and_another_host_joins_again(serv
     other.start()
     other.wait_until_ready()
     assert [entry["id"] for entry in manager.json("admin cert list")] == ids
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("method", ["variable", "command"])
+def test_manager_that_missed_a_new_root_joins_again(servers, method):
+    hosts = servers(3)
+    for host in hosts:
+        host.config.write_text(SETTINGS + '[scm]\ncertificate_lifetime = "20s"\nrotation_grace = "3s"\n')
+        host.variables["OZONE__CLUSTER__ROLES"] = "scm,om"
+    first, late = form_cluster(hosts, 3).first, hosts[2]
+    first.wait_for_voters(3)
+    ids = {entry["id"] for entry in first.json("admin cert list") if entry["role"] != "admin"}
+    late.stop("server")
+    end = time.time() + 20
+    first.run("admin cert rotate-ca --wait")
+    wait_for("the manager's certificates have expired", lambda: time.time() > end + 1)
+    first.run("admin cert renew")
+    first.run("admin cert retire-ca --force")
+
+    if method == "variable":
+        late.start(OZONE_JOIN_TOKEN=first.json("admin token create --role manager")["token"])
+    else:
+        late.spawn("server")
+        wait_for("the roles have used the retired root", lambda: late.log().count("issued a new one") >= 2)
+        late.stop("server")
+        late.run(first.run("admin token create --role manager"))
+        late.start()
+    wait_for("the manager's admin is accepted", lambda: late.attempt("admin cert list").returncode == 0)
+    first.wait_for_voters(3)
+    assert {entry["id"] for entry in late.json("admin cert list") if entry["role"] != "admin"} == ids
