@@ -50,6 +50,9 @@ fn decode_u64(table: Table, bytes: &[u8]) -> Result<u64, Error> {
 }
 
 #[cfg(test)]
+mod cost_test;
+
+#[cfg(test)]
 mod tests {
     use ozone_common::id::{ContainerId, DatanodeId};
     use ozone_common::replication::Replication;
