@@ -36,6 +36,11 @@ for kind, (write, read) in KINDS.items():
         assert s3.get_object(Bucket=BUCKET, Key=key, **read)["Body"].read() == data, key
         middle = s3.get_object(Bucket=BUCKET, Key=key, Range=f"bytes={size // 2}-{size // 2 + 99}", **read)
         assert middle["Body"].read() == data[size // 2 : size // 2 + 100], key
+        end = s3.get_object(Bucket=BUCKET, Key=key, Range=f"bytes=-{size // 2}", **read)
+        assert end["Body"].read() == data[-(size // 2) :], key
+        if place == "parts":
+            second = s3.get_object(Bucket=BUCKET, Key=key, PartNumber=2, **read)
+            assert (second["PartsCount"], second["Body"].read()) == (3, data[5 << 20 : 10 << 20]), key
 sizes = {found["Key"]: found["Size"] for found in s3.list_objects_v2(Bucket=BUCKET)["Contents"]}
 assert sizes == {f"{kind}/{place}": size for kind in KINDS for place, size in SIZES.items()}, sizes
 # Logs are searched for it afterwards, however they might spell it.

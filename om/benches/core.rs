@@ -1,6 +1,7 @@
 //! Benchmarks the OM's core: the time per commit, lookup and listed key, and the bytes on disk per small file.
 //!
-//! Run it with `cargo bench -p ozone-om`. The optional argument is the number of keys.
+//! Run it with `cargo bench -p ozone-om`. The optional argument is the number of keys. With the further argument
+//! `diff`, it measures only a snapshot diff of that many changes.
 
 #![allow(missing_docs, reason = "a benchmark has no public API")]
 
@@ -17,12 +18,13 @@ use ozone_kvstore::rocks::{RocksOptions, RocksStore};
 use ozone_kvstore::{Batch, Store};
 use ozone_om::core::command::{
     AclChange, AclTarget, AcquireGrant, Address, BucketChange, Caller, Command, CommandRequest, CommitKey, Conditions,
-    CreateBucket, Data, EventType, InlinePolicy, Layout, ObjectMetadata, Quota, RequiredAccess,
+    CreateBucket, Data, EventType, InlinePolicy, Layout, ObjectMetadata, Quota, Rename, RequiredAccess,
 };
-use ozone_om::core::{DirectoryCache, NamespaceView, Settings, execute, list_keys, lookup};
+use ozone_om::core::{DirectoryCache, NamespaceView, Settings, diff_snapshots, execute, list_keys, lookup};
 use ozone_om::tables::grant::GrantRange;
 use ozone_om::tables::{LAYOUT, TABLES};
 use ozone_proto::common::v1::Block;
+use ozone_proto::om::v1::DiffSnapshots;
 
 const COMMANDS_PER_BATCH: usize = 32;
 
@@ -83,6 +85,9 @@ fn main() {
         sequence: 0,
         directories: DirectoryCache::default(),
     };
+    if std::env::args().any(|arg| arg == "diff") {
+        return bench_diff(&mut fixture, count);
+    }
     let address = create_bucket(&mut fixture, "bench", Layout::ObjectStore);
     let holder = ClientId::from_bytes([1; 16]);
     let (mut execute_secs, mut apply_secs) = (0.0, 0.0);
@@ -153,6 +158,47 @@ fn main() {
     println!("list: {:.2} us per key", started.elapsed().as_secs_f64() * 1e6 / count as f64);
     bench_path_lookups(&mut fixture);
     bench_acls_and_quotas(&mut fixture);
+}
+
+/// Measures a snapshot diff in which a quarter of the changes each are deletes, overwrites, renames and new keys.
+fn bench_diff(fixture: &mut Fixture, count: usize) {
+    let address = create_bucket(fixture, "diff", Layout::ObjectStore);
+    let put =
+        |key| Command::CommitKey(commit_command(ClientId::from_bytes([1; 16]), &address, key, Vec::new(), Vec::new()));
+    let snapshot = |name: &str| {
+        let caller = Caller { admin: true, ..Caller::default() };
+        Command::CreateSnapshot { address: address.clone(), caller, name: name.into() }
+    };
+    let change = |index: usize| {
+        let (address, key) = (address.clone(), key_name(index));
+        match index % 4 {
+            0 => Command::DeleteKeys { address, keys: vec![Ok((key, None))], bypass: false },
+            1 => Command::Rename(Rename::unconditional(address, key, key_name(count + index), false)),
+            _ => put(key),
+        }
+    };
+    let old_keys = (0..count).filter(|index| index % 4 != 3).map(|index| put(key_name(index)));
+    // The step is a prime, so the keys change in a scattered order.
+    let changes = (0..count).map(|index| change(index * 15_485_863 % count));
+    for command in old_keys.chain([snapshot("before")]).chain(changes).chain([snapshot("after")]) {
+        fixture.run(command);
+        if fixture.unapplied.len() == COMMANDS_PER_BATCH {
+            fixture.apply();
+        }
+    }
+    fixture.apply();
+    fixture.store.flush().expect("failed to flush the store");
+    let (from, to, cursor) = ("before".into(), "after".into(), Some(String::new()));
+    let mut request = DiffSnapshots { from, to, cursor, ..DiffSnapshots::default() };
+    let (started, mut listed) = (Instant::now(), 0);
+    while request.cursor.is_some() {
+        let page =
+            diff_snapshots(&NamespaceView::uncached(&*fixture.store), &address, &request).expect("failed to diff");
+        listed += page.entries.len();
+        request.cursor = page.next.filter(|_| page.truncated);
+    }
+    assert_eq!(listed, count);
+    println!("diff: {:.2} s on one thread for {count} changes", started.elapsed().as_secs_f64());
 }
 
 /// Measures the overhead of ACL and quota checks on the creation of a key.

@@ -3,8 +3,8 @@
 use anyhow::Result;
 use clap::Subcommand;
 use ozone_client::proto::om::v1::{self as om, DiffKind};
+use ozone_client::snapshot_diff;
 use ozone_common::env::Env;
-use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::time::Utc;
 use serde::Serialize;
 
@@ -191,15 +191,11 @@ async fn list(
 }
 
 async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshots) -> Result<()> {
-    let mut entries = Vec::new();
-    loop {
-        let page = om::DiffSnapshots { skip: entries.len() as u64, limit: LIST_LIMIT_MAX, ..request.clone() };
-        let page = connection.client.diff_snapshots(&connection.context(), page).await?;
-        entries.extend(page.entries);
-        if !page.truncated {
-            break;
-        }
+    let (mut entries, mut pages) = (Vec::new(), connection.client.diff_pages(request.clone()));
+    while let Some(page) = pages.next(&connection.context()).await? {
+        entries.extend(page);
     }
+    snapshot_diff::sort(&mut entries);
     let address = request.bucket.clone().unwrap_or_default();
     let report = DiffReportJson {
         snapshot_diff_report: DiffJson {

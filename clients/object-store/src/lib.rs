@@ -47,7 +47,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyMode, CopyOptions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    CopyMode, CopyOptions, GetOptions, GetRange, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, RenameTargetMode,
     Result,
 };
@@ -242,6 +242,15 @@ impl Bucket {
     /// Looks up a key and starts to read it.
     async fn open(&self, location: &Path, options: &GetOptions) -> Result<OpenedObject> {
         let map_error = |error| key_error(error, location);
+        let mut range = om::LookupKey::default();
+        match &options.range {
+            Some(GetRange::Bounded(bytes)) => {
+                (range.data_offset, range.data_length) = (bytes.start, bytes.end.saturating_sub(bytes.start));
+            }
+            Some(GetRange::Offset(offset)) => range.data_offset = *offset,
+            Some(GetRange::Suffix(length)) => range.last_bytes = *length,
+            None => {}
+        }
         // If the key is overwritten before its first byte arrives, look it up again.
         for attempt in 0.. {
             let request = om::LookupKey {
@@ -249,7 +258,8 @@ impl Bucket {
                 key: location.as_ref().to_owned().into(),
                 want_data: !options.head,
                 version: options.version.clone().unwrap_or_default(),
-                ..om::LookupKey::default()
+                only_range: true,
+                ..range.clone()
             };
             let found = self.client.lookup_key(&self.context(), request).await.map_err(map_error)?;
             let info = found.info.clone().unwrap_or_default();

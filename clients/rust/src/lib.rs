@@ -59,6 +59,7 @@
 //! | Read a key | [`Client::lookup_key`], [`Client::reader`] |
 //! | Choose or change a key's replication | [`Client::writer_with_replication`], [`Client::rewrite_key`] |
 //! | List, rename and delete keys | [`Client::list_keys`], [`Client::rename_key`], [`Client::delete_key`] |
+//! | Compare snapshots | [`Client::diff_pages`] |
 //! | Use files and directories | [`fs::FileSystem`], [`FileWriter`] |
 //! | Administer datanodes and containers | [`Client::scm`] |
 //!
@@ -86,6 +87,7 @@ mod placement;
 pub mod prune;
 pub mod read;
 pub mod scm;
+pub mod snapshot_diff;
 pub mod write;
 
 /// The request and response messages of the OM and the SCM.

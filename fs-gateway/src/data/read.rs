@@ -111,6 +111,7 @@ async fn locate(
         content: claims.content,
         data_offset: range.start,
         data_length: range.end.max(block_end) - range.start,
+        only_range: true,
         ..LookupKey::default()
     };
     let found = Arc::new(match gateway.fs.client().lookup_key(ctx, request.clone()).await {

@@ -16,8 +16,8 @@ use crate::hadoop::{
     SnapshotStatus, SnapshottableDirectories, SnapshottableDirectoriesResponse, SnapshottableDirectory, Src, Void,
 };
 
-/// LIMIT: maximum number of entries in a listing or diff report. `ozone sh snapshot diff` can list longer reports.
-pub(super) const ENTRIES_MAX: usize = 100_000;
+/// LIMIT: maximum number of entries in a listing.
+const ENTRIES_MAX: usize = 100_000;
 /// The snapshot quota that is reported for a directory, which is HDFS's default.
 const SNAPSHOT_QUOTA: u32 = 65_536;
 

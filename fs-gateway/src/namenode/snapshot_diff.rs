@@ -15,11 +15,13 @@ use ozone_client::proto::om::v1::{DiffEntry, DiffKind, DiffSnapshots};
 use ozone_common::{Error, ErrorCode};
 
 use super::Call;
-use super::snapshot::{ENTRIES_MAX, om_snapshot_name};
+use super::snapshot::om_snapshot_name;
 use crate::error::HdfsResult;
 use crate::hadoop::{SnapshotDiffEntry, SnapshotDiffReport, SnapshotDiffRequest, SnapshotDiffResponse};
 
-const PAGE_SIZE: u32 = 1000;
+/// LIMIT: a gateway builds one report of more than this many changes at a time, in at most `fs.memory_max` bytes. A
+/// report is a single response, so it cannot be streamed.
+const SMALL_REPORT_MAX: usize = 100_000;
 
 /// Compares two snapshots, in either order. An empty name is the current state.
 pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<SnapshotDiffResponse> {
@@ -27,7 +29,7 @@ pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<Sna
     let location = call.resolve(&snapshot_root).await?;
     let between = |earlier: &str, later: &str| -> HdfsResult<DiffSnapshots> {
         let (bucket, from) = om_snapshot_name(location.clone(), earlier)?;
-        Ok(DiffSnapshots { bucket, from, to: later.to_owned(), skip: 0, limit: PAGE_SIZE })
+        Ok(DiffSnapshots { bucket, from, to: later.to_owned(), ..Default::default() })
     };
     let (forward, backward) = (between(&from_snapshot, &to_snapshot)?, between(&to_snapshot, &from_snapshot)?);
     let found = match (from_snapshot.is_empty(), to_snapshot.is_empty()) {
@@ -35,43 +37,67 @@ pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<Sna
             super::snapshot::require_snapshottable(call, &location, &snapshot_root).await?;
             Ok(Vec::new())
         }
-        (true, false) => changes(call, &location, backward).await.map(|changes| convert(&changes, true)),
-        (false, _) => match changes(call, &location, forward).await {
+        (true, false) => entries(call, &location, backward, true).await,
+        (false, _) => match entries(call, &location, forward, false).await {
             // The OM compares only forward in time.
             Err(error) if error.code == ErrorCode::InvalidArgument && !to_snapshot.is_empty() => {
-                changes(call, &location, backward).await.map(|changes| convert(&changes, true))
+                entries(call, &location, backward, true).await
             }
-            found => found.map(|changes| convert(&changes, false)),
+            found => found,
         },
     };
     let entries = call.explain_directory_error(found, &location, &snapshot_root).await?;
     Ok(SnapshotDiffResponse { diff_report: SnapshotDiffReport { snapshot_root, from_snapshot, to_snapshot, entries } })
 }
 
-/// Returns all pages of the OM's diff, and the change of the directory `root` itself, which that diff omits.
-async fn changes(call: &Call, root: &ResolvedPath, request: DiffSnapshots) -> Result<Vec<DiffEntry>, Error> {
-    let mut entries = Vec::new();
-    while entries.len() < ENTRIES_MAX {
-        let page_request = DiffSnapshots { skip: entries.len() as u64, ..request.clone() };
-        let page = call.fs.client().diff_snapshots(&call.ctx, page_request).await?;
-        entries.extend(page.entries);
-        if !page.truncated {
-            let earlier = request.from.rsplit('/').next().unwrap_or_default();
-            if attributes_in(call, root, earlier).await? != attributes_in(call, root, &request.to).await? {
-                entries.push(DiffEntry { kind: DiffKind::Modified.into(), ..DiffEntry::default() });
-            }
-            return Ok(entries);
+/// Returns the estimated bytes of memory that a change takes until its report is built.
+fn memory_of(change: &DiffEntry) -> u64 {
+    (320 + 3 * (change.path.len() + change.target.len())) as u64
+}
+
+/// Builds a report from all pages of the OM's diff, and the change of the directory `root` itself, which that diff
+/// omits.
+async fn entries(
+    call: &Call,
+    root: &ResolvedPath,
+    request: DiffSnapshots,
+    is_reversed: bool,
+) -> Result<Vec<SnapshotDiffEntry>, Error> {
+    let (mut changes, mut memory, mut turn) = (Vec::new(), 0, None);
+    let mut pages = call.fs.client().diff_pages(request.clone());
+    while let Some(page) = pages.next(&call.renewed_context()).await? {
+        memory += page.iter().map(memory_of).sum::<u64>();
+        changes.extend(page);
+        if changes.len() <= SMALL_REPORT_MAX {
+            continue;
+        }
+        let memory_max = call.gateway.config.memory_max;
+        if memory > memory_max.get() {
+            let text =
+                format!("the diff exceeds `fs.memory_max` ({memory_max}); raise it, or use `ozone sh snapshot diff`");
+            return Err(Error::new(ErrorCode::TooLarge, text));
+        }
+        if turn.is_none() {
+            let busy = |_| Error::new(ErrorCode::Overloaded, "another large snapshot diff is running; try again later");
+            turn = Some(call.gateway.large_diff.clone().try_lock_owned().map_err(busy)?);
         }
     }
-    let text = format!("the diff exceeds the maximum of {ENTRIES_MAX} entries; use `ozone sh snapshot diff`");
-    Err(Error::new(ErrorCode::TooLarge, text))
+    let earlier = request.from.rsplit('/').next().unwrap_or_default();
+    if attributes_in(call, root, earlier).await? != attributes_in(call, root, &request.to).await? {
+        changes.push(DiffEntry { kind: DiffKind::Modified.into(), ..DiffEntry::default() });
+    }
+    let converting = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        convert(&changes, is_reversed)
+    });
+    converting.await.map_err(|error| Error::internal(format!("failed to build a diff report: {error}")))
 }
 
 /// Returns the attributes that `root` has in one of its snapshots, or has now if the name is empty.
 async fn attributes_in(call: &Call, root: &ResolvedPath, snapshot: &str) -> Result<impl PartialEq + use<>, Error> {
     let location =
         if snapshot.is_empty() { root.clone() } else { root.join(b".snapshot")?.join(snapshot.as_bytes())? };
-    let status = call.fs.status(&call.ctx, &location).await?;
+    let status = call.fs.status(&call.renewed_context(), &location).await?;
     let extended: Vec<_> = status.attributes().cloned().collect();
     Ok((status.acl(), extended, status.mode, status.owner, status.group))
 }
@@ -121,7 +147,8 @@ fn convert(changes: &[DiffEntry], is_reversed: bool) -> Vec<SnapshotDiffEntry> {
 
     // Each line starts with the modified path under which it is listed.
     let mut lines: BTreeSet<(Vec<u8>, Change<'_>, Vec<u8>)> = BTreeSet::new();
-    let mut modify = Vec::from_iter(modified.iter().map(|change| change.path.to_vec()).filter(|path| survives(path)));
+    let mut modify =
+        BTreeSet::from_iter(modified.iter().map(|change| change.path.to_vec()).filter(|path| survives(path)));
     for path in deleted.iter().filter(|path| survives(path)) {
         lines.insert((parent(path).to_vec(), Change::Deleted, path.to_vec()));
     }

@@ -177,6 +177,8 @@ pub(crate) struct Gateway {
     pub retry_cache: FifoCache<RetryCacheKey, Arc<OnceCell<Bytes>>>,
     /// Whether an admin has put this gateway into safe mode (`hdfs dfsadmin -safemode enter`).
     pub safe_mode: AtomicBool,
+    /// Held while a large snapshot diff is in memory.
+    pub large_diff: Arc<tokio::sync::Mutex<()>>,
     next_request_id: AtomicU64,
     root_created: OnceCell<()>,
 }
@@ -227,6 +229,7 @@ impl Gateway {
             renames: RenameLog::default(),
             retry_cache: FifoCache::new(RETRY_CACHE_MAX),
             safe_mode: AtomicBool::new(false),
+            large_diff: Arc::default(),
             next_request_id: AtomicU64::new(0),
             root_created: OnceCell::new(),
         })

@@ -178,7 +178,8 @@ pub(super) fn block_locations(blocks: &LocatedBlocks) -> Value {
     json!({ "BlockLocations": { "BlockLocation": blocks.blocks.iter().map(location).collect::<Vec<_>>() } })
 }
 
-pub(super) fn snapshot_diff(report: &SnapshotDiffReport) -> Value {
+/// Returns JSON text, because a tree of values would take ten times the memory of a large report.
+pub(super) fn snapshot_diff(report: &SnapshotDiffReport) -> String {
     let entry = |entry: &crate::hadoop::SnapshotDiffEntry| {
         let kind = match entry.modification_label.as_str() {
             "+" => "CREATE",
@@ -194,10 +195,11 @@ pub(super) fn snapshot_diff(report: &SnapshotDiffReport) -> Value {
         }
         Value::Object(value)
     };
-    json!({ "SnapshotDiffReport": {
-        "diffList": report.entries.iter().map(entry).collect::<Vec<_>>(),
-        "fromSnapshot": report.from_snapshot,
-        "snapshotRoot": report.snapshot_root,
-        "toSnapshot": report.to_snapshot,
-    } })
+    let mut out = String::from(r#"{"SnapshotDiffReport":{"diffList":["#);
+    for (index, value) in report.entries.iter().map(entry).enumerate() {
+        out += if index == 0 { "" } else { "," };
+        out += &value.to_string();
+    }
+    let [from, root, to] = [&report.from_snapshot, &report.snapshot_root, &report.to_snapshot].map(|name| json!(name));
+    out + &format!(r#"],"fromSnapshot":{from},"snapshotRoot":{root},"toSnapshot":{to}}}}}"#)
 }

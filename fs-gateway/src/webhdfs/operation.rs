@@ -13,6 +13,7 @@ use serde_json::json;
 use super::{Reply, WebRequest, body, delegation, is_method, json as to_json, trash};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::*;
+use crate::message::charge_response;
 use crate::namenode::{admin, attributes, listing, modify, query, snapshot, snapshot_diff};
 
 type Handler = fn(WebRequest) -> BoxFuture<'static, HdfsResult<Reply>>;
@@ -499,7 +500,11 @@ async fn snapshot_diff(req: WebRequest) -> HdfsResult<Reply> {
         from_snapshot: req.parameters.text("oldsnapshotname").unwrap_or_default().to_owned(),
         to_snapshot: req.parameters.text("snapshotname").unwrap_or_default().to_owned(),
     };
-    Ok(Reply::Json(to_json::snapshot_diff(&snapshot_diff::report(&req.call, request).await?.diff_report)))
+    let report = snapshot_diff::report(&req.call, request).await?.diff_report;
+    let text = tokio::task::spawn_blocking(move || to_json::snapshot_diff(&report)).await;
+    let text =
+        text.map_err(|error| ozone_common::Error::internal(format!("failed to encode a diff report: {error}")))?;
+    Ok(Reply::SerializedJson(charge_response(text.into(), &req.call.gateway.message_memory)?))
 }
 
 async fn snapshot_list(req: WebRequest) -> HdfsResult<Reply> {

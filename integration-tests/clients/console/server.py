@@ -7,7 +7,7 @@ import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in
+from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in, ozone
 
 OM_PID, STATUS_ADDRESS = int(sys.argv[1]), sys.argv[2]
 
@@ -52,6 +52,25 @@ def sizes_are_limited() -> None:
         assert connection.recv(100).startswith(b"HTTP/1.1 431")
 
 
+def diffs_of_any_size_are_paged() -> None:
+    admin = basic(*ADMIN)
+    for count, limit in [(30, 7), (1100, 400)]:
+        name, paths, after = f"diff-{count}", [], ""
+        bucket = f"/volumes/s3v/buckets/{name}"
+        call("POST", "/volumes/s3v/buckets", admin, {"name": name}, expect=201)
+        call("POST", f"{bucket}/snapshots", admin, {"name": "s"}, expect=201)
+        ozone("freon", "ommg", "-v", "s3v", "-b", name, "-n", str(count), "-t", "64")
+        while True:
+            page = call("GET", f"{bucket}/snapshots/diff?from=s&limit={limit}{after}", admin, expect=200).json()
+            assert 0 < len(page["items"]) <= limit, page
+            paths += [item["path"] for item in page["items"]]
+            if page["next"] is None:
+                break
+            after = f"&after={page['next']}"
+        assert len(paths) == len(set(paths)) == count and (count > 1000 or paths == sorted(paths)), paths
+        call("GET", f"{bucket}/snapshots/diff?from=s&after=wrong", admin, expect=400)
+
+
 def failed_logins_are_limited() -> None:
     key, guesser = create_user("frank"), "127.0.0.3"
 
@@ -91,6 +110,7 @@ silent, stalled = socket.create_connection((URL.hostname, URL.port), timeout=60)
 stalled.request("POST", "/api/v1/session", b"{", {"Content-Type": "application/json", "Content-Length": "100"})
 every_response_has_the_security_headers()
 sizes_are_limited()
+diffs_of_any_size_are_paged()
 failed_logins_are_limited()
 only_the_status_is_served_without_the_om()
 assert silent.recv(100) == b"" and stalled.getresponse().status == 408

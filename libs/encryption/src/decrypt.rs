@@ -126,7 +126,8 @@ mod tests {
         let mut segments = segments.to_vec();
         assert!(!segment::has_keys(&segments, &range));
         segment::derive_keys(&mut segments, &range, &data_key(), "");
-        assert!(segment::has_keys(&segments, &range));
+        let length: u64 = segments.iter().map(|segment| segment.length).sum();
+        assert_eq!(segment::has_keys(&segments, &range), range.end <= length);
         let (mut decryptor, needed) = FrameDecryptor::new(&segments, &range)?;
         let mut fragments = stored[needed.start as usize..needed.end as usize].chunks(fragment_size);
         let mut out = Vec::new();

@@ -29,11 +29,20 @@ pub(crate) struct Overlap {
     pub stored: Range<u64>,
 }
 
-/// Returns the parts of `range` in each segment that it touches. Bytes after the last segment are ignored.
+/// Returns each segment with its offsets in the plaintext and in the stored data.
+pub fn with_offsets(segments: &[Segment]) -> impl Iterator<Item = (&Segment, u64, u64)> {
+    segments.iter().scan((0, 0), |next, segment| {
+        let (offset, stored_offset) = (segment.offset.max(next.0), segment.stored_offset.max(next.1));
+        *next = (offset + segment.length, stored_offset + stored_length(segment.length));
+        Some((segment, offset, stored_offset))
+    })
+}
+
+/// Returns the parts of `range` in each segment that it touches. Bytes outside the segments are ignored.
 pub(crate) fn overlaps(segments: &[Segment], range: &Range<u64>) -> Vec<Overlap> {
     const FRAME: u64 = FRAME_LEN as u64;
-    let (mut offset, mut stored_offset, mut found) = (0, 0, Vec::new());
-    for (index, Segment { length, .. }) in segments.iter().enumerate() {
+    let mut found = Vec::new();
+    for (index, (Segment { length, .. }, offset, stored_offset)) in with_offsets(segments).enumerate() {
         if offset >= range.end {
             break;
         }
@@ -43,8 +52,6 @@ pub(crate) fn overlaps(segments: &[Segment], range: &Range<u64>) -> Vec<Overlap>
             let stored = stored_offset + stored_length(first)..stored_offset + stored_length(last);
             found.push(Overlap { index, range: start..end, stored });
         }
-        offset += length;
-        stored_offset += stored_length(*length);
     }
     found
 }
@@ -62,7 +69,9 @@ pub fn derive_keys(segments: &mut [Segment], range: &Range<u64>, data_key: &Data
     }
 }
 
-/// Returns whether all segments that a read of the plaintext `range` needs have their keys.
+/// Returns whether all segments that a read of the plaintext `range` needs are listed and have their keys.
 pub fn has_keys(segments: &[Segment], range: &Range<u64>) -> bool {
-    overlaps(segments, range).iter().all(|overlap| !segments[overlap.index].key.is_empty())
+    let readable = overlaps(segments, range).into_iter().filter(|overlap| !segments[overlap.index].key.is_empty());
+    readable.map(|overlap| overlap.range.end - overlap.range.start).sum::<u64>()
+        == range.end.saturating_sub(range.start)
 }

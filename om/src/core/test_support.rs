@@ -13,7 +13,7 @@ use ozone_consensus::executor::Stamp;
 use ozone_consensus::overlay::{Overlay, View};
 use ozone_kvstore::mem::MemStore;
 use ozone_kvstore::{Batch, Store};
-use ozone_proto::om::v1::{OmResponse, om_response::Op};
+use ozone_proto::om::v1::{DiffEntry, DiffSnapshots, OmResponse, om_response::Op};
 use prost::Message;
 
 use super::command::*;
@@ -147,6 +147,24 @@ pub(super) fn check_access(
     required: &RequiredAccess,
 ) -> Result<(), CoreError> {
     permissions::check(view, &Settings { acl_enabled: true, ..SETTINGS }, caller, required, Extent::Whole).map(drop)
+}
+
+/// Reads all pages of a snapshot diff by its cursor, and returns the entries in the order of a diff without one.
+pub(super) fn diff_by_cursor(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    mut request: DiffSnapshots,
+) -> Vec<DiffEntry> {
+    let mut entries = Vec::new();
+    request.cursor = Some(String::new());
+    while request.cursor.is_some() {
+        let page = super::diff_snapshots(view, address, &request).unwrap();
+        assert!(request.limit == 0 || page.entries.len() <= request.limit as usize);
+        entries.extend(page.entries);
+        request.cursor = page.next.filter(|_| page.truncated);
+    }
+    entries.sort_by(|a, b| (a.kind, &a.path).cmp(&(b.kind, &b.path)));
+    entries
 }
 
 /// Returns a command that creates a directory and its ancestors.

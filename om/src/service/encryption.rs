@@ -133,7 +133,13 @@ impl<L: Log> Om<L> {
         let issue = |_| {
             let salt = generate_salt(&*self.env.rng);
             let key = FrameKey::derive(&data_key, &salt, &encryption.context);
-            Ok(om::Segment { length: 0, receipt: cluster_key::receipt(&self.keys, &salt)?, salt, key })
+            Ok(om::Segment {
+                length: 0,
+                receipt: cluster_key::receipt(&self.keys, &salt)?,
+                salt,
+                key,
+                ..Default::default()
+            })
         };
         let segments = (0..count).map(issue).collect::<Result<_, Error>>()?;
         // The caller may be unable to look the open file up, so do not describe it.
@@ -203,6 +209,6 @@ impl<L: Log> Om<L> {
         }
         let (length, salt, receipt) =
             (part.length.saturating_sub(part.overhead), part.salt.clone(), part.receipt.clone());
-        self.checked_segments(vec![om::Segment { length, salt, receipt, key: Bytes::new() }], part.length).map(drop)
+        self.checked_segments(vec![om::Segment { length, salt, receipt, ..Default::default() }], part.length).map(drop)
     }
 }

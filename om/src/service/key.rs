@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::id::{BlockId, BucketId, ContainerId};
+use ozone_common::id::{BucketId, ContainerId};
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_common::tag::OBJECT_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
-use ozone_encryption::{FRAME_LEN, segment};
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -24,19 +23,8 @@ use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
 
-/// Maximum number of parts that a lookup reads on a runtime thread. Objects with more parts are read on a blocking
-/// thread.
-const NONBLOCKING_PARTS_MAX: u32 = 64;
-
-/// Removes the blocks that do not overlap the requested range. A `length` of 0 means to the end of the object. In an
-/// encrypted object, a byte is stored up to `overhead` bytes after its plaintext offset, and a reader needs its whole
-/// frame.
-fn retain_blocks_in_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
-    let frame = if overhead == 0 { 0 } else { FRAME_LEN as u64 };
-    let end = range_end(offset, length).saturating_add(overhead).saturating_add(frame);
-    let offset = offset.saturating_sub(frame);
-    blocks.retain(|(_, block, start)| *start < end && start.saturating_add(block.length) > offset);
-}
+/// Maximum number of parts that a lookup reads on a runtime thread. More are read on a blocking thread.
+const NONBLOCKING_PARTS_MAX: usize = 64;
 
 /// Runs a listing of `prefix` without the directories that `permissions` hide.
 fn list_permitted<T>(
@@ -51,23 +39,29 @@ fn list_permitted<T>(
     }
 }
 
-/// Describes a key for a reader with `permissions`.
-fn describe_for(
-    view: &NamespaceView<'_>,
-    permissions: Option<&Permissions<'_>>,
-    key: &KeyName,
-    found: &read::FoundKey,
-    want_data: bool,
-) -> Result<KeyDetails, CoreError> {
-    let mut details = read::describe_key(view, key, found, want_data)?;
-    if permissions.is_some() {
-        hide_attributes(&mut details.info, true);
-    }
-    Ok(details)
+/// A `LookupKey` whose names are validated.
+struct Lookup {
+    address: Address,
+    key: KeyName,
+    selector: read::KeySelector,
+    request: om::LookupKey,
 }
 
-fn range_end(offset: u64, length: u64) -> u64 {
-    if length == 0 { u64::MAX } else { offset.saturating_add(length) }
+impl Lookup {
+    /// Describes the key for a reader with `permissions`, or returns `None` if that needs over `parts_max` part rows.
+    fn run(
+        &self,
+        view: &NamespaceView<'_>,
+        permissions: Option<&Permissions<'_>>,
+        parts_max: usize,
+    ) -> Result<Option<KeyDetails>, CoreError> {
+        let found = read::find_key(view, &self.address, &self.key, self.selector)?;
+        let mut details = read::describe_range(view, &self.key, &found, &self.request, parts_max)?;
+        if let Some(details) = details.as_mut().filter(|_| permissions.is_some()) {
+            hide_attributes(&mut details.info, true);
+        }
+        Ok(details)
+    }
 }
 
 impl<L: Log> Om<L> {
@@ -123,18 +117,15 @@ impl<L: Log> Om<L> {
     pub(super) async fn lookup_key(&self, context: &Context<'_>, mut request: om::LookupKey) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.take())?;
         let key = convert::key(std::mem::take(&mut request.key))?;
+        let version = convert::version(&request.version)?;
+        let selector = read::KeySelector { content: request.content, version, include_markers: request.markers };
+        let (wants_keys, refresh) = (request.want_data && !request.omit_keys, request.refresh);
         self.log.read_barrier().await?;
-        let found = self.read_key(context, address, key, &request).await?;
-        let KeyDetails { settings_revision: settings, info, mut blocks, inline, inline_crc32c, segments } = found;
-        let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
-        let overhead = encryption.map_or(0, |encryption| encryption.overhead);
-        retain_blocks_in_range(&mut blocks, request.data_offset, request.data_length, overhead);
+        let found = self.read_key(context, Lookup { address, key, selector, request }).await?;
+        let KeyDetails { settings_revision: settings, info, range, blocks, inline, inline_crc32c, segments } = found;
+        let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
         let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
-        if request.want_data && response.segments.is_empty() {
-            response.segments = segment::list(&response);
-        }
-        if !response.segments.is_empty() && !request.omit_keys {
-            let range = request.data_offset..range_end(request.data_offset, request.data_length);
+        if wants_keys && is_encrypted {
             Box::pin(self.add_segment_keys(context, &mut response, range)).await;
         }
         if let Some(bytes) = inline {
@@ -143,7 +134,7 @@ impl<L: Log> Om<L> {
         }
         if !blocks.is_empty() {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
-            let locations = match self.locations.get(&containers, request.refresh).await {
+            let locations = match self.locations.get(&containers, refresh).await {
                 Err(error) if error.code == ErrorCode::ContainerNotFound => {
                     let replication = response.info.as_ref().map_or("", |info| &info.replication).parse()?;
                     Box::pin(self.locate_unrecorded(&containers, replication)).await?
@@ -170,46 +161,19 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::KeyFound(response)))
     }
 
-    /// Reads a key's row. If its data or parts are in other rows, reads all rows from one snapshot, so that a
-    /// concurrent overwrite cannot produce a mix of two versions.
-    async fn read_key(
-        &self,
-        context: &Context<'_>,
-        address: Address,
-        key: KeyName,
-        request: &om::LookupKey,
-    ) -> Result<KeyDetails, Error> {
-        let want_data = request.want_data;
-        let selector = read::KeySelector {
-            content: request.content,
-            version: convert::version(&request.version)?,
-            include_markers: request.markers,
-        };
-        let (target, is_admin) = (Arc::new((address, key)), context.identity.admin);
-        let first_target = target.clone();
-        let first_read = self.read_checked(context, move |view, permissions| {
-            let (address, key) = &*first_target;
-            let found = read::find_key(view, address, key, selector)?;
-            let has_many_parts = found.row.etag_parts > NONBLOCKING_PARTS_MAX;
-            // Only an admin's view is not a snapshot.
-            let is_complete = !found.spans_rows(want_data) || !has_many_parts && !is_admin;
-            let details = is_complete.then(|| describe_for(view, permissions, key, &found, want_data));
-            Ok((details.transpose()?, has_many_parts))
-        });
-        let (details, has_many_parts) = first_read.await?;
-        if let Some(details) = details {
+    /// Runs a lookup on one view. If it needs many parts, the first attempt is discarded, and the whole lookup and its
+    /// permission check run again on a blocking thread.
+    async fn read_key(&self, context: &Context<'_>, lookup: Lookup) -> Result<KeyDetails, Error> {
+        let lookup = Arc::new(lookup);
+        let short = lookup.clone();
+        let first =
+            self.read_checked(context, move |view, permissions| short.run(view, permissions, NONBLOCKING_PARTS_MAX));
+        if let Some(details) = first.await? {
             return Ok(details);
         }
-        let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
-            let (address, key) = &*target;
-            let found = read::find_key(view, address, key, selector)?;
-            describe_for(view, permissions, key, &found, want_data)
-        };
-        if has_many_parts {
-            self.read_blocking_checked(context, read).await
-        } else {
-            self.read_checked(context, read).await
-        }
+        let second =
+            self.read_blocking_checked(context, move |view, permissions| lookup.run(view, permissions, usize::MAX));
+        second.await?.ok_or_else(|| Error::internal("a lookup without a limit reached its limit"))
     }
 
     pub(super) async fn stat_keys(&self, context: &Context<'_>, request: om::StatKeys) -> Result<Bytes, Error> {

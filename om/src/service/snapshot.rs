@@ -9,7 +9,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::{Context, Om, reply};
 use crate::core::NamespaceView;
 use crate::core::command::Command;
-use crate::core::snapshots::{snapshot, snapshottable};
+use crate::core::snapshots::{diff, snapshot, snapshottable};
 use crate::log::Log;
 use crate::prepare::convert;
 
@@ -96,8 +96,10 @@ impl<L: Log> Om<L> {
         request: om::DiffSnapshots,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_blocking_checked(context, move |view, _| snapshot::diff(view, &address, &request)).await?;
-        Ok(reply(Op::SnapshotDiff(page)))
+        self.read_blocking_checked(context, move |view, permissions| {
+            Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, permissions)?)))
+        })
+        .await
     }
 }
 

@@ -1,6 +1,7 @@
 //! The parts of multipart uploads and of the objects that they created.
 //!
-//! `part`: bucket id ‖ upload id ‖ part number → [`PartRow`].
+//! - `part`: bucket id ‖ upload id ‖ part number → [`PartRow`].
+//! - `part_run`: bucket id ‖ upload id ‖ 0 ‖ inverted offset, or 1 ‖ inverted part number → [`RunRow`].
 //!
 //! Completing an upload does not move its parts. The key's row refers to the upload, whose part rows remain as the
 //! object's list of parts and blocks. They are freed together with the object.
@@ -14,6 +15,8 @@ use super::upload::UploadId;
 
 /// The table of parts.
 pub const TABLE: Table = Table("part");
+/// The index of the parts of keys, by offset and by number.
+pub const RUNS: Table = Table("part_run");
 
 /// One part of a multipart upload or object. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -46,6 +49,60 @@ impl PartRow {
     pub const fn object_length(&self) -> u64 {
         self.length.saturating_sub(self.overhead)
     }
+}
+
+/// Parts with consecutive numbers, of which all but the last have the same length. Tags 1–7 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct RunRow {
+    /// The number of the first part.
+    #[prost(uint32, tag = "1")]
+    pub first_part: u32,
+    /// The number of parts.
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    /// The first part's offset in the object as clients see it.
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// The first part's offset in the stored data.
+    #[prost(uint64, tag = "4")]
+    pub stored_offset: u64,
+    /// The first part's length as clients see it.
+    #[prost(uint64, tag = "5")]
+    pub length: u64,
+    /// The first part's stored length.
+    #[prost(uint64, tag = "6")]
+    pub stored_length: u64,
+    /// The generation of the key that the parts belong to.
+    #[prost(uint64, tag = "7")]
+    pub generation: u64,
+}
+
+impl RunRow {
+    /// Returns whether a part with this number and these offsets can be the run's next part.
+    pub fn is_continued_at(&self, number: u16, offset: u64, stored_offset: u64) -> bool {
+        let count = u64::from(self.count);
+        u32::from(number) == self.first_part + self.count
+            && offset == self.offset + count * self.length
+            && stored_offset == self.stored_offset + count * self.stored_length
+    }
+}
+
+/// A position in a key's parts. Each run is stored under both kinds.
+#[derive(Clone, Copy, Debug)]
+pub enum RunKey {
+    /// An offset in the object as clients see it.
+    Offset(u64),
+    /// A part number.
+    Number(u32),
+}
+
+/// Returns the row key of a run. The position is inverted, so a scan from it finds the last run at or before it.
+pub fn run_key(bucket: BucketId, upload: UploadId, key: RunKey) -> Vec<u8> {
+    let (kind, position) = match key {
+        RunKey::Offset(offset) => (0, offset),
+        RunKey::Number(number) => (1, u64::from(number)),
+    };
+    [&prefix(bucket, upload)[..], &[kind], &(!position).to_be_bytes()].concat()
 }
 
 /// Returns the row key prefix of all parts of an upload.
@@ -92,6 +149,9 @@ mod tests {
             ..PartRow::default()
         };
         crate::tables::test_support::check_example(&row, "part");
+        let (length, stored_length) = (5 << 20, 5 << 20);
+        let run = RunRow { first_part: 1, count: 3, length, stored_length, generation: 9, ..RunRow::default() };
+        crate::tables::test_support::check_example(&run, "part_run");
         let id = UploadId([9; 16]);
         assert_eq!(split(&key(BucketId(3), id, 10_000)).unwrap(), (BucketId(3), id, 10_000));
     }

@@ -18,10 +18,14 @@ pub const SNAPSHOTTABLE: Table = Table("snapshottable");
 pub const NAMES: Table = Table("snapshot_name");
 /// The change journal: [`change_key`] → [`ChangeRow`].
 pub const CHANGES: Table = Table("change");
+/// The renames of files that snapshots may show: [`move_key`] → [`MoveRow`].
+pub const MOVES: Table = Table("move");
+/// The journal entries that moved a row to `past`, by the first snapshot that needed the row: [`retained_key`] → empty.
+pub const RETAINED: Table = Table("retained");
 /// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// A snapshot. Tags 1–3 in use.
+/// A snapshot. Tags 1–4 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
@@ -33,9 +37,12 @@ pub struct SnapshotRow {
     /// For a snapshot of a whole bucket, the attributes that the root directory had.
     #[prost(message, optional, tag = "3")]
     pub root_attributes: Option<super::key::AttributesRow>,
+    /// Whether [`MOVES`] and [`RETAINED`] cover all changes since the snapshot.
+    #[prost(bool, tag = "4")]
+    pub is_indexed: bool,
 }
 
-/// An entry of the change journal. Tags 1–3 in use.
+/// An entry of the change journal. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRow {
     /// The name of the changed row in the table `key`.
@@ -44,13 +51,30 @@ pub struct ChangeRow {
     /// The `since` of the row that this change moved to `past`; 0 = no row was moved.
     #[prost(uint64, tag = "2")]
     pub past_since: u64,
-    /// Whether diffs skip this entry: either the row's removal took effect earlier, as when its directory was deleted,
-    /// or only a directory's modification time changed.
+    /// Whether the diffs of 0.1 skip this entry: either the row's removal took effect earlier, as when its directory
+    /// was deleted, or only a directory's modification time changed.
     #[prost(bool, tag = "3")]
     pub is_hidden: bool,
+    /// The snapshot under which [`RETAINED`] lists this entry; 0 = it is not listed.
+    #[prost(uint64, tag = "4")]
+    pub first_snapshot: u64,
+    /// The inode ID of the file whose row in [`MOVES`] is deleted with this entry; 0 = none.
+    #[prost(uint64, tag = "5")]
+    pub moved_inode: u64,
 }
 
-/// A deleted snapshot whose rows are waiting to be reclaimed. Tags 1–3 in use.
+/// A rename of a file. Tags 1–2 in use.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct MoveRow {
+    /// The file's former name in the table `key`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: Bytes,
+    /// The file's new name in the table `key`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub to: Bytes,
+}
+
+/// A deleted snapshot whose rows are waiting to be reclaimed. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedSnapshotRow {
     /// The bucket's id.
@@ -59,9 +83,12 @@ pub struct DeletedSnapshotRow {
     /// The snapshot's sequence number.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// Key of the last journal entry that was processed. The next step resumes after it.
+    /// The key in [`CHANGES`] or [`RETAINED`] after which the next step resumes.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: Bytes,
+    /// The snapshot's [`SnapshotRow::is_indexed`].
+    #[prost(bool, tag = "4")]
+    pub is_indexed: bool,
 }
 
 /// The bucket or directory that a snapshot covers.
@@ -99,6 +126,11 @@ impl Scope {
         Ok(self.directory == DirectoryId::ROOT || view.get(SNAPSHOTTABLE, &self.prefix())?.is_some())
     }
 
+    /// Returns whether this scope has a snapshot.
+    pub fn has_snapshots(self, view: &dyn Read) -> Result<bool> {
+        Ok(view.scan_prefix(self.table(), &self.prefix(), Bound::Unbounded)?.next().transpose()?.is_some())
+    }
+
     /// Counts this scope's snapshots.
     pub fn count(self, view: &dyn Read) -> Result<u32> {
         let mut rows = view.scan_prefix(self.table(), &self.prefix(), Bound::Unbounded)?;
@@ -123,6 +155,32 @@ pub fn change_key(bucket: BucketId, sequence: u64, written_by: u64, index: u32) 
 pub fn change_sequence(key: &[u8]) -> Result<u64> {
     let (_, rest) = super::split_u64(CHANGES, key)?;
     super::split_u64(CHANGES, rest).map(|(sequence, _)| sequence)
+}
+
+/// Splits the row key of a journal entry into the last three arguments of [`change_key`].
+pub fn split_change_key(key: &[u8]) -> Result<(u64, u64, u32)> {
+    let (_, rest) = super::split_u64(CHANGES, key)?;
+    let (sequence, rest) = super::split_u64(CHANGES, rest)?;
+    let (written_by, rest) = super::split_u64(CHANGES, rest)?;
+    let index = rest.try_into().map_err(|_| super::corrupt(CHANGES, "row key is not 28 bytes long"))?;
+    Ok((sequence, written_by, u32::from_be_bytes(index)))
+}
+
+/// Returns the row key in [`MOVES`] of the rename of a file by the command `sequence`.
+pub fn move_key(bucket: BucketId, inode: u64, sequence: u64) -> Vec<u8> {
+    [bucket.get(), inode, sequence].map(u64::to_be_bytes).concat()
+}
+
+/// Returns the row key in [`RETAINED`] of a journal entry, or the prefix of a snapshot's keys if `change_key` is empty.
+pub fn retained_key(bucket: BucketId, first_snapshot: u64, change_key: &[u8]) -> Vec<u8> {
+    [&name_key(bucket, first_snapshot)[..], change_key.get(size_of::<u64>()..).unwrap_or_default()].concat()
+}
+
+/// Splits a row key of [`RETAINED`] into its snapshot and the row key of its journal entry.
+pub fn split_retained_key(key: &[u8]) -> Result<(u64, Bytes)> {
+    let (bucket, rest) = super::split_u64(RETAINED, key)?;
+    let (first_snapshot, rest) = super::split_u64(RETAINED, rest)?;
+    Ok((first_snapshot, [&bucket.to_be_bytes()[..], rest].concat().into()))
 }
 
 /// Returns the sequence number of the bucket's latest snapshot before `sequence`, or 0 if there is none.
@@ -151,11 +209,14 @@ mod tests {
     #[test]
     fn matches_documented_examples() {
         let check = crate::tables::test_support::check_example::<SnapshotRow>;
-        check(&SnapshotRow { sequence: 9, created_ms: 1000, root_attributes: None }, "snapshot");
-        let row = ChangeRow { name: "a".into(), past_since: 5, is_hidden: true };
+        check(&SnapshotRow { sequence: 9, created_ms: 1000, ..SnapshotRow::default() }, "snapshot");
+        let row = ChangeRow { name: "a".into(), past_since: 5, is_hidden: true, ..ChangeRow::default() };
         crate::tables::test_support::check_example(&row, "change");
-        let row = DeletedSnapshotRow { bucket: 7, sequence: 9, cursor: Bytes::new() };
+        crate::tables::test_support::check_example(&MoveRow { from: "a".into(), to: "b".into() }, "move");
+        let row = DeletedSnapshotRow { bucket: 7, sequence: 9, ..DeletedSnapshotRow::default() };
         crate::tables::test_support::check_example(&row, "deleted_snapshot");
-        assert_eq!(change_sequence(&change_key(BucketId(7), 9, 11, 0)).unwrap(), 9);
+        let key = change_key(BucketId(7), 9, 11, 2);
+        assert_eq!((change_sequence(&key).unwrap(), split_change_key(&key).unwrap()), (9, (9, 11, 2)));
+        assert_eq!(split_retained_key(&retained_key(BucketId(7), 5, &key)).unwrap(), (5, key.into()));
     }
 }

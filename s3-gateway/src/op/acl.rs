@@ -200,6 +200,7 @@ impl<B: Backend> Gateway<B> {
             bucket: Some(object.address()),
             key: object.key.clone(),
             version: version.clone(),
+            only_range: true,
             ..Default::default()
         };
         let om::KeyInfo { owner, generation, .. } =

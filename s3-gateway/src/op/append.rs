@@ -72,6 +72,10 @@ impl<B: Backend> Gateway<B> {
             key: object.key.clone(),
             want_data: true,
             omit_keys: true,
+            // Only an inline value is needed, and no block lies after the end.
+            only_range: true,
+            data_offset: offset,
+            data_length: 1,
             ..Default::default()
         };
         let found = match self.client.lookup_key(&object.ctx, lookup).await {

@@ -6,7 +6,7 @@ use ozone_common::limits::{LIST_LIMIT_MAX, PART_NUMBER_MAX};
 use ozone_s3::etag::ETag;
 
 use super::backend::Backend;
-use super::get::encryption_of;
+use super::get::{encryption_of, part_count};
 use super::object::{self, text};
 use super::version::put_version;
 use super::{Request, write_checksum};
@@ -64,13 +64,13 @@ fn number_header(headers: &HeaderMap, name: &str, default: u32) -> S3Result<u32>
 }
 
 fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
-    if info.parts.is_empty() {
+    if part_count(info) == 0 {
         return;
     }
     let remaining: Vec<&om::PartInfo> = info.parts.iter().filter(|part| part.part > marker).collect();
     let page = &remaining[..remaining.len().min(limit as usize)];
     out.element("ObjectParts", |out| {
-        out.value("PartsCount", info.parts.len());
+        out.value("PartsCount", part_count(info));
         out.value("PartNumberMarker", marker);
         out.value("NextPartNumberMarker", page.last().map_or(marker, |part| part.part));
         out.value("MaxParts", limit);
@@ -91,7 +91,8 @@ impl<B: Backend> Gateway<B> {
         let requested = RequestedAttributes::from_headers(&request.headers)?;
         let limit = number_header(&request.headers, "x-amz-max-parts", LIST_LIMIT_MAX)?.min(LIST_LIMIT_MAX);
         let marker = number_header(&request.headers, "x-amz-part-number-marker", 0)?.min(PART_NUMBER_MAX);
-        let info = self.stat(&request).await?;
+        // One more part shows whether the page is truncated.
+        let info = self.stat_with_parts(&request, marker + 1, if requested.parts { limit + 1 } else { 0 }).await?;
         Keyring::check_customer_key(encryption_of(&info), customer_key_for_read(&request.headers)?.as_ref())?;
         if let Some(response) = object::check_preconditions(&request, &info)? {
             return Ok(response);

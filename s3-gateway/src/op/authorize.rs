@@ -345,8 +345,13 @@ impl<B: Backend> Gateway<B> {
         lookup: om::LookupKey,
     ) -> S3Result<om::KeyFound> {
         let bucket = self.bucket(request, &object.bucket).await?;
-        let lookup =
-            om::LookupKey { bucket: Some(object.address()), key: object.key.clone(), omit_keys: true, ..lookup };
+        let lookup = om::LookupKey {
+            bucket: Some(object.address()),
+            key: object.key.clone(),
+            omit_keys: true,
+            only_range: true,
+            ..lookup
+        };
         let needs_object = depends_on_object(request, &bucket, action);
         let before_lookup = match needs_object {
             true => Admission::ByS3Rules,

@@ -118,12 +118,12 @@ impl Directive {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Looks up the copy source and evaluates its preconditions.
+    /// Looks up the copy source, or only `range` of it, and evaluates its preconditions.
     ///
     /// # Errors
     /// `NoSuchKey`, `NoSuchBucket`, `PreconditionFailed`, and the errors of [`CopySource::from_header`] and
     /// [`strict_text`].
-    pub(super) async fn find_source(&self, request: &Request) -> S3Result<ResolvedSource> {
+    pub(super) async fn find_source(&self, request: &Request, range: Option<&Range<u64>>) -> S3Result<ResolvedSource> {
         let headers = &request.headers;
         let source = CopySource::from_header(headers, COPY_SOURCE)?;
         let conditions = ReadConditions {
@@ -136,7 +136,15 @@ impl<B: Backend> Gateway<B> {
         let action = if has_version { Action::GetObjectVersion } else { Action::GetObject };
         let mut object = self.other_object(request, &source.bucket, source.key.clone());
         let version = source.version.clone();
-        let lookup = om::LookupKey { want_data: true, version, markers: has_version, ..Default::default() };
+        let (data_offset, data_length) = range.map_or((0, 0), |range| (range.start, range.end - range.start));
+        let lookup = om::LookupKey {
+            want_data: true,
+            data_offset,
+            data_length,
+            version,
+            markers: has_version,
+            ..Default::default()
+        };
         let found = self.lookup_authorized(request, action, &mut object, lookup).await;
         let found =
             found.map_err(|error| name_missing(error, &source.bucket, &source.key, source.version.as_bytes()))?;
@@ -216,7 +224,7 @@ impl<B: Backend> Gateway<B> {
         let request_meta = object_meta::from_headers(&request.headers)?;
         let conditions = put_conditions(&request.headers)?;
         let requested = requested_algorithm(&request.headers)?;
-        let resolved = self.find_source(&request).await?;
+        let resolved = self.find_source(&request, None).await?;
         let to_itself = resolved.source.bucket == destination.bucket
             && resolved.source.key == destination.key
             && resolved.source.version.is_empty();
@@ -330,8 +338,13 @@ impl<B: Backend> Gateway<B> {
         }
         // The caller needs no permission to read the key, because only its generation is used.
         let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
-        let lookup =
-            om::LookupKey { bucket: Some(object.address()), key: object.key, markers: true, ..Default::default() };
+        let lookup = om::LookupKey {
+            bucket: Some(object.address()),
+            key: object.key,
+            markers: true,
+            only_range: true,
+            ..Default::default()
+        };
         let generation = match self.client.lookup_key(&ctx, lookup).await {
             Ok(found) => found.info.map_or(0, |info| info.generation),
             Err(error) if error.code == ErrorCode::KeyNotFound => 0,

@@ -134,6 +134,7 @@ impl<B: Backend> Gateway<B> {
                 bucket: Some(bucket.clone()),
                 key: key.clone(),
                 version: version.clone(),
+                only_range: true,
                 ..Default::default()
             };
             let found = self.client.lookup_key(ctx, lookup).await?;

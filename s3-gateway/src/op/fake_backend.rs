@@ -581,6 +581,7 @@ impl Backend for FakeBackend {
             modified_ms: now_ms,
             salt: request.salt,
             overhead: request.overhead,
+            offset: 0,
         };
         upload.parts.insert(request.part, (info, bytes));
         Ok(om::PartCommitted { modified_ms: now_ms })

@@ -51,13 +51,17 @@ impl Selection {
         object::part_number(text).map(Self::Part)
     }
 
-    /// Returns the offset and length of the data to request from the OM, before the object's size is known. A length of
-    /// 0 means up to the end of the object.
-    fn hint(self) -> (u64, u64) {
+    /// Returns a lookup of only the selected data, before the object's size is known.
+    fn lookup(self) -> om::LookupKey {
+        let whole = om::LookupKey::default();
         match self {
-            Self::Range(ByteRange::From(first, Some(last))) => (first, last.saturating_sub(first).saturating_add(1)),
-            Self::Range(ByteRange::From(first, None)) => (first, 0),
-            Self::Range(ByteRange::Last(_)) | Self::Whole | Self::Part(_) => (0, 0),
+            Self::Whole => whole,
+            Self::Range(ByteRange::From(first, last)) => {
+                let data_length = last.map_or(0, |last| last.saturating_sub(first).saturating_add(1));
+                om::LookupKey { data_offset: first, data_length, ..whole }
+            }
+            Self::Range(ByteRange::Last(count)) => om::LookupKey { last_bytes: count.max(1), ..whole },
+            Self::Part(number) => om::LookupKey { first_part: number, part_count: 1, ..whole },
         }
     }
 
@@ -69,19 +73,25 @@ impl Selection {
                 Ok(range) => Ok((Some(range), None)),
                 Err(NotSatisfiable) => Err(not_satisfiable(info.length)),
             },
-            Self::Part(1) if info.parts.is_empty() => Ok((Some(0..info.length), None)),
+            Self::Part(1) if part_count(info) == 0 => Ok((Some(0..info.length), None)),
             Self::Part(number) => {
                 let before = info.parts.iter().take_while(|part| part.part < number);
-                let start = before.map(|part| part.length).sum::<u64>();
+                let start =
+                    info.parts.first().map_or(0, |first| first.offset) + before.map(|part| part.length).sum::<u64>();
                 match info.parts.iter().find(|part| part.part == number) {
                     Some(part) => Ok((Some(start..start + part.length), Some(part))),
                     None => Err(S3Error::new(S3Code::InvalidPartNumber, "the object has no part with this number")
                         .detail("PartNumberRequested", number.to_string())
-                        .detail("ActualPartCount", info.parts.len().max(1).to_string())),
+                        .detail("ActualPartCount", part_count(info).max(1).to_string())),
                 }
             }
         }
     }
+}
+
+/// Returns the number of an object's parts, of which a lookup may list only some.
+pub(super) fn part_count(info: &om::KeyInfo) -> usize {
+    info.parts.len().max(info.part_count as usize)
 }
 
 /// Returns an object's encryption metadata, or `None` if it is not encrypted.
@@ -151,8 +161,8 @@ fn prepare_response(
             (None, Some(_)) => {}
         }
     }
-    if is_part_request && !info.parts.is_empty() {
-        response.headers.insert(PARTS_COUNT.clone(), HeaderValue::from(info.parts.len()));
+    if is_part_request && part_count(info) != 0 {
+        response.headers.insert(PARTS_COUNT.clone(), HeaderValue::from(part_count(info)));
     }
     if let Some(range) = range.as_ref().filter(|range| !range.is_empty())
         && let Ok(value) = HeaderValue::try_from(format!("bytes {}-{}/{}", range.start, range.end - 1, info.length))
@@ -191,16 +201,10 @@ impl<B: Backend> Gateway<B> {
         want_data: bool,
     ) -> S3Result<om::KeyFound> {
         let may_be_whole = request.headers.contains_key(header::IF_RANGE);
-        let (data_offset, data_length) = if may_be_whole { (0, 0) } else { selection.hint() };
+        let selection =
+            if may_be_whole && matches!(selection, Selection::Range(_)) { Selection::Whole } else { selection };
         let version = version_of(&request.query)?;
-        let lookup = om::LookupKey {
-            want_data,
-            data_offset,
-            data_length,
-            version: version.to_owned(),
-            markers: true,
-            ..Default::default()
-        };
+        let lookup = om::LookupKey { want_data, version: version.to_owned(), markers: true, ..selection.lookup() };
         reject_delete_marker(self.lookup_authorized(request, action(request), object, lookup).await?, version)
     }
 

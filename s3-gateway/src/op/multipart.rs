@@ -317,7 +317,7 @@ impl<B: Backend> Gateway<B> {
         let UploadSettings { kind, encryption, replication } = self.upload_settings(&object, &upload).await?;
         let customer_key = customer_key_for_part(&request.headers, encryption.as_ref())?;
         let lock = self.keyring.unwrap_key(request.identity.user(), encryption.as_ref(), customer_key.as_ref()).await?;
-        let source = self.find_source(&request).await?;
+        let source = self.find_source(&request, range.as_ref()).await?;
         let length = source.info.length;
         let range = match range {
             Some(range) if range.end > length => {
@@ -425,6 +425,7 @@ impl<B: Backend> Gateway<B> {
             key: object.key.clone(),
             version: committed.version.clone(),
             content: committed.generation,
+            only_range: true,
             ..Default::default()
         };
         match self.client.lookup_key(&object.ctx.renewed(self.timeout()), request).await {

@@ -101,8 +101,19 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// The errors of [`Gateway::lookup_authorized`] and [`reject_delete_marker`].
     pub(super) async fn stat(&self, request: &Request) -> S3Result<om::KeyInfo> {
+        self.stat_with_parts(request, 0, 0).await
+    }
+
+    /// Like [`Gateway::stat`], but lists at least the first `part_count` parts from the number `first_part`.
+    pub(super) async fn stat_with_parts(
+        &self,
+        request: &Request,
+        first_part: u32,
+        part_count: u32,
+    ) -> S3Result<om::KeyInfo> {
         let (mut object, version) = (self.target_object(request)?, version_of(&request.query)?);
-        let lookup = om::LookupKey { version: version.to_owned(), markers: true, ..Default::default() };
+        let lookup =
+            om::LookupKey { version: version.to_owned(), markers: true, first_part, part_count, ..Default::default() };
         let found = reject_delete_marker(
             self.lookup_authorized(request, action(request), &mut object, lookup).await?,
             version,
@@ -115,8 +126,14 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn metadata_update_error(&self, object: &ObjectRef, version: &str, error: Error) -> S3Error {
         if matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::VersionNotFound) {
             let (bucket, key) = (Some(object.address()), object.key.clone());
-            let lookup =
-                om::LookupKey { bucket, key, version: version.to_owned(), markers: true, ..Default::default() };
+            let lookup = om::LookupKey {
+                bucket,
+                key,
+                version: version.to_owned(),
+                markers: true,
+                only_range: true,
+                ..Default::default()
+            };
             if let Ok(found) = self.client.lookup_key(&object.ctx, lookup).await
                 && let Err(marker_error) = reject_delete_marker(found, version)
             {

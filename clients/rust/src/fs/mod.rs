@@ -600,6 +600,7 @@ impl FileSystem {
             want_data: true,
             data_offset: offset,
             data_length: length,
+            only_range: true,
             ..om::LookupKey::default()
         };
         match self.client.lookup_key(ctx, request).await {

@@ -62,24 +62,20 @@ pub(super) fn plan(found: &KeyFound, range: Range<u64>) -> Result<(Option<Box<Fr
 /// same stored bytes only if it still has this segment.
 #[derive(Clone)]
 pub(super) struct LastSegment {
-    index: usize,
     salt: Bytes,
 }
 
 impl LastSegment {
     /// Returns the segment that contains the stored byte before `stored_end`, or `None` if the key is not encrypted.
     pub fn find(found: &KeyFound, stored_end: u64) -> Option<Self> {
-        let mut end = 0;
-        let index = found.segments.iter().position(|segment| {
-            end += stored_length(segment.length);
-            end >= stored_end
-        })?;
-        Some(Self { index, salt: found.segments[index].salt.clone() })
+        let mut segments = segment::with_offsets(&found.segments);
+        let (last, ..) = segments.find(|(segment, _, start)| start + stored_length(segment.length) >= stored_end)?;
+        Some(Self { salt: last.salt.clone() })
     }
 
     /// Returns `found` if it has the segment, and otherwise `KeyChanged`.
     pub fn require(&self, found: KeyFound) -> Result<KeyFound, Error> {
-        match found.segments.get(self.index).is_some_and(|segment| segment.salt == self.salt) {
+        match found.segments.iter().any(|segment| segment.salt == self.salt) {
             true => Ok(found),
             false => Err(Error::new(ErrorCode::KeyChanged, "the file's last blocks were merged during the read")),
         }

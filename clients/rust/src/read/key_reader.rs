@@ -182,6 +182,8 @@ impl Client {
     ///     bucket: Some(address.clone()),
     ///     key: "events.parquet".into(),
     ///     want_data: true,
+    ///     only_range: true,
+    ///     last_bytes: 1024,
     ///     ..Default::default()
     /// };
     /// let found = client.lookup_key(ctx, request).await?;
@@ -551,8 +553,10 @@ impl KeyReader {
             data_offset: self.position,
             data_length: self.end - self.position,
             version: self.version.clone(),
-            markers: false,
             omit_keys: true,
+            only_range: true,
+            is_stored_range: true,
+            ..LookupKey::default()
         };
         // Before the first byte the caller can start again with the key's new content.
         let lease = self.lease.clone().filter(|_| self.has_started || self.is_lease_shared);

@@ -125,6 +125,7 @@ async fn copy_last_bytes(
         content: file.content,
         data_offset: start,
         data_length: length,
+        only_range: true,
         ..LookupKey::default()
     };
     let found = client.lookup_key(ctx, request).await?;

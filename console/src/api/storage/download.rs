@@ -56,8 +56,18 @@ impl<'a> Source<'a> {
         caller: &'a Caller,
         path: &'a BucketPath,
         query: &ObjectQuery,
+        range: Option<ByteRange>,
     ) -> Result<Self, ApiError> {
-        let (info, found) = query.look_up(state, caller, path, true).await?;
+        let mut lookup = om::LookupKey { want_data: true, ..Default::default() };
+        match range {
+            Some(ByteRange::From(first, last)) => {
+                lookup.data_offset = first;
+                lookup.data_length = last.map_or(0, |last| (last - first).saturating_add(1));
+            }
+            Some(ByteRange::Last(count)) => lookup.last_bytes = count,
+            None => {}
+        }
+        let (info, found) = query.look_up_with(state, caller, path, lookup).await?;
         reject_customer_key(&info)?;
         check_readable(&found)?;
         Ok(Self { state, caller, path, info, found })
@@ -128,7 +138,9 @@ async fn download_object(
     Query(query): Query<ObjectQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let source = Source::open(&state, &caller, &path, &query).await?;
+    // With `If-Range`, the response may be the whole object.
+    let certain_range = requested_range(&headers, "").filter(|_| !headers.contains_key(header::IF_RANGE));
+    let source = Source::open(&state, &caller, &path, &query, certain_range).await?;
     let (etag, length) = (ETag::from_key(&source.info).quoted(), source.info.length);
     let head = Response::builder()
         .header(header::CONTENT_TYPE, "application/octet-stream")
@@ -168,7 +180,7 @@ async fn preview_object(
     Path(path): Path<BucketPath>,
     Query(query): Query<ObjectQuery>,
 ) -> Result<Response, ApiError> {
-    let source = Source::open(&state, &caller, &path, &query).await?;
+    let source = Source::open(&state, &caller, &path, &query, None).await?;
     let Some((preview, content_type)) = ObjectPreview::of(&query.key, &source.info) else {
         return Err(ApiError::bad_request("only texts, and raster images of up to 32 MiB, have a preview"));
     };

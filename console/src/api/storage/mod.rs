@@ -103,12 +103,23 @@ impl ObjectQuery {
         path: &BucketPath,
         want_data: bool,
     ) -> Result<(om::KeyInfo, om::KeyFound), ApiError> {
+        self.look_up_with(state, caller, path, om::LookupKey { want_data, ..Default::default() }).await
+    }
+
+    /// Looks up the object, and the data that `selection` requests.
+    async fn look_up_with(
+        &self,
+        state: &State,
+        caller: &Caller,
+        path: &BucketPath,
+        selection: om::LookupKey,
+    ) -> Result<(om::KeyInfo, om::KeyFound), ApiError> {
         let request = om::LookupKey {
             bucket: Some(path.address()),
             key: KeyName::new(self.key.clone())?.to_shared(),
             version: self.version_id.clone().unwrap_or_default(),
-            want_data,
-            ..Default::default()
+            only_range: true,
+            ..selection
         };
         let found = state.client.lookup_key(&caller.context(), request).await?;
         let info = found.info.clone().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;

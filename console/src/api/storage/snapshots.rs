@@ -143,7 +143,10 @@ impl From<om::DiffEntry> for SnapshotChange {
 #[utoipa::path(
     get, path = "/volumes/{volume}/buckets/{bucket}/snapshots/diff", tag = "Snapshots",
     params(BucketPath, DiffQuery, Paging),
-    responses((status = 200, description = "The changes, ordered by kind and path.", body = Page<SnapshotChange>)),
+    responses((
+        status = 200, body = Page<SnapshotChange>,
+        description = "The changes, ordered by kind and path. In a large diff, only each page is in this order.",
+    )),
 )]
 async fn diff_snapshots(
     state: State,
@@ -152,11 +155,31 @@ async fn diff_snapshots(
     Query(query): Query<DiffQuery>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<SnapshotChange>>, ApiError> {
-    let skip = paging.after.map_or(Ok(0), |after| after.parse::<u32>());
-    let skip = u64::from(skip.map_err(|_| ApiError::bad_request("`after` must be the `next` of an earlier page"))?);
     let (bucket, to) = (Some(path.address()), query.to.unwrap_or_default());
-    let request = om::DiffSnapshots { bucket, from: query.from, to, skip, limit: paging.limit };
-    let diff = state.client.diff_snapshots(&caller.context(), request).await?;
-    let next = diff.truncated.then(|| (skip + diff.entries.len() as u64).to_string());
-    Ok(Json(Page { items: diff.entries.into_iter().map(Into::into).collect(), next }))
+    let mut request = om::DiffSnapshots { bucket, from: query.from, to, limit: paging.limit, ..Default::default() };
+    // A token is the OM's cursor or, in a diff that is small enough to be sorted for each page, a number of entries.
+    match paging.after {
+        Some(after) => match after.parse() {
+            Ok(skip) => request.skip = skip,
+            Err(_) => request.cursor = Some(after),
+        },
+        None => {
+            let largest = om::DiffSnapshots { cursor: Some(String::new()), limit: 0, ..request.clone() };
+            let page = state.client.diff_snapshots(&caller.context(), largest).await?;
+            request.cursor = page.next.filter(|_| page.truncated).map(|_| String::new());
+        }
+    }
+    loop {
+        let page = state.client.diff_snapshots(&caller.context(), request.clone()).await?;
+        if request.cursor.as_ref().is_some_and(|cursor| !cursor.is_empty()) && page.next.is_none() {
+            return Err(ApiError::bad_request("the OM's leader now runs an earlier release; start the diff again"));
+        }
+        if page.entries.is_empty() && page.truncated && page.next.is_some() {
+            request.cursor = page.next;
+            continue;
+        }
+        let skipped = || request.skip.saturating_add(page.entries.len() as u64).to_string();
+        let next = page.truncated.then(|| page.next.unwrap_or_else(skipped));
+        return Ok(Json(Page { items: page.entries.into_iter().map(Into::into).collect(), next }));
+    }
 }

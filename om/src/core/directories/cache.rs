@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use super::path::{Directory, innermost};
 use crate::core::lifecycle::rules::RuleCache;
 use crate::core::snapshots::gap_cache::Gaps;
+use crate::core::snapshots::moves::MoveCache;
 use crate::tables::key;
 
 /// LIMIT: maximum number of cached directories, at about 350 bytes each.
@@ -35,9 +36,9 @@ struct CacheState {
     by_id: BTreeMap<(BucketId, DirectoryId), (u64, Arc<Directory>)>,
 }
 
-/// The directory cache. It also holds the caches of snapshot gaps and lifecycle rules, which the same views use.
+/// The directory cache. It also holds the caches of snapshot gaps, lifecycle rules and renames, for the same views.
 #[derive(Default)]
-pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache);
+pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache, MoveCache);
 
 impl std::fmt::Debug for DirectoryCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -52,6 +53,10 @@ impl DirectoryCache {
 
     pub(crate) fn rules(&self) -> &RuleCache {
         &self.2
+    }
+
+    pub(crate) fn moves(&self) -> &MoveCache {
+        &self.3
     }
 
     /// Prepares the cache for the next command.

@@ -14,7 +14,6 @@ use proptest::prelude::*;
 
 use super::{inodes, stat};
 use crate::core::command::*;
-use crate::core::snapshots::snapshot;
 use crate::core::test_support::{CoreFixture, address, bucket, client, delete, directory, name, put, seeds};
 use crate::core::{find_bucket, invariants};
 use crate::tables::key::AttributesRow;
@@ -377,7 +376,7 @@ fn directory_time_adds_one_past_row_per_snapshot_and_nothing_to_diffs() {
     assert_eq!(times, [0, 1, 1, 4].map(|offset| written_ms + offset));
     assert_eq!(fixture.store.scan_prefix(past::TABLE, &[], Bound::Unbounded).unwrap().count(), 1);
     let request = om::DiffSnapshots { from: "d/s".into(), ..Default::default() };
-    let diff = snapshot::diff(&fixture.view(), &test_address(), &request).unwrap();
+    let diff = crate::core::diff_snapshots(&fixture.view(), &test_address(), &request).unwrap();
     assert_eq!(diff.entries.iter().map(|entry| &entry.path[..]).collect::<Vec<_>>(), [b"e/1", b"e/2", b"e/3"]);
 }
 

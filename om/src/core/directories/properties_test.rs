@@ -12,7 +12,7 @@ use crate::core::command::{
 };
 use crate::core::invariants;
 use crate::core::queries::{list, read};
-use crate::core::snapshots::{snapshot, snapshottable};
+use crate::core::snapshots::snapshottable;
 use crate::core::test_support::{CoreFixture, address, bucket, check_access, delete, directory, name, put};
 
 fn test_address() -> Address {
@@ -250,7 +250,7 @@ fn snapshot_diff_covers_only_its_directory() {
         assert_succeeds(fixture, command);
     }
     let request = om::DiffSnapshots { from: "n/s1".into(), ..Default::default() };
-    let entries = snapshot::diff(&fixture.view(), &test_address(), &request).unwrap().entries;
+    let entries = crate::core::diff_snapshots(&fixture.view(), &test_address(), &request).unwrap().entries;
     let format_entry =
         |entry: &om::DiffEntry| format!("{:?} {}>{}", entry.kind(), text(&entry.path), text(&entry.target));
     assert_eq!(

@@ -13,9 +13,11 @@ use super::stat;
 use crate::core::command::*;
 use crate::core::queries::list;
 use crate::core::queries::list_test::model_page;
-use crate::core::test_support::{CoreFixture, ModelHistory, address, bucket, directory, name, put, seeds};
+use crate::core::test_support::{
+    CoreFixture, ModelHistory, address, bucket, diff_by_cursor, directory, name, put, seeds,
+};
 use crate::core::{DirectoryCache, NamespaceView, find_bucket, invariants};
-use crate::tables::{deleted, past, snapshot, usage};
+use crate::tables::{LAYOUT, SNAPSHOT_INDEX_LAYOUT, deleted, past, snapshot, usage};
 
 type Path = Vec<u8>;
 
@@ -554,9 +556,13 @@ impl Test {
                 self.snapshots[index + 1..].iter().map(|(name, model)| (&**name, model)).chain([("", &self.model)])
             {
                 let request = om::DiffSnapshots { from: snapshot.clone(), to: later.to_owned(), ..Default::default() };
-                let diff = crate::core::snapshots::snapshot::diff(store, &address, &request).unwrap();
+                let diff = crate::core::diff_snapshots(store, &address, &request).unwrap();
+                let limit = 1 + self.random_below(8) as u32;
+                let paged = diff_by_cursor(store, &address, om::DiffSnapshots { limit, ..request });
+                assert_eq!(paged, diff.entries, "{snapshot} to {later} in pages of {limit}");
                 let actual = diff.entries.iter().map(|entry| (entry.kind, entry.path.to_vec(), entry.target.to_vec()));
-                assert_eq!(actual.collect::<BTreeSet<_>>(), snapshot_model.diff(later_model), "{snapshot} to {later}");
+                let expected = Vec::from_iter(snapshot_model.diff(later_model));
+                assert_eq!(actual.collect::<Vec<_>>(), expected, "{snapshot} to {later}");
             }
         }
         // Check the filesystem view: content summaries and directory listings.
@@ -644,6 +650,8 @@ fn random_tree_operations_match_model() {
         let mut test = Test::new(seed);
         let mut history = ModelHistory::new();
         for step in 0..200 {
+            // In every third run, the upgrade that adds the indexes of snapshots is finalized halfway.
+            test.fixture.layout = if seed % 3 == 0 && step < 100 { SNAPSHOT_INDEX_LAYOUT - 1 } else { LAYOUT };
             test.step();
             let state = (test.model.clone(), test.quota, test.snapshots.clone());
             if let Some(state) = history.record_and_maybe_fail_over(&mut test.fixture, &state) {
@@ -688,6 +696,8 @@ fn random_tree_operations_match_model() {
             past::TABLE,
             past::DIRECTORIES,
             snapshot::CHANGES,
+            snapshot::MOVES,
+            snapshot::RETAINED,
             snapshot::DELETED,
         ];
         for table in tables {

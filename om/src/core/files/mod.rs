@@ -2,6 +2,7 @@
 
 pub(super) mod attributes;
 pub(crate) mod file;
+mod spill;
 pub(crate) mod stream;
 
 #[cfg(test)]

@@ -136,12 +136,20 @@ impl Scan<'_> {
         let worst_of = |slices: &[Slice]| slices.iter().filter_map(|slice| state(BlockId::new(slice.block)?)).max();
         let mut worst = worst_of(&row.slices);
         if !row.upload.is_empty() {
-            row.length = 0;
+            let is_unfinished = row.generation == 0;
+            let (parts_length, mut length) = (if is_unfinished { u64::MAX } else { row.parts_length()? }, 0);
             for entry in rows::<PartRow>(self.view, part::TABLE, &key::key(bucket, &row.upload))? {
                 let (_, part) = entry?;
                 self.rows_read += 1;
-                row.length += part.length;
+                length += part.length;
+                // Further parts belong to a newer row of the key.
+                if length > parts_length {
+                    break;
+                }
                 worst = worst.max(worst_of(&part.slices));
+            }
+            if is_unfinished {
+                row.length = length;
             }
         }
         Ok(worst)

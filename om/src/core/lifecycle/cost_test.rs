@@ -1,12 +1,11 @@
 //! Counts the rows that background work reads, to show that their number does not grow with the namespace.
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use ozone_consensus::executor::Stamp;
 use ozone_consensus::group::{FIRST_LAYOUT, GroupTime};
-use ozone_kvstore::{Batch, Direction, Read, Result, Rows, Store, Table};
+use ozone_kvstore::{Batch, Read, Store, Table};
 use ozone_proto::om::v1::lifecycle::Rule;
 
 use super::DAY_MS;
@@ -15,6 +14,7 @@ use super::test_support::put_rules;
 use crate::Config;
 use crate::background::housekeeping::{self, Pass};
 use crate::core::command::*;
+use crate::core::metered_bucket::{Meter, ReadCounter};
 use crate::core::test_support::{CoreFixture, SETTINGS, address, bucket, name, put};
 use crate::core::{DirectoryCache, NamespaceView, execute, invariants};
 use crate::tables::{LAYOUT, expiry, key, open, upload, version};
@@ -22,28 +22,11 @@ use crate::tables::{LAYOUT, expiry, key, open, upload, version};
 /// The sizes of namespace that each test compares.
 const SIZES: [usize; 2] = [50, 1000];
 
-/// Counts point reads, scans and the rows that scans return.
-struct ReadCounter<'a>(&'a dyn Read, &'a AtomicUsize);
-
-impl Read for ReadCounter<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.get(table, key)
-    }
-
-    fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        self.1.fetch_add(1, Ordering::Relaxed);
-        Ok(Box::new(self.0.scan(table, start, end, direction)?.inspect(|_| {
-            self.1.fetch_add(1, Ordering::Relaxed);
-        })))
-    }
-}
-
 struct Test {
     fixture: CoreFixture,
     bucket: Address,
     cache: DirectoryCache,
-    reads: AtomicUsize,
+    reads: Meter,
 }
 
 impl Test {
@@ -54,7 +37,7 @@ impl Test {
     fn in_version(layout: Layout, layout_version: u32) -> Self {
         let (mut fixture, address) = (CoreFixture::new(1), address(&("vol".into(), "bucket".into())));
         fixture.layout = layout_version;
-        let mut test = Self { fixture, bucket: address, cache: DirectoryCache::default(), reads: AtomicUsize::new(0) };
+        let mut test = Self { fixture, bucket: address, cache: DirectoryCache::default(), reads: Meter::default() };
         test.run(Command::CreateBucket(bucket(test.bucket.clone(), "o", layout)));
         test
     }
@@ -73,7 +56,7 @@ impl Test {
 
     /// Returns the number of reads since the last call.
     fn take_reads(&self) -> usize {
-        self.reads.swap(0, Ordering::Relaxed)
+        self.reads.take().rows
     }
 
     fn put(&mut self, key: &str) -> Batch {

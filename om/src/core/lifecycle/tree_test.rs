@@ -16,7 +16,6 @@ use super::DAY_MS;
 use super::test_support::{Worker, put_rules, run_due_work};
 use crate::core::command::*;
 use crate::core::queries::walk::Walk;
-use crate::core::snapshots::snapshot;
 use crate::core::test_support::{CoreFixture, address, bucket, directory, name, put, seeds};
 use crate::core::{find_bucket, invariants};
 use crate::tables::upload::{self, UploadRow};
@@ -241,5 +240,5 @@ fn snapshot_diff_ignores_a_new_expiry_day() {
     test.fixture.run(test.snapshot("second")).unwrap();
     test.fixture.apply(0);
     let request = om::DiffSnapshots { from: "first".into(), to: "second".into(), ..Default::default() };
-    assert_eq!(snapshot::diff(&test.fixture.view(), &test.bucket, &request).unwrap().entries, []);
+    assert_eq!(crate::core::diff_snapshots(&test.fixture.view(), &test.bucket, &request).unwrap().entries, []);
 }

@@ -115,10 +115,12 @@ impl Test {
         for table in [
             past::TABLE,
             snapshot::CHANGES,
+            snapshot::RETAINED,
             snapshot::DELETED,
             deleted::TABLE,
             deleted::PARTS,
             crate::tables::part::TABLE,
+            crate::tables::part::RUNS,
             crate::tables::value::TABLE,
         ] {
             let remaining = self.store.scan_prefix(table, &[], std::ops::Bound::Unbounded).unwrap().count();

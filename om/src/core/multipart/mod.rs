@@ -2,6 +2,7 @@
 
 pub(super) mod age;
 pub(super) mod checksum;
+pub(super) mod index;
 pub(super) mod upload;
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use super::{Extent, Permissions};
 use crate::core::directories::path::child_row_name;
 use crate::core::snapshots::history::entries;
 use crate::core::{CoreError, NamespaceView};
+use crate::tables::key::KeyRow;
 use crate::tables::usage;
 
 /// LIMIT: maximum number of entries that a command examines. Entries beyond it are checked only by the service, just
@@ -29,6 +30,11 @@ pub(super) enum TreeAccess {
 }
 
 impl Permissions<'_> {
+    /// Checks one directory of a tree that is read in pages, so that a page need not check the whole tree.
+    pub(crate) fn require_readable(&self, directory: &KeyRow, path: &[u8]) -> Result<(), CoreError> {
+        self.require(directory, READ, || String::from_utf8_lossy(path).trim_end_matches('/').to_owned())
+    }
+
     /// Checks the directory at a path and all directories below it. Passes for any other path.
     pub(super) fn check_tree(
         &self,

@@ -1,7 +1,7 @@
 //! Lookups of single volumes, buckets and keys, and their conversion to wire messages. A lookup is linearizable if the
 //! caller has passed a read barrier.
 
-use std::ops::Bound;
+use std::ops::Range;
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, BucketId, DirectoryId};
@@ -13,6 +13,7 @@ use ozone_proto::common::v1 as common;
 use ozone_proto::inode;
 use ozone_proto::om::v1 as om;
 
+use super::contents::{self, Contents};
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
@@ -23,13 +24,12 @@ use crate::core::transaction::{find_bucket, find_bucket_or_link, volume_not_foun
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow, SegmentRow};
-use crate::tables::part::{self, PartRow};
-use crate::tables::upload::UploadId;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::part::PartRow;
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::version::{VersionId, VersionRow};
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
-use crate::tables::{self, corrupt, decode, value};
+use crate::tables::{self, decode, value};
 
 /// Converts a volume to its wire form.
 pub fn volume_info(name: &str, row: &VolumeRow, usage: &VolumeUsageRow) -> om::VolumeInfo {
@@ -141,13 +141,15 @@ pub(crate) struct KeyDetails {
     pub settings_revision: u64,
     /// The key's metadata in wire form.
     pub info: om::KeyInfo,
-    /// The key's blocks in order, each with its offset in the key. Empty unless data was requested.
+    /// The requested bytes of the object.
+    pub range: Range<u64>,
+    /// The blocks of `range` in order, each with its offset in the key. Empty unless data was requested.
     pub blocks: Vec<(BlockId, common::Block, u64)>,
     /// The inline value, if the key has one and data was requested.
     pub inline: Option<Bytes>,
     /// CRC32C of `inline`.
     pub inline_crc32c: Option<u32>,
-    /// The segments that the key's row lists. Empty unless data was requested.
+    /// The segments of an encrypted key. Empty unless data was requested.
     pub segments: Vec<om::Segment>,
 }
 
@@ -172,14 +174,6 @@ pub(crate) struct KeySelector {
     pub version: Option<VersionId>,
     /// Whether a delete marker is returned instead of `KeyNotFound`.
     pub include_markers: bool,
-}
-
-impl FoundKey {
-    /// Returns whether the key's inline value or parts are in other rows. The caller must then read all rows from one
-    /// consistent view of the store.
-    pub fn spans_rows(&self, with_data: bool) -> bool {
-        !self.row.upload.is_empty() || with_data && self.row.inline_replicas != 0
-    }
 }
 
 /// Looks up a key's row.
@@ -244,51 +238,35 @@ pub(crate) fn describe_key(
     found: &FoundKey,
     with_data: bool,
 ) -> Result<KeyDetails, CoreError> {
+    let request = om::LookupKey { want_data: with_data, ..Default::default() };
+    let details = describe_range(view, name, found, &request, usize::MAX)?;
+    Ok(details.ok_or_else(|| Error::internal("a lookup without a limit reached its limit"))?)
+}
+
+/// Like [`describe_key`], for the data and the parts that `request` selects. Returns `None` if that needs more than
+/// `parts_max` part rows.
+pub(crate) fn describe_range(
+    view: &dyn Read,
+    name: &KeyName,
+    found: &FoundKey,
+    request: &om::LookupKey,
+    parts_max: usize,
+) -> Result<Option<KeyDetails>, CoreError> {
     let FoundKey { bucket, row, is_marker, in_snapshot } = found;
     let id = BucketId(bucket.id);
+    let Some(Contents { range, parts, blocks, segments }) = contents::read(view, id, row, request, parts_max)? else {
+        return Ok(None);
+    };
+    let part_count = if request.only_range && row.is_multipart() { row.etag_parts } else { 0 };
     let info = key_info(name.to_shared(), row, bucket, true);
-    let mut info = om::KeyInfo { delete_marker: *is_marker, ..info };
+    let mut info = om::KeyInfo { delete_marker: *is_marker, parts, part_count, ..info };
     if *in_snapshot {
         // The snapshot path already identifies the version, and cannot be combined with a version id.
         info.version.clear();
     }
-    let mut blocks = Vec::new();
-    let mut offset = 0;
-    let mut add = |list: Vec<(BlockId, common::Block)>| {
-        for (id, block) in list {
-            let length = block.length;
-            blocks.push((id, block, offset));
-            offset += length;
-        }
-    };
-    if !row.upload.is_empty() {
-        let upload =
-            UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
-        for entry in view.scan_prefix(part::TABLE, &part::prefix(id, upload), Bound::Unbounded)? {
-            let (part_key, part_value) = entry?;
-            let number = part::split(&part_key)?.2;
-            let part: PartRow = decode(part::TABLE, part_value)?;
-            if with_data {
-                let list = key::blocks(&part.slices, part.length);
-                add(list.ok_or_else(|| corrupt(part::TABLE, "block id has no valid container id"))?);
-            }
-            // After an append, the key is no longer reported as a multipart object.
-            if row.etag_parts != 0 {
-                info.parts.push(part_info(number, &part));
-            }
-        }
-    }
-    if with_data {
-        add(row.blocks()?);
-    }
-    let (inline, inline_crc32c) = if with_data { value::get(view, id, row)?.unzip() } else { (None, None) };
-    if with_data && inline.is_none() && offset != row.length {
-        return Err(corrupt(key::TABLE, "block lengths do not add up to the key's length").into());
-    }
-    let listed = row.encryption().filter(|_| with_data).map_or(&[][..], |encryption| &encryption.segments);
-    let to_wire = |row: &SegmentRow| om::Segment { length: row.length, salt: row.salt.clone(), ..Default::default() };
-    let segments = listed.iter().map(to_wire).collect();
-    Ok(KeyDetails { settings_revision: bucket.settings_revision, info, blocks, inline, inline_crc32c, segments })
+    let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
+    let settings_revision = bucket.settings_revision;
+    Ok(Some(KeyDetails { settings_revision, info, range, blocks, inline, inline_crc32c, segments }))
 }
 
 /// Looks up several keys of a bucket. The result has an empty entry for each key that does not exist.
@@ -330,6 +308,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         meta: Some(row.object_meta(full)),
         replication: row.replication().to_string(),
         parts: Vec::new(),
+        part_count: 0,
         owner: owner.clone(),
         is_directory: row.directory != 0,
         version: version::id_string(bucket, row),
@@ -367,5 +346,6 @@ pub(crate) fn part_info(number: u16, row: &PartRow) -> om::PartInfo {
         modified_ms: row.modified_ms,
         salt: row.salt.clone(),
         overhead: row.overhead,
+        offset: 0,
     }
 }

@@ -121,7 +121,7 @@ impl Snapshottable {
     /// Returns the row that the directory has in one of its snapshots. As in HDFS, its modification time is the
     /// snapshot's creation time.
     pub fn row_in(&self, view: &dyn Read, snapshot: SnapshotRow) -> Result<KeyRow, CoreError> {
-        let (Scope { bucket, directory }, SnapshotRow { sequence, created_ms, root_attributes }) =
+        let (Scope { bucket, directory }, SnapshotRow { sequence, created_ms, root_attributes, .. }) =
             (self.scope, snapshot);
         if directory == DirectoryId::ROOT {
             return Ok(KeyRow { modified_ms: created_ms, attributes: root_attributes, ..KeyRow::default() });
@@ -137,7 +137,7 @@ impl Tx<'_> {
     /// Allows or disallows snapshots of a directory.
     pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), CoreError> {
         if !is_allowed {
-            if scope.count(self.view)? != 0 {
+            if scope.has_snapshots(self.view)? {
                 let text = format!("directory `{path}` has snapshots; delete them first");
                 return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
             }

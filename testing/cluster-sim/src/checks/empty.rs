@@ -23,9 +23,13 @@ const OM_TABLES: &[Table] = &[
     om::past::TABLE,
     om::upload::TABLE,
     om::part::TABLE,
+    om::part::RUNS,
+    om::snapshot::MOVES,
+    om::snapshot::RETAINED,
     om::deleted::TABLE,
     om::deleted::PARTS,
     om::deleted::DIRECTORIES,
+    om::pinned::TABLE,
     om::snapshot::DELETED,
 ];
 /// The tables of the SCM that have rows only for pending deletes and packed blocks.

@@ -1,0 +1,346 @@
+//! Snapshot diffs, at a cost proportional to the number of changes and without state between pages.
+//!
+//! A diff walks the change journal between its two sides. The journal can list a name many times, but only one command
+//! *decides* the name: the command that removed its earlier row or, if it had none, that wrote its later row. The name
+//! is compared at its first entry in that command. A position in the journal is therefore a complete cursor.
+//!
+//! An entry is renamed if it has a different name, and modified if it has different data or metadata or was replaced.
+//! It can be both. The contents of a renamed or deleted directory are not reported separately. Paths are relative to
+//! the snapshots' directory, so an entry that was moved out is reported as deleted, and one moved in as created.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::{self as om, DiffEntry, DiffKind};
+
+use super::history::{past_row_at, row_at};
+use super::moves::{Interval, Moves};
+use super::snapshot::snapshot_not_found;
+use super::snapshottable::Snapshottable;
+use crate::core::command::Address;
+use crate::core::permissions::Permissions;
+use crate::core::queries::list::page_limit;
+use crate::core::transaction::find_bucket;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::Layout;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::snapshot::{self, ChangeRow};
+use crate::tables::{decode, past, split_u64};
+
+/// LIMIT: journal entries that one page examines.
+const EXAMINED_MAX: usize = if cfg!(test) { 50 } else { 8192 };
+/// LIMIT: directories whose paths one page remembers.
+const PATHS_MAX: usize = 1024;
+/// LIMIT: changed names in a diff that is requested without a cursor. Each takes about 150 bytes of memory.
+pub(super) const SORTED_NAMES_MAX: usize = if cfg!(test) { 500 } else { 1_000_000 };
+/// The sequence number that stands for the current state.
+const CURRENT: u64 = u64::MAX - 1;
+
+/// Returns one page of the differences between two snapshots, or between a snapshot and the current state if `to` is
+/// empty. With `permissions`, fails at the first change under a directory that the caller may not read.
+pub(crate) fn page(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    request: &om::DiffSnapshots,
+    permissions: Option<&Permissions<'_>>,
+) -> Result<om::SnapshotDiff, CoreError> {
+    let bucket = find_bucket(view, address)?;
+    let (Snapshottable { scope, .. }, from) = Snapshottable::from_snapshot_name(view, &bucket, &request.from)?;
+    let find = |name: &str| scope.get(view, name)?.ok_or_else(|| snapshot_not_found(address, name));
+    let earlier = find(from)?;
+    let to = if request.to.is_empty() { CURRENT } else { find(&request.to)?.sequence };
+    if to < earlier.sequence {
+        return Err(Error::invalid(format!("snapshot `{}` is newer than `{}`", request.from, request.to)).into());
+    }
+    let interval = Interval { bucket: BucketId(bucket.id), from: earlier.sequence, to };
+    let mut diff = Diff {
+        view,
+        interval,
+        layout: bucket.layout(),
+        root: scope.directory,
+        permissions,
+        moves: Moves::new(view, interval, earlier.is_indexed),
+        paths: BTreeMap::new(),
+        changed_names: 0,
+    };
+    let limit = page_limit(request.limit);
+    let Some(cursor) = &request.cursor else { return diff.sorted_page(request.skip, limit) };
+    let mut entries = Vec::new();
+    let next = diff.walk(Position::parse(cursor, interval)?, limit, &mut entries)?;
+    sort(&mut entries);
+    let cursor = next.map(|next| next.to_cursor(interval)).unwrap_or_default();
+    Ok(om::SnapshotDiff { entries, truncated: next.is_some(), next: Some(cursor) })
+}
+
+fn sort(entries: &mut [DiffEntry]) {
+    entries.sort_unstable_by(|a, b| (a.kind, &a.path).cmp(&(b.kind, &b.path)));
+}
+
+/// The next journal entry to examine.
+#[derive(Clone, Copy)]
+struct Position {
+    sequence: u64,
+    /// The entry's number in its command.
+    index: u32,
+    /// The number of the entry's changes that earlier pages returned.
+    returned: usize,
+}
+
+impl Position {
+    const fn after_command(sequence: u64) -> Self {
+        Self { sequence: sequence + 1, index: 0, returned: 0 }
+    }
+
+    /// The cursor names both sides, so that it is not applied to a new snapshot that has the name of a deleted one.
+    fn to_cursor(self, Interval { from, to, .. }: Interval) -> String {
+        format!("{from:x}-{to:x}-{:x}-{:x}-{:x}", self.sequence, self.index, self.returned)
+    }
+
+    fn parse(cursor: &str, Interval { from, to, .. }: Interval) -> Result<Self, Error> {
+        if cursor.is_empty() {
+            return Ok(Self::after_command(from));
+        }
+        let parse = || {
+            let (sequence, rest) = cursor.strip_prefix(&format!("{from:x}-{to:x}-"))?.split_once('-')?;
+            let (index, returned) = rest.split_once('-')?;
+            Some(Self {
+                sequence: u64::from_str_radix(sequence, 16).ok().filter(|sequence| *sequence > from)?,
+                index: u32::from_str_radix(index, 16).ok()?,
+                returned: usize::from_str_radix(returned, 16).ok()?,
+            })
+        };
+        parse().ok_or_else(|| Error::invalid("invalid cursor: it is not from an earlier page of these two snapshots"))
+    }
+}
+
+/// An entry on one side of a diff.
+struct Side {
+    path: Bytes,
+    row: KeyRow,
+}
+
+struct Diff<'a> {
+    view: &'a NamespaceView<'a>,
+    interval: Interval,
+    layout: Layout,
+    /// The snapshots' directory.
+    root: DirectoryId,
+    permissions: Option<&'a Permissions<'a>>,
+    moves: Moves<'a>,
+    /// The results of [`Diff::directory_path`].
+    paths: BTreeMap<(DirectoryId, u64), Option<Bytes>>,
+    changed_names: usize,
+}
+
+impl Diff<'_> {
+    /// Computes and sorts the whole diff, and returns `limit` entries after the first `skip`.
+    fn sorted_page(&mut self, skip: u64, limit: usize) -> Result<om::SnapshotDiff, CoreError> {
+        let (mut entries, mut next) = (Vec::new(), Some(Position::after_command(self.interval.from)));
+        while let Some(position) = next {
+            next = self.walk(position, usize::MAX, &mut entries)?;
+            if self.changed_names > SORTED_NAMES_MAX {
+                let text = format!("more than {SORTED_NAMES_MAX} names changed; use a client that pages with a cursor");
+                return Err(Error::new(ErrorCode::TooLarge, text).into());
+            }
+        }
+        sort(&mut entries);
+        let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+        let truncated = entries.len() > skip.saturating_add(limit);
+        Ok(om::SnapshotDiff { entries: entries.into_iter().skip(skip).take(limit).collect(), truncated, next: None })
+    }
+
+    /// Adds the changes from `start` to `entries`, until it has `limit` of them or [`EXAMINED_MAX`] is reached. Returns
+    /// where to continue, or `None` at the end.
+    fn walk(
+        &mut self,
+        start: Position,
+        limit: usize,
+        entries: &mut Vec<DiffEntry>,
+    ) -> Result<Option<Position>, CoreError> {
+        let (view, Interval { bucket, to, .. }) = (self.view, self.interval);
+        let end = snapshot::change_key(bucket, to, u64::MAX, u32::MAX);
+        // For each name that was seen, the first command that can still decide it.
+        let mut undecided_from: BTreeMap<Bytes, u64> = BTreeMap::new();
+        let (mut first_command, mut examined) = (start.sequence, 0);
+        'seek: while first_command <= to {
+            let begin = snapshot::change_key(bucket, first_command, 0, 0);
+            for entry in
+                view.scan(snapshot::CHANGES, Bound::Included(&begin), Bound::Included(&end), Direction::Forward)?
+            {
+                let (change_key, value) = entry?;
+                let (sequence, written_by, index) = snapshot::split_change_key(&change_key)?;
+                // Later commands add the rows that they free under the command that removed them. These decide nothing,
+                // and a deleted directory can have millions.
+                if written_by != sequence {
+                    if examined >= EXAMINED_MAX {
+                        return Ok(Some(Position::after_command(sequence)));
+                    }
+                    (first_command, examined) = (sequence + 1, examined + 1);
+                    continue 'seek;
+                }
+                let name = decode::<ChangeRow>(snapshot::CHANGES, value)?.name;
+                if (sequence, index) < (start.sequence, start.index) {
+                    undecided_from.insert(name, sequence + 1);
+                    continue;
+                }
+                if examined >= EXAMINED_MAX {
+                    return Ok(Some(Position { sequence, index, returned: 0 }));
+                }
+                examined += 1;
+                if undecided_from.get(&name).is_some_and(|first| sequence < *first) {
+                    continue;
+                }
+                let (deciding, changes) = self.examine(&name, sequence)?;
+                undecided_from.insert(name, if deciding > sequence { deciding } else { u64::MAX });
+                self.changed_names += usize::from(!changes.is_empty());
+                let skip = if (sequence, index) == (start.sequence, start.index) { start.returned } else { 0 };
+                for (returned, change) in changes.into_iter().enumerate().skip(skip) {
+                    if entries.len() == limit {
+                        return Ok(Some(Position { sequence, index, returned }));
+                    }
+                    entries.push(change);
+                }
+            }
+            break;
+        }
+        Ok(None)
+    }
+
+    /// Returns the command that decides `name`, or 0 if none does. If that is `sequence`, also returns the changes.
+    fn examine(&mut self, name: &[u8], sequence: u64) -> Result<(u64, Vec<DiffEntry>), CoreError> {
+        let Interval { bucket, from, to } = self.interval;
+        let current = key::get(self.view, bucket, name)?;
+        if current.as_ref().is_some_and(|row| row.since() <= from) {
+            return Ok((0, Vec::new()));
+        }
+        let before = past_row_at(self.view, bucket, name, from)?;
+        if let Some((_, removed)) = before.as_ref().filter(|(_, removed)| *removed != sequence) {
+            return Ok((*removed, Vec::new()));
+        }
+        let after = match current {
+            Some(row) if row.since() <= to => Some(row),
+            _ => past_row_at(self.view, bucket, name, to)?.map(|(row, _)| row),
+        };
+        let written = after.as_ref().map_or(0, KeyRow::since);
+        if before.is_none() && written != sequence {
+            return Ok((written, Vec::new()));
+        }
+        let (before, after) = (self.side(name, before.map(|(row, _)| row), from)?, self.side(name, after, to)?);
+        Ok((sequence, self.compare(name, before, after)?))
+    }
+
+    /// Returns the changes between the two entries that had the same name.
+    fn compare(&mut self, name: &[u8], before: Option<Side>, after: Option<Side>) -> Result<Vec<DiffEntry>, CoreError> {
+        let Interval { from, to, .. } = self.interval;
+        let change = |kind: DiffKind, path: &Bytes, target| DiffEntry { kind: kind as i32, path: path.clone(), target };
+        let modification = |old: &Side, new: &Side| {
+            (normalized(&old.row) != normalized(&new.row)).then(|| change(DiffKind::Modified, &old.path, Bytes::new()))
+        };
+        if let (Some(old), Some(new)) = (&before, &after)
+            && old.row.inode() == new.row.inode()
+        {
+            return Ok(Vec::from_iter(modification(old, new)));
+        }
+        let mut created = match after {
+            Some(new) if self.find_at(&new.row, from)?.is_none() => Some(new.path),
+            _ => None,
+        };
+        let mut changes = Vec::new();
+        if let Some(old) = before {
+            if let Some(new) = self.find_at(&old.row, to)? {
+                changes.push(change(DiffKind::Renamed, &old.path, new.path.clone()));
+                changes.extend(modification(&old, &new));
+            } else if let Some(replacement) = created.take() {
+                changes.push(change(DiffKind::Modified, &old.path, replacement));
+            } else if self.directory_path(self.split_name(name)?.0, to)?.is_some() {
+                // An entry that was removed with its directory is covered by the directory's own entry.
+                changes.push(change(DiffKind::Deleted, &old.path, Bytes::new()));
+            }
+        }
+        changes.extend(created.map(|path| change(DiffKind::Created, &path, Bytes::new())));
+        Ok(changes)
+    }
+
+    /// Finds the file or directory of `row` on the other side, where it does not have the same name.
+    fn find_at(&mut self, row: &KeyRow, sequence: u64) -> Result<Option<Side>, CoreError> {
+        let bucket = self.interval.bucket;
+        let name = match row.directory {
+            0 => self.moves.name_at(row.inode(), sequence)?,
+            directory => past::directory_at(self.view, bucket, DirectoryId(directory), sequence)?,
+        };
+        let Some(name) = name else { return Ok(None) };
+        let found = row_at(self.view, bucket, &name, Some(sequence))?.filter(|found| found.inode() == row.inode());
+        self.side(&name, found, sequence)
+    }
+
+    /// Adds its path to the row that `name` had at `sequence`. Returns `None` unless it was under the root.
+    fn side(&mut self, name: &[u8], row: Option<KeyRow>, sequence: u64) -> Result<Option<Side>, CoreError> {
+        let Some(row) = row else { return Ok(None) };
+        let (parent, part) = self.split_name(name)?;
+        Ok(self.directory_path(parent, sequence)?.map(|path| Side { path: [&path[..], part].concat().into(), row }))
+    }
+
+    /// Splits a name in the table `key` into its directory and its path in that directory.
+    fn split_name<'n>(&self, name: &'n [u8]) -> Result<(DirectoryId, &'n [u8]), CoreError> {
+        if self.layout == Layout::ObjectStore {
+            return Ok((DirectoryId::ROOT, name));
+        }
+        let (parent, part) = split_u64(key::TABLE, name)?;
+        Ok((DirectoryId(parent), part.strip_suffix(b"/").unwrap_or(part)))
+    }
+
+    /// Returns a directory's path from the root, with a trailing slash, or `None` unless it was under the root at
+    /// `sequence`.
+    fn directory_path(&mut self, directory: DirectoryId, sequence: u64) -> Result<Option<Bytes>, CoreError> {
+        if let Some(path) = self.paths.get(&(directory, sequence)) {
+            return Ok(path.clone());
+        }
+        let path = self.read_directory_path(directory, sequence)?;
+        if self.paths.len() == PATHS_MAX {
+            self.paths.clear();
+        }
+        self.paths.insert((directory, sequence), path.clone());
+        Ok(path)
+    }
+
+    fn read_directory_path(&self, mut directory: DirectoryId, sequence: u64) -> Result<Option<Bytes>, CoreError> {
+        let (bucket, mut names) = (self.interval.bucket, Vec::new());
+        while directory != self.root {
+            // The bucket's root has no location.
+            let Some(name) = past::directory_at(self.view, bucket, directory, sequence)? else { return Ok(None) };
+            directory = self.split_name(&name)?.0;
+            names.push(name);
+        }
+        let mut path = Vec::new();
+        for name in names.iter().rev() {
+            path.extend_from_slice(split_u64(key::TABLE, name)?.1);
+            if let Some(permissions) = self.permissions
+                && let Some(row) = row_at(self.view, bucket, name, Some(sequence))?
+            {
+                permissions.require_readable(&row, &path)?;
+            }
+        }
+        Ok(Some(path.into()))
+    }
+}
+
+/// Clears the fields whose change is not a modification.
+fn normalized(row: &KeyRow) -> KeyRow {
+    KeyRow {
+        since: 0,
+        implicit: false,
+        lease: 0,
+        last_lease: 0,
+        last_concat: 0,
+        snapshot_slice_bound: 0,
+        renamed_by: 0,
+        skip_to: None,
+        expiry_day: 0,
+        entries_changed_ms: 0,
+        ..row.clone()
+    }
+}
