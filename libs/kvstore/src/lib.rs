@@ -75,6 +75,24 @@ pub enum Direction {
     Reverse,
 }
 
+/// How much work [`Store::compact_garbage`] may spend on freeing space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Urgency {
+    /// Compact only the tables of which a large part is deleted.
+    Routine,
+    /// Compact all tables with deleted rows.
+    DiskFull,
+}
+
+/// The outcome of [`Store::compact_garbage`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Compaction {
+    /// Whether files may have been replaced. Another call may find more work.
+    pub has_compacted: bool,
+    /// The free space, in bytes, that the smallest of the steps that did not fit needs.
+    pub needed_bytes: Option<u64>,
+}
+
 /// The rows of a scan, in order.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
 
@@ -125,6 +143,20 @@ pub trait Store: Read + 'static {
 
     /// Returns the memory used by unflushed writes, in bytes. Callers use it to decide when to flush.
     fn unflushed_bytes(&self) -> u64;
+
+    /// Returns the free disk space, in bytes, with which [`Store::compact_garbage`] can always make progress.
+    fn compaction_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Does a limited amount of the work that returns the disk space of deleted rows. It may flush the store, and
+    /// writes about `free_bytes` at most in addition. Checkpoints keep the replaced files until they are removed.
+    ///
+    /// # Errors
+    /// Fails if a compaction fails. Unlike other errors, that alone does not make the store unusable.
+    fn compact_garbage(&self, _urgency: Urgency, _free_bytes: u64) -> Result<Compaction> {
+        Ok(Compaction::default())
+    }
 
     /// Returns the value of `key` without waiting for the disk. `None` says nothing about the row: only [`Read::get`]
     /// tells a missing row from one that is not in memory, and reports errors.

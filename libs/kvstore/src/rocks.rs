@@ -10,6 +10,7 @@
 //!   cache eviction.
 
 mod database;
+mod garbage;
 mod options;
 mod read_only;
 mod reads;
@@ -30,6 +31,7 @@ use rocksdb::{
 };
 
 use database::Database;
+use garbage::Garbage;
 use options::{db_options, table_options};
 use reads::{ReadMetrics, skipped_deletes};
 use resident::ResidentTables;
@@ -40,7 +42,7 @@ pub use reads::{BlocksRead, count_blocks_read};
 pub use sorted::SortedWriter;
 pub use verify::verify;
 
-use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, TableOptions};
+use crate::{Batch, Compaction, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, TableOptions, Urgency};
 
 /// The name of the column family that RocksDB requires. O3 does not use it.
 const DEFAULT_FAMILY: &str = "default";
@@ -58,6 +60,7 @@ pub struct RocksStore {
     write_options: WriteOptions,
     reads: ReadMetrics,
     resident: ResidentTables,
+    garbage: Vec<Garbage>,
     /// Must be dropped after `db`, because closing the database waits for background work.
     _threads: threads::ThreadReservation,
 }
@@ -99,6 +102,7 @@ impl RocksStore {
             write_options,
             reads: ReadMetrics::new(),
             resident: ResidentTables::default(),
+            garbage: tables.iter().map(Garbage::new).collect(),
             _threads: threads,
         };
         store.resident = ResidentTables::load(&store, tables)?;
@@ -268,7 +272,9 @@ impl Store for RocksStore {
         }
         self.resident.write_through(batch, || {
             self.db.write_opt(rows, &self.write_options).map_err(|e| self.error("write a batch", &e))
-        })
+        })?;
+        self.count_deletes(batch);
+        Ok(())
     }
 
     fn flush(&self) -> Result<()> {
@@ -303,6 +309,17 @@ impl Store for RocksStore {
         self.families().map(size).sum()
     }
 
+    fn compaction_bytes(&self) -> u64 {
+        self.step_bytes().unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to query the space that compactions need");
+            0
+        })
+    }
+
+    fn compact_garbage(&self, urgency: Urgency, free_bytes: u64) -> Result<Compaction> {
+        self.run_steps(urgency, free_bytes)
+    }
+
     fn get_cached(&self, table: Table, key: &[u8]) -> Option<Bytes> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::BlockCache);
@@ -324,13 +341,7 @@ impl Store for RocksStore {
     }
 
     fn table_bytes(&self, table: Table) -> Result<u64> {
-        const ATTEMPTED: &str = "measure a table";
-        let family = self.family(table, ATTEMPTED)?;
-        let size = |property: &str| match self.db.property_int_value_cf(family, property) {
-            Ok(size) => Ok(size.unwrap_or(0)),
-            Err(error) => Err(self.error(ATTEMPTED, &error)),
-        };
-        Ok(size("rocksdb.live-sst-files-size")? + size("rocksdb.live-blob-file-size")?)
+        self.file_bytes(table).map(|(rows, blobs)| rows + blobs)
     }
 }
 

@@ -15,6 +15,8 @@ use crate::TableOptions;
 const INFO_LOG_BYTES: usize = 1 << 20;
 /// Minimum size, in bytes, at which a value in a [`TableOptions::Values`] table is stored in a blob file.
 const BLOB_BYTES_MIN: u64 = 256;
+/// The size at which a blob file ends.
+pub(super) const BLOB_FILE_BYTES: u64 = 64 << 20;
 /// LIMIT: maximum write rate of compactions, which keeps them from delaying the log syncs that callers wait for.
 /// Flushes have priority over compactions.
 const COMPACTION_BYTES_PER_SECOND: i64 = 128 << 20;
@@ -145,12 +147,11 @@ pub(super) fn table_options(kind: TableOptions, memory: &MemoryBudget) -> Option
         TableOptions::Values => {
             family.set_enable_blob_files(true);
             family.set_min_blob_size(BLOB_BYTES_MIN);
-            family.set_blob_file_size(64 << 20);
+            family.set_blob_file_size(BLOB_FILE_BYTES);
             family.set_blob_compression_type(DBCompressionType::Lz4);
             family.set_blob_cache(&memory.cache);
-            family.set_enable_blob_gc(true);
-            family.set_blob_gc_age_cutoff(0.5);
-            family.set_blob_gc_force_threshold(0.5);
+            // A value counts as garbage only once its row is compacted. `garbage.rs` collects the blob files.
+            family.add_compact_on_deletion_collector_factory(1024, 256, 0.5);
         }
     }
     family
