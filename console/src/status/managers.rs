@@ -110,7 +110,7 @@ pub(super) fn assess(
         Some(kind.time.with(format!("The {name} at {address} has a time problem: {}.", time.problem)))
     };
     problems.extend(views.iter().find_map(time_problem));
-    check_disks(name, &members, problems);
+    check_disks(name, best.members.iter().zip(&members), &groups, problems);
     Assessed { status: GroupStatus { has_quorum, members }, obstacle, can_finalize: best.layout < best.layout_known }
 }
 
@@ -169,11 +169,21 @@ fn without_response(kind: &GroupKind, views: &Views, failure: Option<&Error>, pr
     Assessed { status, obstacle: Some(obstacle), can_finalize: false }
 }
 
-fn check_disks(name: &str, members: &[ManagerStatus], problems: &mut Vec<Problem>) {
+fn check_disks<'a>(
+    name: &str,
+    members: impl Iterator<Item = (&'a Member, &'a ManagerStatus)>,
+    views: &[&Group],
+    problems: &mut Vec<Problem>,
+) {
     let (mut full, mut nearly_full) = (Vec::new(), Vec::new());
-    for (address, disk) in members.iter().filter_map(|member| Some((&member.address, member.disk?))) {
+    for (member, ManagerStatus { address, disk, .. }) in members {
+        let Some(disk) = disk else { continue };
+        let view = views.iter().find(|group| group.responder == member.id);
+        // An earlier release does not report its directory.
+        let directory = view.map(|group| &group.directory).filter(|directory| !directory.is_empty());
+        let address = directory.map_or_else(|| address.clone(), |directory| format!("{address} in `{directory}`"));
         let percent = percent_full(disk.total, disk.available);
-        if disk.available < DISK_FULL_BYTES {
+        if disk.available < DISK_FULL_BYTES || view.is_some_and(|group| group.disk_full()) {
             full.push(format!("{address} ({} MiB free)", disk.available >> 20));
         } else if percent >= DISK_NEARLY_FULL_PERCENT {
             nearly_full.push(format!("{address} ({percent} %)"));

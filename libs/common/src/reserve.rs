@@ -21,6 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The sizes of reserves on the same disk must differ by less than this factor. One reserve's slice is then smaller
 /// than any other reserve, so the other owners still detect that the disk is full.
 pub const SLICES: u64 = 4;
+/// The file may exceed its target size by this many bytes, so that it is not resized with each flush of its owner.
+const EXCESS_BYTES_MAX: u64 = 256 << 20;
 
 /// Disk space that is held in a preallocated file and released when the disk is full.
 pub struct Reserve {
@@ -28,8 +30,12 @@ pub struct Reserve {
     directory: PathBuf,
     /// The configured size of the reserve.
     bytes: u64,
+    /// The size that the owner has added; see [`Reserve::set_working_space`].
+    working_bytes: u64,
     /// Number of bytes that are still reserved.
     reserved_bytes: u64,
+    /// The sum of the reserved and the free space at the last check.
+    spare_bytes: u64,
     low_on_space: bool,
     next_check: Duration,
 }
@@ -37,18 +43,58 @@ pub struct Reserve {
 impl Reserve {
     /// Creates a reserve of `bytes` in `directory`, reusing the file of an earlier run. A size of 0 disables it.
     pub fn new(disk: Arc<dyn Disk>, directory: PathBuf, bytes: u64) -> Self {
-        let mut reserve =
-            Self { disk, directory, bytes, reserved_bytes: 0, low_on_space: false, next_check: Duration::ZERO };
+        let (working_bytes, reserved_bytes, spare_bytes, next_check) = (0, 0, 0, Duration::ZERO);
+        let mut reserve = Self {
+            disk,
+            directory,
+            bytes,
+            working_bytes,
+            reserved_bytes,
+            spare_bytes,
+            low_on_space: false,
+            next_check,
+        };
         let path = reserve.file_path();
-        if reserve.disk.exists(&path) {
-            reserve.reserved_bytes =
-                reserve.disk.open(&path, false).and_then(|file| file.allocated()).unwrap_or(0).min(bytes);
+        if bytes > 0 && reserve.disk.exists(&path) {
+            reserve.reserved_bytes = reserve.disk.open(&path, false).and_then(|file| file.allocated()).unwrap_or(0);
         }
         reserve
     }
 
     fn file_path(&self) -> PathBuf {
         self.directory.join("reserve")
+    }
+
+    const fn target_bytes(&self) -> u64 {
+        self.bytes + self.working_bytes
+    }
+
+    /// Enlarges the reserve by the space that the owner needs for freeing space, such as the output of a compaction.
+    /// It replaces the previous value, and is rounded down to whole slices. The next check allocates it.
+    pub fn set_working_space(&mut self, bytes: u64) {
+        self.working_bytes = bytes.checked_rem(self.slice_bytes()).map_or(0, |rest| bytes - rest);
+        let excess = self.reserved_bytes.saturating_sub(self.target_bytes());
+        if excess > if self.low_on_space { 0 } else { EXCESS_BYTES_MAX } {
+            self.reserved_bytes -= excess;
+            if let Err(error) = self.shrink() {
+                tracing::warn!(path = %self.directory.display(), %error, "failed to reduce the reserved disk space");
+            }
+        }
+    }
+
+    /// Returns the size of a slice in bytes.
+    pub const fn slice_bytes(&self) -> u64 {
+        self.bytes.div_ceil(SLICES)
+    }
+
+    /// Returns the free space that releasing the whole reserve would have given at the last check.
+    pub const fn spare_bytes(&self) -> u64 {
+        self.spare_bytes
+    }
+
+    /// Returns whether the working space and half of the configured reserve were left at the last check.
+    pub const fn has_working_space(&self) -> bool {
+        self.spare_bytes >= self.working_bytes + self.bytes / 2
     }
 
     /// Returns whether the disk is so full that only operations that free space may proceed.
@@ -92,16 +138,21 @@ impl Reserve {
                 return tracing::warn!(path = %self.directory.display(), %error, "failed to query free disk space");
             }
         };
-        let free_target = (self.bytes / SLICES).max(needed()).min(self.bytes);
-        if self.reserved_bytes < self.bytes && available >= 2 * self.bytes {
+        self.spare_bytes = available + self.reserved_bytes;
+        let target = self.target_bytes();
+        let free_target = (self.bytes / SLICES).max(needed()).min(target);
+        let missing = target.saturating_sub(self.reserved_bytes);
+        // Released space returns only with a margin, so that a nearly full disk does not alternate between the states.
+        let margin = if self.reserved_bytes < self.bytes { 2 * self.bytes } else { 0 };
+        if missing > 0 && available >= (target + missing).max(margin) {
             self.allocate();
         } else if available < free_target {
             self.release(free_target - available);
         }
-        let low_on_space = self.reserved_bytes < self.bytes || available < self.bytes;
+        let low_on_space = self.reserved_bytes < target || available < target;
         if low_on_space != self.low_on_space {
             self.low_on_space = low_on_space;
-            let (path, bytes) = (self.directory.display(), self.bytes);
+            let (path, bytes) = (self.directory.display(), target);
             match low_on_space {
                 true => {
                     tracing::warn!(%path, available, bytes, "the disk is full; accepting only writes that free space")
@@ -119,11 +170,11 @@ impl Reserve {
 
     fn allocate(&mut self) {
         let path = self.file_path();
-        if let Err(error) = self.disk.open(&path, true).and_then(|file| file.allocate(self.bytes)) {
+        if let Err(error) = self.disk.open(&path, true).and_then(|file| file.allocate(self.target_bytes())) {
             // Without the file, the free-space threshold is the only protection.
             tracing::warn!(path = %path.display(), %error, "failed to reserve disk space");
         }
-        self.reserved_bytes = self.bytes;
+        self.reserved_bytes = self.target_bytes();
     }
 
     /// Releases reserved space until `bytes` are free. Returns whether that succeeded.
@@ -131,7 +182,8 @@ impl Reserve {
         loop {
             match self.disk.space(&self.directory) {
                 Ok(space) if space.available >= bytes => return true,
-                _ if self.release_slice() => {}
+                Ok(space) if self.release((bytes - space.available).max(self.slice_bytes())) => {}
+                Err(_) if self.release_slice() => {}
                 _ => return false,
             }
         }
@@ -146,7 +198,7 @@ impl Reserve {
     /// Releases one slice for an operation that needs space now. Returns whether any space was released, in which case
     /// the operation is worth retrying.
     pub fn release_slice(&mut self) -> bool {
-        self.release(self.bytes.div_ceil(SLICES))
+        self.release(self.slice_bytes())
     }
 
     /// Former name of [`Self::release_slice`].
@@ -234,6 +286,28 @@ mod tests {
             assert!(after_restart.release_slice(), "remaining slice {slice} should be released");
         }
         assert!(!after_restart.release_slice(), "the reserve should be exhausted");
+    }
+
+    #[test]
+    fn working_space_is_reserved_survives_a_restart_and_is_given_back() {
+        let disk = MemDisk::new();
+        disk.create_dir_all("/om".as_ref()).unwrap();
+        let new = || Reserve::new(Arc::new(disk.clone()), "/om".into(), 100);
+        let (mut reserve, mut now) = (new(), Duration::ZERO);
+        reserve.set_working_space(410);
+        assert_eq!(check_with_free_space(&disk, &mut reserve, &mut now, 1000), (false, 500));
+        assert_eq!(check_with_free_space(&disk, &mut reserve, &mut now, 499), (true, 499));
+
+        let mut reserve = new();
+        reserve.set_working_space(410);
+        assert_eq!(check_with_free_space(&disk, &mut reserve, &mut now, 0), (true, 25));
+        assert!(reserve.spare_bytes() == 500 && reserve.has_working_space());
+        assert!(reserve.ensure_free(100));
+        assert_eq!(check_with_free_space(&disk, &mut reserve, &mut now, 25), (true, 25));
+        assert!(!reserve.has_working_space());
+        reserve.set_working_space(0);
+        assert_eq!(disk.space("/".as_ref()).unwrap().available, 325);
+        assert_eq!(check_with_free_space(&disk, &mut reserve, &mut now, 325), (false, 325));
     }
 
     #[test]

@@ -89,6 +89,15 @@ impl Raft {
         }
     }
 
+    /// Starts to fetch the leader's snapshot without an offer, because the driver has no space for the entries that
+    /// this follower lacks. Has no effect on a member that follows no leader.
+    pub(crate) fn request_snapshot(&mut self) {
+        if let (State::Follower(_), Some(from), false) = (&self.state, self.state.leader(), self.fetching) {
+            self.fetching = true;
+            self.fetch = Some(SnapshotFetch { from, mark: self.mark.clone() });
+        }
+    }
+
     /// Returns whether this member already has every entry of the snapshot. If the log contains the snapshot's last
     /// entry, this also advances the commit index to that entry.
     fn already_covers(&mut self, mark: &SnapshotMark) -> bool {

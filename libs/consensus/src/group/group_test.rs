@@ -242,6 +242,45 @@ fn allows_reads_and_deletes_on_full_disk() {
 }
 
 #[test]
+fn full_disk_is_freed_of_the_log_before_it_has_grown_enough_for_a_snapshot() {
+    let fixture = Fixture { reserve_bytes: 8 << 20, ..Fixture::new(Limits::default()) };
+    let mut member = fixture.open().unwrap();
+    for _ in 0..6 {
+        assert!(run(&mut member, vec![(None, Command::Add { name: 1, by: 1, padding: 500_000 })])[0].is_ok());
+    }
+    let idle = |member: &mut member::Member<Counters>| {
+        for _ in 0..3 {
+            fixture.clock.advance(11_000);
+            run(member, vec![]);
+        }
+        member.folders().latest_snapshot().unwrap()
+    };
+    assert!(idle(&mut member).is_none());
+    fixture.disk.faults.set_available(1 << 20);
+    assert!(idle(&mut member).is_some());
+    let log = fixture.config().dir.join("log");
+    assert_eq!(fixture.env.disk.list(&log).unwrap(), [format!("{:020}.log", 2)]);
+    drop(member);
+    assert_eq!(read_counter(&**fixture.open().unwrap().store(), 1), 6);
+}
+
+#[test]
+fn snapshot_that_runs_out_of_space_is_taken_later() {
+    let fixture = Fixture::new(Limits { snapshot_log_bytes: 2_000, ..Limits::default() });
+    let mut member = fixture.open().unwrap();
+    assert!(run(&mut member, vec![(None, add(1, 1))])[0].is_ok());
+    // The entry fits, but the checkpoint does not.
+    fixture.disk.faults.set_available(15_000);
+    assert!(run(&mut member, vec![(None, Command::Add { name: 1, by: 1, padding: 10_000 })])[0].is_ok());
+    run(&mut member, vec![]);
+    assert!(member.folders().latest_snapshot().unwrap().is_none());
+    fixture.disk.faults.clear();
+    fixture.clock.advance(3_000);
+    run(&mut member, vec![]);
+    assert!(member.folders().latest_snapshot().unwrap().is_some());
+}
+
+#[test]
 fn failed_sync_stops_member_without_acknowledging() {
     let fixture = Fixture::new(Limits::default());
     let mut member = fixture.open().unwrap();

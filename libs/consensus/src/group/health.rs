@@ -47,6 +47,8 @@ struct Peer {
     failure: Option<String>,
     /// The last report, even if later requests failed. Before the first report: when the peer became known, and zero.
     progress: Option<(Duration, Index)>,
+    /// Whether the peer's disk was full according to its last report.
+    is_disk_full: Option<bool>,
 }
 
 /// The health information about the other members. All times are readings of the boot clock.
@@ -71,6 +73,15 @@ impl PeerTracker {
     pub fn record_failure(&mut self, member: MemberId, failure: String) {
         let peer = self.peers.entry(member).or_default();
         (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
+    }
+
+    pub fn record_disk(&mut self, member: MemberId, is_full: Option<bool>) {
+        self.peers.entry(member).or_default().is_disk_full = is_full;
+    }
+
+    /// Returns whether a member's disk is full, if the member has reported that.
+    pub fn is_disk_full(&self, member: MemberId) -> Option<bool> {
+        self.peers.get(&member)?.is_disk_full
     }
 
     /// Records that a member exists. Until it reports, it is assumed to have no entries.

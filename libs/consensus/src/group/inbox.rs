@@ -1,4 +1,7 @@
 //! The input queue of a member's thread. Its single lock is taken once per input and once per iteration.
+//!
+//! The thread blocks while its disk hangs, so it can neither step down nor redirect its clients. If messages of another
+//! leader pile up meanwhile, the inbox rejects requests in its place.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,7 +10,8 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::batching::Signal;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, oneshot};
 
 use super::position::Position;
 use super::snapshots::SnapshotOutcome;
@@ -19,6 +23,8 @@ use crate::core::{Change, MemberId, Message, Report};
 const MESSAGES_MAX: usize = 1024;
 /// LIMIT: the maximum number of queued control requests.
 const CONTROL_REQUESTS_MAX: usize = 256;
+/// LIMIT: how long a leader's message may wait for the member's thread before the member counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// A command that is waiting to be executed.
 pub(super) struct Proposal<C> {
@@ -43,6 +49,8 @@ pub(super) enum ControlRequest {
     /// Another member's report and the offset of its clock from the boot clock, or the reason why the request for it
     /// failed.
     Report(MemberId, Result<(Report, Option<i64>), String>),
+    /// Whether another member's disk is full, or `None` if its release does not report that.
+    PeerDisk(MemberId, Option<bool>),
     /// The offset of another role's time from the boot clock.
     Witness(i64),
     /// Takes a snapshot now, because another member requested one and none exists.
@@ -59,7 +67,7 @@ pub(super) struct Inputs<C> {
     pub control: Vec<ControlRequest>,
     pub snapshot: Option<SnapshotOutcome>,
     /// The position of a fetched snapshot, or the reason why the fetch failed.
-    pub fetched: Option<Result<Position, String>>,
+    pub fetched: Option<Result<Position, Error>>,
     pub shutdown: Option<Shutdown>,
 }
 
@@ -102,6 +110,7 @@ impl<C> Inputs<C> {
 pub(super) struct Inbox<C> {
     state: Mutex<InboxState<C>>,
     not_empty: Signal,
+    on_stall: Notify,
     queue_max: usize,
 }
 
@@ -109,20 +118,29 @@ struct InboxState<C> {
     inputs: Inputs<C>,
     /// The error with which new inputs are rejected once the inbox is closed.
     close_error: Option<Error>,
+    /// When the oldest message of a leader arrived that the thread has not taken yet, by the boot clock.
+    leader_waits_since: Option<Duration>,
+    is_stalled: bool,
+}
+
+/// Returns the error with which a stalled member redirects its clients.
+pub(super) fn stalled_error() -> Error {
+    Error::new(ErrorCode::NotLeader, "this member is not the leader, and has stalled; check its disk")
 }
 
 impl<C> Inbox<C> {
     pub fn new(queue_max: usize) -> Self {
-        let state = InboxState { inputs: Inputs::default(), close_error: None };
-        Self { state: Mutex::new(state), not_empty: Signal::default(), queue_max }
+        let state =
+            InboxState { inputs: Inputs::default(), close_error: None, leader_waits_since: None, is_stalled: false };
+        Self { state: Mutex::new(state), not_empty: Signal::default(), on_stall: Notify::new(), queue_max }
     }
 
-    fn enqueue(&self, add: impl FnOnce(&mut Inputs<C>) -> Result<(), Error>) -> Result<(), Error> {
+    fn enqueue(&self, add: impl FnOnce(&mut InboxState<C>) -> Result<(), Error>) -> Result<(), Error> {
         let mut state = self.state.lock();
         if let Some(close_error) = &state.close_error {
             return Err(close_error.clone());
         }
-        add(&mut state.inputs)?;
+        add(&mut state)?;
         drop(state);
         self.not_empty.notify();
         Ok(())
@@ -130,7 +148,10 @@ impl<C> Inbox<C> {
 
     pub fn push_proposal(&self, proposal: Proposal<C>) -> Result<(), Error> {
         let max = self.queue_max;
-        self.enqueue(|inputs| {
+        self.enqueue(|InboxState { inputs, is_stalled, .. }| {
+            if *is_stalled {
+                return Err(stalled_error());
+            }
             if inputs.proposals.len() >= max {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
@@ -144,7 +165,10 @@ impl<C> Inbox<C> {
 
     pub fn push_read(&self, reply_tx: oneshot::Sender<Result<(), Error>>) -> Result<(), Error> {
         let max = self.queue_max;
-        self.enqueue(|inputs| {
+        self.enqueue(|InboxState { inputs, is_stalled, .. }| {
+            if *is_stalled {
+                return Err(stalled_error());
+            }
             if inputs.reads.len() >= max {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
@@ -157,7 +181,7 @@ impl<C> Inbox<C> {
     }
 
     pub fn deliver(&self, message: Message) {
-        let result = self.enqueue(|inputs| {
+        let result = self.enqueue(|InboxState { inputs, .. }| {
             if inputs.messages.len() < MESSAGES_MAX {
                 inputs.messages.push(message);
             }
@@ -168,8 +192,30 @@ impl<C> Inbox<C> {
         }
     }
 
+    /// Records that a message of the current leader, which is another member, is about to be delivered. Returns true if
+    /// this shows that the member has just stalled. The stall ends when the thread takes its inputs.
+    pub fn record_leader_message(&self, now: Duration) -> bool {
+        let mut state = self.state.lock();
+        let since = *state.leader_waits_since.get_or_insert(now);
+        let has_just_stalled = !state.is_stalled && now.saturating_sub(since) >= STALLED_AFTER;
+        if has_just_stalled {
+            state.is_stalled = true;
+            self.on_stall.notify_waiters();
+        }
+        has_just_stalled
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.state.lock().is_stalled
+    }
+
+    /// Returns a future that completes at the next stall. ORDER: call this before queueing the request that it guards.
+    pub fn next_stall(&self) -> Notified<'_> {
+        self.on_stall.notified()
+    }
+
     pub fn push_control(&self, request: ControlRequest) -> Result<(), Error> {
-        self.enqueue(|inputs| {
+        self.enqueue(|InboxState { inputs, .. }| {
             if inputs.control.len() >= CONTROL_REQUESTS_MAX {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
@@ -181,7 +227,7 @@ impl<C> Inbox<C> {
         })
     }
 
-    pub fn fetch_result(&self, fetch_result: Result<Position, String>) {
+    pub fn fetch_result(&self, fetch_result: Result<Position, Error>) {
         self.state.lock().inputs.fetched = Some(fetch_result);
         self.not_empty.notify();
     }
@@ -208,6 +254,7 @@ impl<C> Inbox<C> {
                 None => self.not_empty.wait_while(&mut state, is_empty),
             }
         }
+        (state.leader_waits_since, state.is_stalled) = (None, false);
         std::mem::take(&mut state.inputs)
     }
 
@@ -226,5 +273,27 @@ impl<C> Inbox<C> {
         for read in inputs.reads {
             let _ignored = read.send(Err(close_error.clone()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn redirects_requests_while_the_thread_ignores_another_leader() {
+        let inbox = Inbox::<()>::new(8);
+        let read = || inbox.push_read(oneshot::channel().0).map_err(|error| error.code);
+        assert!(!inbox.record_leader_message(Duration::ZERO));
+        inbox.take(false, None);
+        assert!(!inbox.record_leader_message(STALLED_AFTER), "the thread has taken the earlier message");
+        let stall = inbox.next_stall();
+        assert_eq!(read(), Ok(()));
+        assert!(inbox.record_leader_message(2 * STALLED_AFTER));
+        assert_eq!((stall.now_or_never(), read()), (Some(()), Err(ErrorCode::NotLeader)));
+        inbox.take(false, None);
+        assert_eq!(read(), Ok(()));
     }
 }

@@ -49,12 +49,12 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::call::{Call, GroupMembers, GroupState};
-use crate::core::{Change, Conflict, EntryId, MemberId, Message, Report, RestoreError, StartError};
+use crate::core::{Body, Change, Conflict, EntryId, MemberId, Message, Report, RestoreError, StartError};
 use crate::executor::Executor;
 use crate::log_store::{LogConfig, LogError};
 use crate::transport::Transport;
 
-use inbox::{ControlRequest, Inbox, Proposal, Shutdown};
+use inbox::{ControlRequest, Inbox, Proposal, Shutdown, stalled_error};
 #[cfg(test)]
 use position::Position;
 use shared_state::SharedState;
@@ -214,6 +214,15 @@ impl StopReason {
         )
     }
 
+    /// Returns whether a file of the store or of a snapshot could not be written for lack of space.
+    fn is_disk_full(&self) -> bool {
+        matches!(
+            self,
+            Self::Store(ozone_kvstore::Error::Io { source, .. }) | Self::Disk { source, .. }
+                if source.kind() == io::ErrorKind::StorageFull
+        )
+    }
+
     /// Returns whether this member's files may be damaged, although a wrong mount or a passing fault of the disk has
     /// the same symptom. Only an admin may give such files up.
     pub(crate) fn may_be_corruption(&self) -> bool {
@@ -230,6 +239,7 @@ impl From<StopReason> for Error {
     fn from(reason: StopReason) -> Self {
         let code = match &reason {
             StopReason::Log(LogError::Full { .. }) => ErrorCode::DiskFull,
+            reason if reason.is_disk_full() => ErrorCode::DiskFull,
             reason if reason.is_corruption() => ErrorCode::Corrupt,
             StopReason::Diverged { .. } | StopReason::Conflict(_) | StopReason::LogBehind { .. } => ErrorCode::Corrupt,
             StopReason::Log(LogError::IdentityMismatch { .. }) | StopReason::InUse { .. } => ErrorCode::InvalidArgument,
@@ -295,6 +305,7 @@ pub struct GroupConfig {
     /// to this one. A new group uses it immediately; an existing group keeps its version until [`Group::finalize`].
     pub layout: u32,
     /// Disk space reserved for commands that free space, in bytes, or 0 for none. See [`Executor::frees_space`].
+    /// The member adds the space that a flush and a compaction of its store need.
     pub reserve_bytes: u64,
     /// The member's resource limits.
     pub limits: Limits,
@@ -369,8 +380,17 @@ impl<E: Executor> Group<E> {
     pub async fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Bytes, Error> {
         let call = call.filter(|call| call.sequence != ozone_rpc::session::UNNUMBERED);
         let (reply_tx, reply_rx) = oneshot::channel();
+        let (stall, is_deduplicated) = (self.inbox.next_stall(), call.is_some());
         self.inbox.push_proposal(Proposal { call, command, reply_tx })?;
-        reply_rx.await.unwrap_or_else(|_| Err(self.stopped_error()))
+        tokio::select! {
+            biased;
+            reply = reply_rx => reply.unwrap_or_else(|_| Err(self.stopped_error())),
+            // A deduplicated call can be retried safely, because the leader knows whether it took effect.
+            () = stall => Err(match is_deduplicated {
+                true => stalled_error(),
+                false => Error::new(ErrorCode::Unavailable, "the member stalled before the change was applied"),
+            }),
+        }
     }
 
     /// Proposes a command that the role itself originates. It is not deduplicated, so it must be idempotent.
@@ -392,8 +412,13 @@ impl<E: Executor> Group<E> {
             return Ok(());
         }
         let (reply_tx, reply_rx) = oneshot::channel();
+        let stall = self.inbox.next_stall();
         self.inbox.push_read(reply_tx)?;
-        reply_rx.await.unwrap_or_else(|_| Err(self.stopped_error()))
+        tokio::select! {
+            biased;
+            reply = reply_rx => reply.unwrap_or_else(|_| Err(self.stopped_error())),
+            () = stall => Err(stalled_error()),
+        }
     }
 
     /// Returns the store with the applied rows. Call this again for each request, because installing a snapshot
@@ -415,6 +440,11 @@ impl<E: Executor> Group<E> {
 
     /// Delivers a message from another member. The caller must have authenticated `message.from`.
     pub fn deliver(&self, message: Message) {
+        let is_from_leader = matches!(message.body, Body::AppendEntries { .. } | Body::Heartbeat { .. })
+            && message.term.0 >= self.shared.get().term;
+        if is_from_leader && self.inbox.record_leader_message(self.clock.boot()) {
+            tracing::warn!(group = self.name, "this Raft member has stalled; check its disk");
+        }
         self.inbox.deliver(message);
     }
 
@@ -463,9 +493,17 @@ impl<E: Executor> Group<E> {
     /// Returns the members' health and the time as this member sees them.
     ///
     /// # Errors
-    /// Fails if the member has stopped.
+    /// Fails if the member has stopped. `NotLeader` while it is stalled.
     pub async fn status(&self) -> Result<GroupStatus, Error> {
-        self.send_request(ControlRequest::Status).await
+        let stall = self.inbox.next_stall();
+        if self.inbox.is_stalled() {
+            return Err(stalled_error());
+        }
+        tokio::select! {
+            biased;
+            status = self.send_request(ControlRequest::Status) => status,
+            () = stall => Err(stalled_error()),
+        }
     }
 
     /// Returns the space of the file system that holds this member's state, or `None` if it cannot be read.
@@ -473,6 +511,16 @@ impl<E: Executor> Group<E> {
         let dirs = self.snapshots.clone();
         let space = tokio::task::spawn_blocking(move || dirs.space()).await.unwrap_or_else(|error| Err(error.into()));
         space.inspect_err(|error| tracing::debug!(%error, "failed to read the free space of the member's disk")).ok()
+    }
+
+    /// Returns the directory with this member's state.
+    pub(crate) fn directory(&self) -> &Path {
+        self.snapshots.path()
+    }
+
+    /// Returns whether this member's disk has space only for commands that free space.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.shared.is_disk_full()
     }
 
     /// Returns the problems found by the last health check, which is at most one second old.
@@ -502,6 +550,11 @@ impl<E: Executor> Group<E> {
     pub(crate) fn peer_reported(&self, member: MemberId, report: Report, clock_ms: Option<u64>) {
         let clock = clock_ms.map(|clock_ms| ClockReading::take(&*self.clock).offset_of(clock_ms));
         self.notify(ControlRequest::Report(member, Ok((report, clock))));
+    }
+
+    /// Records whether another member's disk is full, if its report says so.
+    pub(crate) fn peer_reported_disk(&self, member: MemberId, is_full: Option<bool>) {
+        self.notify(ControlRequest::PeerDisk(member, is_full));
     }
 
     /// Records that a request for another member's report failed.

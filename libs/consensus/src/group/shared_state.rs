@@ -21,6 +21,7 @@ pub(super) struct SharedState {
     voter: AtomicBool,
     voters: AtomicU32,
     sole_leader: AtomicBool,
+    disk_full: AtomicBool,
     /// The boot time in microseconds at which the leader lease expires, or 0 if there is no lease.
     lease_us: AtomicU64,
     /// The offsets of the group's date and expiry time from the boot clock.
@@ -70,6 +71,14 @@ impl SharedState {
         let now_ms = now.prefer_wall(self.date.load(Ordering::Acquire));
         let expiry_ms = now.prefer_wall(self.expiry.load(Ordering::Acquire)).min(now_ms);
         GroupTime { now_ms, expiry_ms, latest_ms: self.latest_ms.load(Ordering::Acquire) }
+    }
+
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.disk_full.store(is_full, Ordering::Release);
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        self.disk_full.load(Ordering::Acquire)
     }
 
     pub fn set_problems(&self, problems: Problems) {

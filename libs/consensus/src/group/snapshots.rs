@@ -29,7 +29,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use ozone_common::checksum::crc32c;
 use ozone_common::env::{DirectoryLock, Disk, Space};
-use ozone_kvstore::Store;
+use ozone_kvstore::{Compaction, Store};
 
 use super::StopReason;
 use super::position::Position;
@@ -62,11 +62,16 @@ pub(super) struct GroupDirs {
     dir: PathBuf,
 }
 
-/// The outcome of taking a snapshot.
+/// The outcome of a cleanup, a snapshot, or both.
 pub(super) struct SnapshotOutcome {
     /// The position up to which the snapshot is complete and the store is durable.
     pub position: Position,
-    pub result: Result<(), StopReason>,
+    /// The bytes of the entries between the previous snapshot and `position`.
+    pub log_bytes: u64,
+    /// The outcome of the cleanup, if there was one.
+    pub compaction: Option<Compaction>,
+    /// `None` if no snapshot was needed.
+    pub result: Option<Result<(), StopReason>>,
 }
 
 impl GroupDirs {
@@ -321,6 +326,21 @@ impl GroupDirs {
         self.remove_older_snapshots()
     }
 
+    /// Removes the files of a snapshot that could not be completed.
+    pub fn discard_unfinished(&self) -> Result<(), StopReason> {
+        self.remove(&self.snapshots().join(NEW))
+    }
+
+    /// Returns the size of the files that the store has replaced, and that only the latest snapshot still links to.
+    pub fn replaced_bytes(&self) -> Result<u64, StopReason> {
+        let Some(snapshot) = self.latest_snapshot_dir()? else { return Ok(0) };
+        let store = self.store()?;
+        let names = self.disk.list(&snapshot).map_err(self.disk_error("list", &snapshot))?;
+        let replaced = names.iter().filter(|name| is_immutable_file(name) && !self.disk.exists(&store.join(name)));
+        let sizes = replaced.map(|name| self.disk.open(&snapshot.join(name), false)?.len());
+        sizes.sum::<io::Result<u64>>().map_err(self.disk_error("measure", &snapshot))
+    }
+
     /// Runs `change` on a copy of an idle store, and stages the copy for installation like a fetched snapshot. `change`
     /// must make the copy durable and return its new position. The original store is not modified.
     pub fn stage_modified_copy(
@@ -424,6 +444,19 @@ mod tests {
         dirs.prepare().unwrap();
         dirs.finish_install(EntryId::new(1, 5)).unwrap();
         assert!(disk.list(&dirs.snapshots()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn measures_the_files_that_only_the_snapshot_keeps() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let dirs = GroupDirs::new(disk.clone(), "/group".into());
+        let _lock = dirs.prepare().unwrap();
+        let (store, snapshot) = (dirs.store().unwrap(), dirs.snapshot(&Position::initial(MemberId(1))));
+        for (dir, names) in [(&store, ["1.sst", "4.sst", "LOG"]), (&snapshot, ["1.sst", "2.blob", "MANIFEST-3"])] {
+            disk.create_dir_all(dir).unwrap();
+            names.iter().for_each(|name| disk.write_atomic(&dir.join(name), b"rows").unwrap());
+        }
+        assert_eq!(dirs.replaced_bytes().unwrap(), 4);
     }
 
     #[test]

@@ -396,6 +396,21 @@ impl LogStore {
         Ok(())
     }
 
+    /// Starts a new segment if the active one is an eighth full, so that compaction can remove its entries sooner.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk is full, in which case the log is unchanged. Any other error is fatal.
+    pub(crate) fn seal(&mut self) -> Result<(), LogError> {
+        let (bytes_min, last) = (self.config.segment_bytes / 8, self.last());
+        let active = self.active();
+        if active.has_frames() && active.end() >= bytes_min { self.roll(last, false) } else { Ok(()) }
+    }
+
+    /// Returns the index of the last entry before the active segment.
+    pub(crate) fn last_sealed(&self) -> Index {
+        self.segments.back().map_or(Index::ZERO, |segment| segment.header.previous.index)
+    }
+
     /// Durably removes the entry at `from` and all later entries.
     fn truncate_from(&mut self, from: Index) -> Result<(), LogError> {
         let keep = from.previous();

@@ -36,6 +36,7 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
 pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Description> {
     let status = group.status().await?;
     let problems = status.problems(group.name());
+    let (disk_full, directory) = (group.is_disk_full(), group.directory().display().to_string());
     let time = Time {
         clock_ms: status.clock_ms,
         now_ms: status.time.now_ms,
@@ -73,5 +74,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         responder: id.0,
         disk_capacity: 0,
         disk_available: 0,
+        disk_full: Some(disk_full),
+        directory,
     })
 }

@@ -61,7 +61,7 @@ impl<E: Executor> Monitor<E> {
                     let round = self.poll(&status, &mut connections, !all_responded);
                     all_responded = stopped.run_until_cancelled(round).await.unwrap_or(false);
                 }
-                Some(Err(error)) if error.code == ErrorCode::Overloaded => {}
+                Some(Err(error)) if matches!(error.code, ErrorCode::Overloaded | ErrorCode::NotLeader) => {}
                 // The member has stopped and has logged the reason.
                 Some(Err(_)) | None => return,
             }
@@ -185,6 +185,7 @@ impl<E: Executor> Monitor<E> {
         }
         if status.group.members.iter().any(|listed| listed.id == member) {
             self.learn_addresses(status, &reply);
+            self.group.peer_reported_disk(member, reply.disk_full);
             self.group.peer_reported(member, report(&reply), reply.time.as_ref().map(|time| time.clock_ms));
         }
         Ok((member, connection))

@@ -20,6 +20,8 @@ use tonic::{Status, Streaming};
 use crate::group::is_immutable_file;
 
 const CHUNK_BYTES: usize = 1 << 20;
+/// The space that must remain free after a transfer, for opening and installing the snapshot.
+const INSTALL_BYTES: u64 = 4 << 20;
 const PARTIAL_SUFFIX: &str = "part";
 
 fn io_error(attempted: &str, path: &Path, error: &io::Error) -> Error {
@@ -145,11 +147,18 @@ impl SnapshotReceiver {
                 disk.remove_file(&path).map_err(|error| io_error("remove", &path, &error))?;
             }
         }
-        let missing = listing
+        let missing: std::collections::VecDeque<SnapshotFile> = listing
             .iter()
             .filter(|file| !(is_immutable_file(&file.name) && existing.contains(file)))
             .cloned()
             .collect();
+        let needed = missing.iter().fold(INSTALL_BYTES, |sum, file| sum.saturating_add(file.size));
+        let available = disk.space(dir).map_err(|error| io_error("query the free space of", dir, &error))?.available;
+        if available < needed {
+            let (dir, needed, available) = (dir.display(), needed >> 20, available >> 20);
+            let text = format!("the snapshot needs {needed} MiB in `{dir}`, but only {available} MiB are free");
+            return Err(Error::new(ErrorCode::DiskFull, text));
+        }
         Ok(Self { disk, dir: dir.to_path_buf(), missing, file: None })
     }
 

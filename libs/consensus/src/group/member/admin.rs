@@ -54,6 +54,7 @@ impl<E: Executor> Member<E> {
             }
             ControlRequest::ChangeTime(change, admin_ms, reply_tx) => self.change_time(change, admin_ms, reply_tx),
             ControlRequest::Report(member, report) => self.peer_reported(member, report),
+            ControlRequest::PeerDisk(member, is_full) => self.monitor.peers.record_disk(member, is_full),
             ControlRequest::Witness(offset) => self.witness_reported(offset),
             ControlRequest::Snapshot => self.snapshot_requested = true,
             ControlRequest::StoreCorrupt(detail) => {

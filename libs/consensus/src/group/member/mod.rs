@@ -13,6 +13,7 @@ mod admin;
 mod monitor;
 mod retention;
 mod snapshot;
+mod space;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -181,6 +182,7 @@ pub(super) struct Parts<E: Executor> {
 pub(super) struct Member<E: Executor> {
     parts: Parts<E>,
     monitor: monitor::Monitor,
+    space: space::Space,
     overlay: Overlay,
     leadership: Option<Leadership>,
     commands: VecDeque<Proposal<E::Command>>,
@@ -191,7 +193,7 @@ pub(super) struct Member<E: Executor> {
     granted_barriers: Vec<(Index, Barrier)>,
     /// Admin requests that wait for their entry to be applied.
     admin_waiters: Vec<(EntryId, oneshot::Sender<Result<(), Error>>)>,
-    /// The bytes of entries applied since the last snapshot was started.
+    /// The bytes of entries applied since the start of the last snapshot that succeeded.
     bytes_since_snapshot: u64,
     /// The index up to which the log is compacted.
     compacted: Index,
@@ -208,11 +210,7 @@ pub(super) struct Member<E: Executor> {
 impl<E: Executor> Drop for Member<E> {
     /// Waits for the snapshot thread, so that nothing uses the store after the member is dropped.
     fn drop(&mut self) {
-        if let Some(thread) = self.snapshot_thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!(group = self.parts.name, "the Raft snapshot thread panicked");
-        }
+        self.join_snapshot_thread();
     }
 }
 
@@ -221,6 +219,7 @@ impl<E: Executor> Member<E> {
         let bytes_since_snapshot = parts.log.disk_bytes();
         Self {
             monitor: monitor::Monitor::new(parts.raft.id(), ClockReading::take(&*parts.clock)),
+            space: space::Space::new(parts.clock.boot()),
             parts,
             overlay: Overlay::default(),
             leadership: None,
@@ -311,16 +310,24 @@ impl<E: Executor> Member<E> {
         while self.can_execute() {
             self.run_iteration(Inputs::default())?;
         }
-        Ok(self.parts.store.flush()?)
+        // Without space for a flush, the next start replays the log.
+        if self.make_room_for_flush() {
+            self.parts.store.flush()?;
+        }
+        Ok(())
     }
 
     /// Processes the inputs, and does all work that needs no waiting.
     pub fn run_iteration(&mut self, inputs: Inputs<E::Command>) -> Result<(), StopReason> {
         let now = self.parts.clock.boot();
         self.parts.raft.tick(now);
+        self.check_space(now);
+        let mut admitted_bytes = 0;
         for message in inputs.messages {
             self.monitor.peers.record_message(message.from, now);
-            self.parts.raft.step(message);
+            if self.has_space_for(&message, &mut admitted_bytes)? {
+                self.parts.raft.step(message);
+            }
         }
         if let Some(conflict) = self.parts.raft.conflict() {
             return Err(StopReason::Conflict(conflict));
@@ -337,8 +344,6 @@ impl<E: Executor> Member<E> {
         if let Some(fetched) = inputs.fetched {
             self.snapshot_fetched(fetched)?;
         }
-        let store = &self.parts.store;
-        self.parts.reserve.check(self.parts.clock.boot(), || store.unflushed_bytes());
         // The messages may have started or ended this member's leadership, or committed entries that execution waits
         // for. `become_ready` is also called here because `apply` does not call it if all entries were already applied.
         self.process_outputs()?;
@@ -409,6 +414,7 @@ impl<E: Executor> Member<E> {
             }
             Err(error) => return Err(error.into()),
         }
+        let disk_full = self.disk_full_error();
         let Some(Leadership { term, state: Some(state), .. }) = &mut self.leadership else { return Ok(()) };
         let started = self.parts.clock.boot();
         let entry_index = self.parts.raft.last().index.next();
@@ -448,7 +454,7 @@ impl<E: Executor> Member<E> {
             let sequence = E::sequence_floor(&command).max(state.sequence + 1);
             let stamp = Stamp { now_ms, term: term.0, sequence, layout: self.parts.position.layout };
             let view = View::new(&*self.parts.store, &self.overlay);
-            let has_space = !self.parts.reserve.is_low_on_space() || E::frees_space(&command);
+            let refusal = disk_full.as_ref().filter(|_| !E::frees_space(&command));
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
             let size = effects.rows.size();
             if size > COMMAND_BYTES_MAX {
@@ -457,8 +463,8 @@ impl<E: Executor> Member<E> {
                 );
                 effects = Effects::reject(Error::new(ErrorCode::TooLarge, text));
             }
-            if !has_space && !effects.rows.is_empty() {
-                effects = Effects::reject(self.parts.reserve.disk_full_error());
+            if let Some(error) = refusal.filter(|_| !effects.rows.is_empty()) {
+                effects = Effects::reject(error.clone());
             }
             let waiter = Waiter { reply_tx, reply: effects.reply, is_deduplicated: call.is_some() };
             if effects.rows.is_empty() {
@@ -571,16 +577,6 @@ impl<E: Executor> Member<E> {
 
     fn append(&mut self, hard_state: Option<HardState>, entries: &[Entry]) -> Result<(), LogError> {
         self.with_reserve(|log| log.append(hard_state, entries))
-    }
-
-    /// Runs a log operation that needs disk space. While the disk is full, releases part of the reserve and retries.
-    fn with_reserve(&mut self, work: impl Fn(&mut LogStore) -> Result<(), LogError>) -> Result<(), LogError> {
-        loop {
-            match work(&mut self.parts.log) {
-                Err(LogError::Full { .. }) if self.parts.reserve.release_slice() => {}
-                result => return result,
-            }
-        }
     }
 
     fn on_role_change(&mut self, role: Role) -> Result<(), StopReason> {

@@ -6,8 +6,9 @@
 
 use super::super::StopReason;
 use super::Member;
-use crate::core::{Body, Envelope, Index};
+use crate::core::{Body, Envelope, Index, MemberId};
 use crate::executor::Executor;
+use crate::group::Health;
 
 /// LIMIT: the multiple of `kept_log_bytes` that is always retained for a reachable member that is catching up. Beyond
 /// that, the log grows until it is as large as the remaining free space.
@@ -20,7 +21,15 @@ impl<E: Executor> Member<E> {
         if latest <= self.compacted {
             return Ok(());
         }
-        let index = if self.has_space_to_retain() { self.last_unneeded_entry() } else { latest };
+        let index = match self.has_space_to_retain() {
+            true => self.last_unneeded_entry(|_| true),
+            // A member that keeps up would otherwise need a snapshot, for which a full disk has no space.
+            false if self.parts.reserve.is_low_on_space() => {
+                let now = self.parts.clock.boot();
+                self.last_unneeded_entry(|member| self.health(member, now) == Health::Healthy)
+            }
+            false => latest,
+        };
         if index > self.compacted {
             self.parts.raft.compact_log(index);
             self.parts.log.compact(index)?;
@@ -31,25 +40,28 @@ impl<E: Executor> Member<E> {
     }
 
     fn has_space_to_retain(&self) -> bool {
-        let bytes = self.parts.log.disk_bytes();
+        let (bytes, limits) = (self.parts.log.disk_bytes(), &self.parts.limits);
+        if self.parts.reserve.is_low_on_space() {
+            let usual_bytes_max = limits.snapshot_log_bytes + 2 * limits.log.segment_bytes;
+            return bytes <= usual_bytes_max && self.parts.reserve.has_working_space();
+        }
         // If the free space is unknown, the smaller limit is the safe choice. The reserve logs the error.
         let is_below_free_space = || self.parts.dirs.space().is_ok_and(|space| bytes <= space.available);
-        !self.parts.reserve.is_low_on_space()
-            && (bytes <= self.parts.limits.kept_log_bytes.saturating_mul(KEPT_FOR_REACHABLE_FACTOR)
-                || is_below_free_space())
+        bytes <= limits.kept_log_bytes.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || is_below_free_space()
     }
 
-    /// Returns the highest index up to which no other member needs the log. A member that is offline counts only while
-    /// the log is small.
-    fn last_unneeded_entry(&self) -> Index {
+    /// Returns the highest index up to which no other member that `counts` needs the log. A member that is offline
+    /// counts only while the log is small.
+    fn last_unneeded_entry(&self, counts: impl Fn(MemberId) -> bool) -> Index {
         let (raft, peers, now) = (&self.parts.raft, &self.monitor.peers, self.parts.clock.boot());
         let is_small = self.parts.log.disk_bytes() <= self.parts.limits.kept_log_bytes;
-        let limit = raft.compaction_limit_for(|member| is_small || peers.is_recently_active(member, now));
+        let limit =
+            raft.compaction_limit_for(|member| counts(member) && (is_small || peers.is_recently_active(member, now)));
         if !self.parts.transport.delivers_reports() {
             return limit;
         }
         // Only the leader that offered a snapshot knows its index, so the other members rely on reports.
-        let others = raft.members().iter().filter(|member| *member != raft.id());
+        let others = raft.members().iter().filter(|member| *member != raft.id() && counts(*member));
         others.filter_map(|member| peers.recent_progress(member, now)).fold(limit, Index::min)
     }
 

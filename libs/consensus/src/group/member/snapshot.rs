@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use ozone_common::{Error, ErrorCode};
+
 use super::super::StopReason;
 use super::super::position::Position;
 use super::super::snapshots::SnapshotOutcome;
@@ -10,44 +12,46 @@ use super::{Member, SnapshotMode};
 use crate::core::{SnapshotFetch, SnapshotMark};
 use crate::executor::Executor;
 
-/// The disk space in bytes that a snapshot needs in addition to the store's flush, for hard links and a few small
-/// files.
-const SNAPSHOT_OVERHEAD_BYTES: u64 = 256 << 10;
-
 impl<E: Executor> Member<E> {
-    /// Starts a snapshot if the log has grown enough since the last one, or if another member has requested one.
+    /// Starts a snapshot if the log has grown enough since the last one, or if another member has requested one. Also
+    /// starts the periodic cleanup, which ends with a snapshot if that frees space.
     pub(super) fn start_snapshot_if_needed(&mut self) -> Result<(), StopReason> {
+        let now = self.parts.clock.boot();
+        if self.snapshot_running || now < self.space.snapshot_retry_at {
+            return Ok(());
+        }
         let grown = self.bytes_since_snapshot >= self.parts.limits.snapshot_log_bytes
             && self.parts.position.index() > self.parts.raft.snapshot().last.index;
-        if self.snapshot_running || !(grown || self.snapshot_requested) {
+        let cleans_up = self.is_cleanup_due(now);
+        if !(grown || self.snapshot_requested || cleans_up) {
             return Ok(());
         }
-        // A snapshot flushes the store, and a store whose flush fails accepts no more writes. So ensure the space
-        // first.
-        let needed = || self.parts.store.unflushed_bytes() + SNAPSHOT_OVERHEAD_BYTES;
-        if self.parts.reserve.is_low_on_space() && !self.parts.reserve.ensure_free(needed()) {
+        if !self.make_room_for_flush() {
+            self.space.postpone_snapshot(now);
             return Ok(());
         }
-        self.snapshot_requested = false;
-        let position = self.parts.position.clone();
+        let is_requested = std::mem::take(&mut self.snapshot_requested) || self.has_follower_awaiting_snapshot(now);
+        let is_needed = self.seal_log_if_full()? || grown || is_requested;
+        let cleanup = cleans_up.then(|| self.start_cleanup(now));
         self.snapshot_running = true;
-        self.bytes_since_snapshot = 0;
+        let (position, log_bytes) = (self.parts.position.clone(), self.bytes_since_snapshot);
         let (dirs, store) = (self.parts.dirs.clone(), self.parts.store.clone());
+        let (clock, seconds) = (self.parts.clock.clone(), self.parts.metrics.snapshot_seconds.clone());
         let take = move || {
-            let result = dirs.take_snapshot(&*store, &position);
-            SnapshotOutcome { position, result }
+            let cleaned = cleanup.map(|cleanup| cleanup.run(&*store, &dirs));
+            let result = (is_needed || cleaned.is_some_and(|(_, frees_space)| frees_space)).then(|| {
+                let started = clock.boot();
+                let result = dirs.take_snapshot(&*store, &position);
+                seconds.record(clock.boot().saturating_sub(started).as_secs_f64());
+                result
+            });
+            SnapshotOutcome { position, log_bytes, compaction: cleaned.map(|(outcome, _)| outcome), result }
         };
         match self.parts.snapshot_mode {
             SnapshotMode::Thread => {
-                let (inbox, clock, seconds) =
-                    (self.parts.inbox.clone(), self.parts.clock.clone(), self.parts.metrics.snapshot_seconds.clone());
+                let inbox = self.parts.inbox.clone();
                 let thread = std::thread::Builder::new().name(format!("{}-snapshot", self.parts.name));
-                let started = thread.spawn(move || {
-                    let started = clock.boot();
-                    let outcome = take();
-                    seconds.record(clock.boot().saturating_sub(started).as_secs_f64());
-                    inbox.snapshot_taken(outcome);
-                });
+                let started = thread.spawn(move || inbox.snapshot_taken(take()));
                 self.snapshot_thread = Some(started.map_err(StopReason::Thread)?);
                 Ok(())
             }
@@ -60,10 +64,32 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// Handles a finished snapshot, after which the log can be compacted.
+    pub(super) fn join_snapshot_thread(&mut self) {
+        if let Some(thread) = self.snapshot_thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!(group = self.parts.name, "the Raft snapshot thread panicked");
+        }
+    }
+
+    /// Handles a finished cleanup or snapshot, after which the log can be compacted.
     pub(super) fn snapshot_taken(&mut self, outcome: SnapshotOutcome) -> Result<(), StopReason> {
         self.snapshot_running = false;
-        outcome.result?;
+        let now = self.parts.clock.boot();
+        if let Some(compaction) = outcome.compaction {
+            self.space.cleanup_finished(compaction, now);
+        }
+        match outcome.result {
+            None => return Ok(()),
+            Some(Err(error)) if error.is_disk_full() => {
+                tracing::warn!(group = self.parts.name, %error, "failed to take a Raft snapshot; will retry");
+                self.space.postpone_snapshot(now);
+                return self.parts.dirs.discard_unfinished();
+            }
+            Some(result) => result?,
+        }
+        self.space.snapshot_at = now;
+        self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_sub(outcome.log_bytes);
         let index = outcome.position.index();
         self.parts.raft.snapshot_taken(index);
         // A partial fetch is useless once this member has its own snapshot, and no later fetch may ever clean it up.
@@ -76,24 +102,26 @@ impl<E: Executor> Member<E> {
 
     /// Starts fetching another member's snapshot, without touching the current store.
     pub(super) fn fetch_snapshot(&mut self, fetch: &SnapshotFetch) -> Result<(), StopReason> {
+        let reserve = &mut self.parts.reserve;
+        if reserve.is_low_on_space() {
+            // The copy may use all but one slice of the reserve. The fetch fails early if that is too little.
+            reserve.ensure_free(reserve.spare_bytes().saturating_sub(reserve.slice_bytes()));
+        }
         let parts = &self.parts;
         tracing::info!(group = parts.name, from = %fetch.from, entry = %fetch.mark.last, "fetching a Raft snapshot");
         let dir = parts.dirs.fetch_dir(fetch.from)?;
         let (dirs, opener, tables) = (parts.dirs.clone(), parts.opener.clone(), parts.tables.clone());
         let (inbox, fetch_dir) = (parts.inbox.clone(), dir.clone());
-        let on_done = move |fetched: Result<(), ozone_common::Error>| {
-            let position = match fetched {
-                Ok(()) => dirs.stage_fetched(&fetch_dir, |dir| opener.open(dir, &tables)).map_err(|e| e.to_string()),
-                Err(error) => Err(error.to_string()),
-            };
-            inbox.fetch_result(position);
+        let on_done = move |fetched: Result<(), Error>| {
+            let stage = |()| dirs.stage_fetched(&fetch_dir, |dir| opener.open(dir, &tables)).map_err(Error::from);
+            inbox.fetch_result(fetched.and_then(stage));
         };
         parts.transport.fetch(fetch.from, &dir, Box::new(on_done));
         Ok(())
     }
 
     /// Handles the result of a snapshot fetch.
-    pub(super) fn snapshot_fetched(&mut self, fetched: Result<Position, String>) -> Result<(), StopReason> {
+    pub(super) fn snapshot_fetched(&mut self, fetched: Result<Position, Error>) -> Result<(), StopReason> {
         match fetched {
             Ok(position) => {
                 if !self.parts.raft.snapshot_fetched(position.mark()) {
@@ -102,7 +130,10 @@ impl<E: Executor> Member<E> {
             }
             Err(error) => {
                 // The leader's next offer restarts the fetch, which reuses the files that are already complete.
-                tracing::warn!(group = self.parts.name, error, "failed to fetch a Raft snapshot; will retry");
+                tracing::warn!(group = self.parts.name, %error, "failed to fetch a Raft snapshot; will retry");
+                if error.code == ErrorCode::DiskFull {
+                    self.space.postpone_fetch(self.parts.clock.boot());
+                }
                 self.parts.raft.snapshot_failed();
             }
         }
@@ -111,6 +142,8 @@ impl<E: Executor> Member<E> {
 
     /// Replaces the log and the store with the fetched snapshot at `mark`.
     pub(super) fn install(&mut self, mark: &SnapshotMark) -> Result<(), StopReason> {
+        // That thread removes older snapshots too.
+        self.join_snapshot_thread();
         let old_dir = self.parts.dirs.store()?;
         // ORDER: once the log is reset, a restart also uses the fetched snapshot.
         self.parts.log.reset(mark.last)?;
