@@ -1,4 +1,4 @@
-//! Reports a role's request rates, version and alerts to the SCM, for `ozone admin status` and the console.
+//! Reports a role's request rates, version, alerts and full disks to the SCM, for the status and the console.
 //!
 //! The calls also keep a session with the SCMs open, on which a role without certificates learns their addresses.
 
@@ -13,7 +13,9 @@ use ozone_common::telemetry::render_metrics;
 use ozone_common::telemetry::traffic::{self, Counts};
 use ozone_rpc::Credentials;
 use ozone_rpc::address::port_of;
+use tokio::sync::watch;
 
+use crate::full_disks::Places;
 use crate::{Role, Settings};
 
 /// Interval and timeout of the reports.
@@ -23,7 +25,7 @@ const REPORTS_PER_ALERT_CHECK: u64 = 15;
 /// How long the queue of notifications may go without shrinking, and how long dropped ones are reported.
 const NOTIFICATION_WINDOW: Duration = Duration::from_secs(5 * 60);
 
-/// Returns a future that reports until it is dropped, or that ends at once if the role serves no clients.
+/// Returns a future that reports until it is dropped. A role that counts no requests reports only full disks.
 ///
 /// # Errors
 /// `InvalidArgument` if an address is malformed.
@@ -34,29 +36,41 @@ pub(crate) fn report_activity(
     env: &Env,
 ) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
     let port = |binds: &[&String]| binds.iter().find_map(|bind| port_of(bind)).map_or(0, u32::from);
-    let source = match role {
-        Role::S3g => Some(("s3", &traffic::S3, port(&[&settings.s3.bind, &settings.s3.tls_bind]))),
-        Role::Httpfs => Some(("fs", &traffic::FS, port(&[&settings.fs.rpc_bind, &settings.fs.bind]))),
-        Role::Om(_) => Some(("om", &traffic::OM, port(&[&settings.om.rpc_bind]))),
-        Role::Datanode(_) => Some(("datanode", &traffic::DATANODE, 0)),
-        _ => None,
+    let (service, meter, port) = match role {
+        Role::S3g => ("s3", Some(&traffic::S3), port(&[&settings.s3.bind, &settings.s3.tls_bind])),
+        Role::Httpfs => ("fs", Some(&traffic::FS), port(&[&settings.fs.rpc_bind, &settings.fs.bind])),
+        Role::Om(_) => ("om", Some(&traffic::OM), port(&[&settings.om.rpc_bind])),
+        Role::Datanode(_) => ("datanode", Some(&traffic::DATANODE), 0),
+        Role::Scm(_) => ("scm", None, 0),
+        Role::Console => ("console", None, 0),
     };
     let addresses = settings.scm_addresses(role);
-    let source = source.filter(|_| !addresses.is_empty());
-    let scm = source.map(|_| Scm::connect(addresses, credentials, env.clone())).transpose()?;
-    let clock = env.clock.clone();
-    Ok(async move {
-        let (Some(scm), Some((service, meter, port))) = (scm, source) else { return };
+    let has_scm = !addresses.is_empty();
+    let connect = {
+        let (credentials, env) = (credentials.clone(), env.clone());
+        move || Scm::connect(addresses.clone(), &credentials, env.clone())
+    };
+    let mut scm = (has_scm && meter.is_some()).then(&connect).transpose()?;
+    let (clock, (found, full_disks)) = (env.clock.clone(), watch::channel(Vec::new()));
+    let watching = Places::of(role, settings).watch(env.clone(), found);
+    let reporting = async move {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut since, mut watcher, mut alerts) = (clock.boot(), AlertWatcher::default(), Vec::new());
         for number in 0_u64.. {
             interval.tick().await;
+            let full_disks = full_disks.borrow().clone();
+            if meter.is_none() && full_disks.is_empty() {
+                scm = None;
+            } else if scm.is_none() {
+                scm = connect().inspect_err(|error| tracing::debug!(%error, "failed to connect to the SCM")).ok();
+            }
+            let Some(scm) = &scm else { continue };
             // Another role in this process may have begun to count earlier, so the first period is never short.
             let now = clock.boot();
             let period = now.saturating_sub(std::mem::replace(&mut since, now)).max(INTERVAL);
-            let Counts { latencies, errors, bytes_in, bytes_out } = meter.take();
-            if number % REPORTS_PER_ALERT_CHECK == 1 && service != "datanode" {
+            let Counts { latencies, errors, bytes_in, bytes_out } = meter.map(|meter| meter.take()).unwrap_or_default();
+            if number % REPORTS_PER_ALERT_CHECK == 1 && matches!(service, "s3" | "fs" | "om") {
                 match tokio::task::spawn_blocking(render_metrics).await {
                     Ok(metrics) => alerts = watcher.check(service, &metrics, now),
                     Err(error) => tracing::warn!(%error, "failed to read the metrics"),
@@ -72,11 +86,17 @@ pub(crate) fn report_activity(
                 bytes_in,
                 bytes_out,
                 alerts: alerts.iter().map(|alert| i32::from(*alert)).collect(),
+                full_disks,
             };
             // Only the leader serves this call, so the session does not stay with a member that was removed.
             if let Err(error) = scm.report_activity(&CallContext::new("activity", None, INTERVAL), report).await {
                 tracing::debug!(%error, "failed to report the activity to the SCM");
             }
+        }
+    };
+    Ok(async move {
+        if has_scm {
+            futures::future::join(watching, reporting).await;
         }
     })
 }

@@ -11,6 +11,7 @@ mod certificates;
 mod check;
 mod error;
 mod formats;
+mod full_disks;
 mod host;
 mod known_managers;
 pub mod ldb;

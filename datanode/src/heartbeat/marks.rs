@@ -90,7 +90,7 @@ impl MarkFile {
             guard.reset(term)?;
         }
         let next = NodeMarks { marks: Some(marks), saves: before.saves + 1, ..before };
-        let written = self.env.disk.write_atomic(&self.path, encode(&next).as_bytes());
+        let written = state_file::write(&*self.env.disk, &self.path, encode(&next).as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         self.stored.send_replace(next);
         Ok(())

@@ -73,7 +73,7 @@ impl TermGuard {
     }
 
     fn store(&self, term: u64) -> Result<()> {
-        let written = self.env.disk.write_atomic(&self.path, format!("{HEADER}{term}\n").as_bytes());
+        let written = state_file::write(&*self.env.disk, &self.path, format!("{HEADER}{term}\n").as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         self.highest.store(term, Ordering::SeqCst);
         Ok(())

@@ -22,6 +22,7 @@ pub mod peer;
 pub mod replication;
 pub mod reserve;
 pub mod scheme;
+pub mod spare;
 pub mod tag;
 pub mod telemetry;
 pub mod text;

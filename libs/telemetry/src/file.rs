@@ -13,8 +13,11 @@ const FILE_LENGTH_MAX: u64 = 64 << 20;
 /// An append-only file that is rotated when it reaches 64 MiB.
 pub struct RotatingFile {
     path: PathBuf,
-    file: File,
+    /// `None` until a file can be created on a disk that was full.
+    file: Option<File>,
     length: u64,
+    /// Whether a failed write has left a part of a line.
+    is_torn: bool,
     length_max: u64,
     /// Number of rotated files that are kept; `.1` is the newest.
     rotated_max: u32,
@@ -24,21 +27,39 @@ impl RotatingFile {
     /// Opens or creates the file at `path`. Rotation keeps at most `rotated_max` older files, and at least one.
     ///
     /// # Errors
-    /// Fails if the file or its directory cannot be created or opened.
+    /// Fails if the file or its directory cannot be created or opened. On a full disk, a later write creates them.
     pub fn open(path: &Path, rotated_max: u32) -> io::Result<Self> {
         Self::with_limit(path, FILE_LENGTH_MAX, rotated_max)
     }
 
     fn with_limit(path: &Path, length_max: u64, rotated_max: u32) -> io::Result<Self> {
-        let file = open_append(path)?;
-        let length = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, length, length_max, rotated_max })
+        let mut log = Self { path: path.to_owned(), file: None, length: 0, is_torn: false, length_max, rotated_max };
+        match log.file() {
+            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                Err(error)
+            }
+            _ => Ok(log),
+        }
+    }
+
+    /// Returns the file, and opens it first if necessary.
+    fn file(&mut self) -> io::Result<&File> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => {
+                let file = open_append(&self.path)?;
+                self.length = file.metadata()?.len();
+                file
+            }
+        };
+        Ok(self.file.insert(file))
     }
 
     /// Opens the path again, so that lines go to a new file after another program has moved the old one.
     pub(crate) fn reopen(&mut self) -> Result<(), TelemetryError> {
         let reopened = Self::with_limit(&self.path, self.length_max, self.rotated_max);
-        *self = reopened.map_err(|source| TelemetryError::Open { path: self.path.clone(), source })?;
+        let reopened = reopened.map_err(|source| TelemetryError::Open { path: self.path.clone(), source })?;
+        *self = Self { is_torn: self.is_torn && reopened.length > 0, ..reopened };
         Ok(())
     }
 
@@ -47,8 +68,26 @@ impl RotatingFile {
         if self.length > 0 && self.length + lines.len() as u64 > self.length_max {
             self.rotate()?;
         }
-        self.file.write_all(lines)?;
-        self.length += lines.len() as u64;
+        if self.is_torn {
+            self.write(b"\n")?;
+        }
+        self.write(lines)
+    }
+
+    /// Writes like `write_all`, but keeps track of the part that a full disk has accepted.
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match self.file()?.write(bytes) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => {
+                    self.length += count as u64;
+                    self.is_torn = bytes[count - 1] != b'\n';
+                    bytes = &bytes[count..];
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
         Ok(())
     }
 
@@ -57,7 +96,7 @@ impl RotatingFile {
         if !self.path.exists() {
             // The file was removed externally, or the previous rotation failed after renaming it. Recreate it without
             // shifting the older files.
-            (self.file, self.length) = (open_append(&self.path)?, 0);
+            (self.file, self.length, self.is_torn) = (Some(open_append(&self.path)?), 0, false);
             return Ok(());
         }
         let numbered = |n: u32| PathBuf::from(format!("{}.{n}", self.path.display()));
@@ -70,10 +109,9 @@ impl RotatingFile {
         }
         std::fs::rename(&self.path, numbered(1))?;
         // The new file inherits the mode, so that read access given to a log collector's group survives rotation.
-        let permissions = self.file.metadata()?.permissions();
-        self.file = open_append(&self.path)?;
-        self.length = 0;
-        if let Err(error) = self.file.set_permissions(permissions) {
+        let permissions = self.file()?.metadata()?.permissions();
+        (self.file, self.length, self.is_torn) = (Some(open_append(&self.path)?), 0, false);
+        if let Err(error) = self.file()?.set_permissions(permissions) {
             // Use stderr, because `tracing` may be writing to this file.
             let path = self.path.display();
             print_stderr(format_args!("failed to copy the mode of the rotated log to `{path}`: {error}"));

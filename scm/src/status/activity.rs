@@ -21,6 +21,8 @@ const COUNTED_FOR: Duration = Duration::from_secs(4);
 const ROLES_MAX: usize = 20_000;
 /// LIMIT: maximum length of a report's version in bytes, and maximum number of its alerts.
 const FIELD_MAX: usize = 100;
+/// LIMIT: maximum total length of the descriptions of a report's full disks, in bytes.
+const FULL_DISKS_BYTES_MAX: usize = 8 << 10;
 
 /// Checks and stores a role's report.
 pub(crate) fn report(scm: &Scm, peer: &Peer, report: ReportActivity) -> Result<()> {
@@ -29,12 +31,18 @@ pub(crate) fn report(scm: &Scm, peer: &Peer, report: ReportActivity) -> Result<(
         "fs" => CertificateRole::FsGateway,
         "om" => CertificateRole::Om,
         "datanode" => CertificateRole::Datanode,
-        _ => return Err(Error::invalid("the report's service must be s3, fs, om or datanode")),
+        "scm" => CertificateRole::Scm,
+        "console" => CertificateRole::Console,
+        _ => return Err(Error::invalid("the report's service must be s3, fs, om, scm, datanode or console")),
     };
     if !peer.certificate().map_or(peer.authenticated, |subject| subject.role == role) {
         return Err(Error::new(ErrorCode::PermissionDenied, format!("only the role {role} may report this activity")));
     }
-    let is_bounded = report.latencies.len() <= BUCKETS && report.version.len().max(report.alerts.len()) <= FIELD_MAX;
+    let disk_bytes: usize = report.full_disks.iter().map(|disk| disk.path.len() + disk.contents.len()).sum();
+    let is_bounded = report.full_disks.len() <= FIELD_MAX
+        && disk_bytes <= FULL_DISKS_BYTES_MAX
+        && report.latencies.len() <= BUCKETS
+        && report.version.len().max(report.alerts.len()) <= FIELD_MAX;
     let port = u16::try_from(report.port).ok().filter(|_| is_bounded && report.interval_ms > 0);
     let port = port.ok_or_else(|| Error::invalid("a field of the activity report is out of range"))?;
     let address = peer.address.map(|ip| SocketAddr::new(ip.to_canonical(), port).to_string()).unwrap_or_default();
@@ -74,13 +82,14 @@ impl Reports {
         entries.sort_by_key(|entry| entry.at);
         let (mut services, mut roles) = (BTreeMap::<&str, ServiceRates>::new(), BTreeMap::new());
         for Entry { address, report, at } in entries {
-            let ReportActivity { service, version, alerts, .. } = report;
-            if matches!(service.as_str(), "s3" | "fs") || !alerts.is_empty() {
-                let (version, alerts) = (version.clone(), alerts.clone());
-                let role = ActiveRole { service: service.clone(), address: address.clone(), version, alerts };
+            let ReportActivity { service, version, alerts, full_disks, .. } = report;
+            if matches!(service.as_str(), "s3" | "fs") || !alerts.is_empty() || !full_disks.is_empty() {
+                let (version, alerts, full_disks) = (version.clone(), alerts.clone(), full_disks.clone());
+                let role =
+                    ActiveRole { service: service.clone(), address: address.clone(), version, alerts, full_disks };
                 roles.insert((service, address), role);
             }
-            if now.saturating_sub(*at) < COUNTED_FOR {
+            if now.saturating_sub(*at) < COUNTED_FOR && !matches!(service.as_str(), "scm" | "console") {
                 let empty = || ServiceRates { service: service.clone(), ..ServiceRates::default() };
                 add(services.entry(service.as_str()).or_insert_with(empty), report);
             }
