@@ -57,11 +57,11 @@ fn decode<M: Message + Default>(kind: SettingKind, document: &Bytes) -> Result<M
         .map_err(|error| Error::invalid(format!("malformed bucket setting {}: {error}", kind.as_str_name())))
 }
 
+/// Accepts ambiguous times, because gateways of release 0.1.0 submit them. Newer gateways refuse them.
 fn check_policy(bucket: &str, document: &[u8]) -> Result<(), Error> {
     let malformed = |text: String| Error::new(ErrorCode::MalformedPolicy, text);
     let text = std::str::from_utf8(document).map_err(|error| malformed(format!("invalid policy: {error}")))?;
-    let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::reject_ambiguous);
-    policy.map(drop).map_err(|error| malformed(error.to_string()))
+    Policy::parse_bucket_policy(text, bucket).map(drop).map_err(|error| malformed(error.to_string()))
 }
 
 fn check_lifecycle(document: Bytes) -> Result<(), Error> {
@@ -219,6 +219,20 @@ mod tests {
             }
         }
         assert_eq!(lookup_bucket(&setup, 0).await.settings, Vec::new());
+    }
+
+    #[tokio::test]
+    async fn stores_a_policy_with_an_ambiguous_time_from_an_older_gateway() {
+        let setup = setup(1000, |_| ());
+        setup.create_bucket().await;
+        let bucket = address().unwrap().bucket;
+        let condition = r#""Condition": {"DateGreaterThan": {"aws:CurrentTime": "20300101"}}, "Effect""#;
+        let text = policy(&bucket).replace(r#""Effect""#, condition);
+        assert!(Policy::parse_bucket_policy(&text, &bucket).unwrap().reject_ambiguous().is_err());
+        let (kind, document) = (SettingKind::Policy as i32, Some(Bytes::from(text)));
+        let put = om::PutSetting { address: address(), kind, document: document.clone() };
+        setup.call(RequestOp::PutSetting(put)).await.unwrap();
+        assert_eq!(lookup_bucket(&setup, 0).await.settings, [om::Setting { kind, document }]);
     }
 
     #[tokio::test]
