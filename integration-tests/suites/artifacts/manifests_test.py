@@ -69,7 +69,14 @@ def test_single_sign_on_uses_the_s3_service_if_the_pod_has_no_gateway():
         {"extraEnv": [{"name": "OZONE__CONSOLE__OIDC__ISSUER", "value": "https://idp.test"}]},
     ):
         assert endpoints(values) == {"manager": "http://a-ozone-s3.ns.svc.cluster.local:9878"}
-    assert endpoints({}) == endpoints({"mode": "single", "settings": "[console.oidc]"}) == {}
+    for values in (
+        {},
+        {"settings": "[console.oidc]", "mode": "single"},
+        {"settings": "[console.oidc]", "tlsSecretName": "tls"},
+        # The variable would override the file.
+        {"settings": '[console]\nsts_endpoint = "https://s3.test"\n[console.oidc]'},
+    ):
+        assert endpoints(values) == {}
 
 
 def target_labels(release: str, relabelings: list[Any]) -> dict[str, dict[str, str]]:

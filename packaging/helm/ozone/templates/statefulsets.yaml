@@ -110,7 +110,10 @@ spec:
             {{- end }}
             {{- /* Only single sign-on needs this setting, which the images of earlier releases refuse. */}}
             {{- $configured := print $.Values.settings "\n" (toJson $.Values.extraEnv) }}
-            {{- if and $manager (not $gateway) (regexMatch "(?im)console(\\.|__)oidc|^\\s*oidc\\b" $configured) }}
+            {{- $oidc := regexMatch "(?im)console(\\.|__)oidc|^\\s*oidc\\b" $configured }}
+            {{- /* Tokens and keys must not travel over HTTP if the values ask for HTTPS or name another endpoint. */}}
+            {{- $plain := not (or $.Values.tlsSecretName (contains "sts_endpoint" (lower $configured))) }}
+            {{- if and $manager (not $gateway) $oidc $plain }}
             - name: OZONE__CONSOLE__STS_ENDPOINT
               value: http://{{ include "ozone.domain" (list $ "s3") }}:9878
             {{- end }}
