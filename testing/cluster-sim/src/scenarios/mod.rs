@@ -3,6 +3,7 @@
 //! A scenario replaces the random faults of a run. The workload, the continuous checks and the final phases stay the
 //! same, so every scenario checks safety. Most also measure availability and latency with a [`probe::Probe`].
 
+mod backups;
 mod clocks;
 mod crashes;
 mod disks;
@@ -15,6 +16,7 @@ mod membership;
 mod network;
 mod objects;
 mod overload;
+mod packed;
 mod probe;
 mod prune;
 mod security;
@@ -61,7 +63,7 @@ macro_rules! scenario {
 
 /// All scenarios. The slowest is first, so that the other cores do not wait for it at the end.
 pub const ALL: &[Scenario] = &[
-    scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
+    scenario!("key-and-certificate-rotation", security::plan_rotation, security::workload, security::rotate),
     scenario!("full-links", overload::plan_groups, idle_cost::no_workload, overload::full_links),
     scenario!("busy-disks", overload::plan, idle_cost::no_workload, overload::busy_disks),
     scenario!("bad-datanode", overload::plan, idle_cost::no_workload, overload::bad_datanode),
@@ -86,6 +88,11 @@ pub const ALL: &[Scenario] = &[
     scenario!("failed-sync-on-datanode", basic, disks::failed_sync_on_datanode),
     scenario!("lying-sync-on-datanode", basic, disks::lying_sync_on_datanode),
     scenario!("lying-sync-on-manager", basic, disks::lying_sync_on_manager),
+    scenario!("storage-stall", disks::plan_stall, disks::storage_stall),
+    scenario!("manager-disk-stall", basic, disks::manager_disk_stall),
+    scenario!("data-directory-stall", basic, disks::data_directory_stall),
+    scenario!("stall-ends-in-error", disks::plan_stall, disks::stall_ends_in_error),
+    scenario!("late-mount", early_repair, disks::late_mount),
     scenario!("minority-partition", basic, network::minority_partition),
     scenario!("leader-partition", basic, network::leader_partition),
     scenario!("one-way-partition", basic, network::one_way_partition),
@@ -99,6 +106,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("join-during-clock-jump", certificates, clocks::join_during_jump),
     scenario!("scm-starts-with-wrong-clock", one_scm, idle_cost::no_workload, clocks::join_while_scm_is_ahead),
     scenario!("om-starts-with-wrong-clock", one_om, idle_cost::no_workload, clocks::om_starts_ahead),
+    scenario!("cluster-starts-with-wrong-clocks", certificates, idle_cost::no_workload, clocks::all_start_wrong),
     scenario!("leader-churn", basic, membership::leader_churn),
     scenario!("membership-change", basic, membership::replace_leaders),
     scenario!("wiped-manager", basic, lost_state::wiped_manager),
@@ -111,7 +119,14 @@ pub const ALL: &[Scenario] = &[
     scenario!("older-om-group", basic, lost_state::older_om_group),
     scenario!("older-scm-group", basic, lost_state::older_scm_group),
     scenario!("scm-lost-during-packing", prune::plan, idle_cost::no_workload, prune::scm_lost_during_packing),
+    scenario!("packed-data-on-full-disks", packed::plan, idle_cost::no_workload, packed::full_disks),
+    scenario!("packed-container-emptied", packed::plan, idle_cost::no_workload, packed::emptied_after_copy),
+    scenario!("packed-container-lost", packed::plan, idle_cost::no_workload, packed::lost_for_good),
     scenario!("unused-container", prune::plan, idle_cost::no_workload, prune::unused_container),
+    scenario!("restore-pinned", backups::plan_pinned, backups::workload, backups::back_up_before_repacking),
+    scenario!("restore-unpinned", backups::plan_unpinned, backups::workload, backups::back_up_after_packing),
+    scenario!("restore-om", backups::plan_om, backups::workload, backups::back_up_before_packing),
+    scenario!("restore-scm", backups::plan_scm, backups::workload, backups::back_up_before_rotation),
     scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
     scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),

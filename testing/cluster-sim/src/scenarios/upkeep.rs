@@ -64,7 +64,7 @@ pub async fn fill_small_container(cluster: &Cluster, bucket: &Bucket) -> Result<
     Ok((source, objects))
 }
 
-async fn container(cluster: &Cluster, id: u64) -> Result<scm::ContainerInfo> {
+pub async fn container(cluster: &Cluster, id: u64) -> Result<scm::ContainerInfo> {
     let mut list = cluster.admin().scm()?.get_containers(&call(), scm::GetContainers { containers: vec![id] }).await?;
     list.containers.pop().with_context(|| format!("the SCM has no container {id}"))
 }
@@ -97,7 +97,7 @@ async fn expect_holders(cluster: &Cluster, ids: &[u64], expected: usize) -> Resu
     Ok(())
 }
 
-async fn overview(cluster: &Cluster) -> Result<scm::Overview> {
+pub async fn overview(cluster: &Cluster) -> Result<scm::Overview> {
     Ok(cluster.admin().scm()?.get_overview(&call(), scm::GetOverview {}).await?)
 }
 
