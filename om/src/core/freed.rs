@@ -57,8 +57,13 @@ impl Tx<'_> {
 
     /// Records this command as the birth of the slices that it adds to a part, or to a key of an earlier generation.
     pub fn mark_committed(&self, slices: &mut [Slice]) {
+        self.mark_born(slices, self.stamp.sequence);
+    }
+
+    /// Records the command `born` as the birth of slices.
+    pub fn mark_born(&self, slices: &mut [Slice], born: u64) {
         if self.tracks_blocks() {
-            slices.iter_mut().for_each(|slice| slice.committed = self.stamp.sequence);
+            slices.iter_mut().for_each(|slice| slice.committed = born);
         }
     }
 

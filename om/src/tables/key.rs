@@ -197,8 +197,8 @@ pub struct Slice {
     /// Number of bytes at the end of the block that do not belong to the key.
     #[prost(uint64, tag = "6")]
     pub hidden_length: u64,
-    /// Sequence number of the command that committed the block; 0 = not before the key's generation, or unknown for a
-    /// part. It decides which [pins](super::pinned) hold the block.
+    /// Sequence number of the command that committed the block, or of a grant if the file had a write stream; 0 = not
+    /// before the key's generation, or unknown for a part. It decides which [pins](super::pinned) hold the block.
     #[prost(uint64, tag = "7")]
     pub committed: u64,
 }

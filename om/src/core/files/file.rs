@@ -201,6 +201,11 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         return Err(Error::new(ErrorCode::PreconditionFailed, "this concat was already applied").into());
     }
     tx.renew_leases(&open.holder)?;
+    // A backup may contain the write stream, which refers to a block of these grants before it is committed.
+    let streamed_from = match (&open.stream, &sync.data) {
+        (Some(_), Data::Blocks { grants, .. }) => grants.iter().map(|grant| grant.get()).min(),
+        _ => None,
+    };
     if open.stream.as_ref().is_some_and(|stream| stream.epoch < sync.epoch) {
         tx.batch.put(open::TABLE, open::key(id, sync.lease), encode(&OpenRow { stream: None, ..open }));
     }
@@ -230,8 +235,11 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             };
             let replication = old_row.replication();
             tx.retire_entry(id, &location, &KeyRow { lease: 0, ..old_row })?;
-            let StoredData { slices, inline_copies, inline_crc32c } =
+            let StoredData { mut slices, inline_copies, inline_crc32c } =
                 tx.store_data(&bucket, replication, sync.holder, sync.data, sync.length, sync.members)?;
+            if let Some(born) = streamed_from {
+                tx.mark_born(&mut slices, born);
+            }
             let (generation, upload) = (tx.stamp.sequence, Bytes::new());
             row = KeyRow {
                 generation,
@@ -243,6 +251,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 inline_crc32c,
                 upload,
                 snapshot_slice_bound: 0,
+                spilled_slices: 0,
                 ..base_row
             };
             encryption::set_segments(&mut row.meta, segments);
@@ -258,8 +267,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 return Err(Error::invalid(message).into());
             }
             claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
-            let appended =
-                AppendedBlocks { blocks: &blocks, length: sync.length, checksum: None, replaced_blocks, segments };
+            let (length, born) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
+            let appended = AppendedBlocks { blocks: &blocks, length, born, checksum: None, replaced_blocks, segments };
             row = tx.append(id, &location, &old_row, appended)?;
         }
     }

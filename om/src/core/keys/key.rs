@@ -149,8 +149,8 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     let id = BucketId(bucket.id);
     claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
     let checksum = commit.metadata.checksum.as_ref();
-    let appended =
-        AppendedBlocks { blocks: &blocks, length: commit.length, checksum, replaced_blocks: 0, segments: Vec::new() };
+    let (length, born) = (commit.length, tx.stamp.sequence);
+    let appended = AppendedBlocks { blocks: &blocks, length, born, checksum, replaced_blocks: 0, segments: Vec::new() };
     let row = tx.append(id, &location, &row, appended)?;
     let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
     let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
@@ -164,6 +164,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub blocks: &'a [Block],
     /// The total length of the new blocks in bytes.
     pub length: u64,
+    /// The first command after which a row may have referred to the new blocks.
+    pub born: u64,
     /// The checksum of the new data.
     pub checksum: Option<&'a ChecksumRow>,
     /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
@@ -193,7 +195,7 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let AppendedBlocks { blocks, length, checksum, replaced_blocks, segments } = appended;
+        let AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments } = appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
         if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + blocks.len() > BLOCKS_PER_COMMIT_MAX
@@ -215,7 +217,7 @@ impl Tx<'_> {
         };
         let kept = row.slices.len();
         row.append(blocks, length);
-        self.mark_committed(&mut row.slices[kept..]);
+        self.mark_born(&mut row.slices[kept..], born);
         encryption::set_segments(&mut row.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;

@@ -30,6 +30,7 @@ use crate::core::{NamespaceView, find_bucket, invariants};
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
 use crate::tables::grant::GrantRange;
 use crate::tables::key::{self, KeyRow};
+use crate::tables::open::StreamRow;
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::pinned::{self, PinnedRow};
@@ -546,6 +547,63 @@ impl Test {
                 self.count(what);
             }
         }
+    }
+}
+
+/// After a restore, a lease recovery reads the acknowledged data from the block of the file's write stream.
+#[test]
+fn a_pin_keeps_the_block_of_a_write_stream() {
+    for synced_blocks in [0, 1] {
+        let (mut test, address, path) = (Test::new(1), bucket_address("files"), name(b"log"));
+        let (holder, mode, metadata) = ("writer".into(), OpenMode::Create, ObjectMetadata::default());
+        let open = OpenFile {
+            address: address.clone(),
+            path: path.clone(),
+            holder,
+            mode,
+            metadata,
+            require_parent: false,
+            call_id: 0,
+        };
+        test.run(Command::OpenFile(open)).unwrap();
+        let lease = test.fixture.sequence;
+        let sync = |index: u64, (blocks, grants)| {
+            Command::SyncFile(SyncFile {
+                holder: client(0),
+                address: address.clone(),
+                lease,
+                offset: index * LENGTH,
+                length: LENGTH,
+                segment: None,
+                data: Data::Blocks { blocks, grants },
+                close: false,
+                replace_content: false,
+                replaced_blocks: 0,
+                epoch: 0,
+                concat_id: 0,
+                members: 1,
+            })
+        };
+        for index in 0..synced_blocks {
+            let written = test.write(Replication::THREE, 1);
+            test.run(sync(index, written)).unwrap();
+        }
+        let streamed = test.write(Replication::THREE, 1);
+        let stream = StreamRow { block: streamed.0[0].id, offset: synced_blocks * LENGTH, ..StreamRow::default() };
+        test.run(Command::SetWriteStream { address: address.clone(), lease, stream }).unwrap();
+        let in_backup = &committed_blocks(&View::new(&test.fixture.store, &test.fixture.overlay))
+            | &BTreeSet::from([streamed.0[0].id]);
+        test.run(Command::ChangePins(PinChange::Pin { backup: "b".into(), ttl_ms: PIN_TTL_MS })).unwrap();
+        test.run(Command::ChangePins(PinChange::Narrow { backup: "b".into() })).unwrap();
+
+        test.run(sync(synced_blocks, streamed)).unwrap();
+        test.model.spare.clear();
+        let of_a_later_grant = test.write(Replication::THREE, 1);
+        test.run(sync(synced_blocks + 1, of_a_later_grant)).unwrap();
+        test.run(Command::DeletePath { address, path, recursive: false, to_trash: false, if_closed_at: 0 }).unwrap();
+        test.fixture.apply(0);
+        let held = rows::<PinnedRow>(&test.fixture.store, pinned::TABLE).into_iter().flat_map(|row| row.ranges);
+        assert_eq!(blocks_of(held), in_backup);
     }
 }
 
