@@ -573,7 +573,7 @@ operations! {
     describe_user: DescribeUser => Caller(om::CallerInfo);
     /// Returns the total size of the datanodes' disks.
     get_capacity: GetCapacity => Capacity(om::Capacity);
-    /// Returns what the cluster's space is used for.
+    /// Returns what the cluster's space is used for. For admins and consoles only.
     get_space: GetSpace => Space(om::Space);
     /// Returns the OM's status.
     om_status: Status => Status(om::StatusReply);

@@ -150,7 +150,11 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
     let is_own_tenant_user = rule == Rule::TenantSecret
         && matches!(resource, Resource::Identity(id) if id.split_once('$').is_some_and(|(_, user)| user == identity.user));
     let is_login = identity.credential == CredentialKind::Login;
+    let is_operator = matches!(identity.peer, PeerKind::Console | PeerKind::SecretHolder)
+        || identity.peer == PeerKind::Client && identity.admin;
     match rule {
+        // The response names the backups and sums the data of all tenants. The console asks without a user.
+        _ if action == Action::GetSpace && !is_operator => denied("only admins and consoles are allowed"),
         Rule::Process | Rule::Status | Rule::Data | Rule::User => Ok(()),
         Rule::S3Gateway | Rule::FsGateway | Rule::Gateway | Rule::Console => Ok(()),
         // S3's rules cover none of the remaining operations.

@@ -146,7 +146,8 @@ const ALLOWED: &[(&str, &str)] = &[
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
-    ("nuorcisptSAFNKJCWwX", "Status GetShardMap GetSpace"),
+    ("nuorcisptSAFNKJCWwX", "Status GetShardMap"),
+    ("rcstKJWwX", "GetSpace"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
