@@ -75,15 +75,7 @@ fn report(view: &dyn Read) -> Result<()> {
     gauge!("ozone_om_keys").set(keys);
     gauge!("ozone_om_key_bytes").set(bytes);
     gauge!("ozone_om_used_bytes").set(samples.iter().map(|sample| sample.used_bytes as f64).sum::<f64>());
-    let pins = split.pins.iter().filter_map(|pin| pin.bytes).fold(0, u64::saturating_add);
-    for (kind, bytes) in [
-        ("live", split.live),
-        ("versions", split.versions),
-        ("snapshots", split.snapshots),
-        ("pins", pins),
-        ("uploads", split.uploads),
-        ("deleting", split.deleting),
-    ] {
+    for (kind, bytes) in space::by_kind(&split) {
         gauge!("ozone_om_space_bytes", "kind" => kind).set(bytes as f64);
     }
     for index in select(&samples) {

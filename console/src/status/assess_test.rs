@@ -347,7 +347,7 @@ fn a_full_cluster_names_the_pins_to_remove() {
             &[Some(2), Some(100), Some(50)],
             "To free 51 %, remove the 2 oldest pins, up to that of b1, starting with `ozone admin backup unpin b0`.",
         ),
-        (&[None, None, Some(50)], "hold 100 % of the used space. To free 75 %, remove the 2 oldest pins"),
+        (&[None, None, Some(50)], "hold up to 100 % of the used space. To free up to 75 %, remove the 2 oldest"),
     ];
     for (shares, text) in cases {
         let mut evidence = healthy();

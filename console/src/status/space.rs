@@ -50,8 +50,10 @@ fn advice(space: &Space, shares: &[u64], used: u64) -> Option<String> {
         1 => format!("run {command}. That backup"),
         _ => format!("remove the {count} oldest pins, up to that of {last}, starting with {command}. Those backups"),
     };
+    // The share of a pin from before the upgrade includes all space that has no other explanation.
+    let bound = if space.pins.iter().any(|pin| pin.bytes.is_none()) { "up to " } else { "" };
     Some(format!(
-        "Backup pins hold {held} % of the used space. To free {freed} %, {action} can then no longer restore \
-         deleted keys."
+        "Backup pins hold {bound}{held} % of the used space. To free {bound}{freed} %, {action} can then no longer \
+         restore deleted keys."
     ))
 }

@@ -47,3 +47,31 @@ pub(crate) fn add_bucket(space: &mut Space, row: &BucketRow, used: &UsageRow) {
     space.snapshots = space.snapshots.saturating_add(used.retained_bytes);
     space.uploads = space.uploads.saturating_add(used.upload_bytes(row.initial_replication()));
 }
+
+/// Returns the split by the label of its metric. A pin from before the upgrade stops the delete queue, so the queue
+/// then counts as pinned.
+pub(crate) fn by_kind(space: &Space) -> [(&'static str, u64); 6] {
+    let stopped = if space.pins.iter().any(|pin| pin.bytes.is_none()) { space.deleting } else { 0 };
+    [
+        ("live", space.live),
+        ("versions", space.versions),
+        ("snapshots", space.snapshots),
+        ("pins", space.pins.iter().filter_map(|pin| pin.bytes).fold(stopped, u64::saturating_add)),
+        ("uploads", space.uploads),
+        ("deleting", space.deleting - stopped),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_that_an_old_pin_stops_counts_as_pinned() {
+        for (oldest, pinned, deleting) in [(Some(1), 11, 100), (None, 110, 0)] {
+            let pins = [oldest, Some(10)].map(|bytes| PinSpace { backup: String::new(), bytes }).to_vec();
+            let kinds = BTreeMap::from(by_kind(&Space { deleting: 100, pins, ..Space::default() }));
+            assert_eq!((kinds["pins"], kinds["deleting"]), (pinned, deleting));
+        }
+    }
+}
