@@ -1,9 +1,11 @@
-//! The disk volumes that datanodes have in use, as their files and block indexes show them.
+//! The disk volumes that datanodes have in use, as their files and block indexes show them, and whether their
+//! reported space agrees with that (I6).
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use ozone_common::id::{BlockId, DatanodeId, LOCAL_BITS};
 use ozone_kvstore::mem::MemStore;
 use ozone_kvstore::{Direction, Read, Table};
@@ -11,11 +13,15 @@ use ozone_kvstore::{Direction, Read, Table};
 use super::members::group_of;
 use crate::cluster::{Cluster, Node};
 use crate::disk::Device;
+use crate::faults::admin;
 use crate::store;
 
 // The tables of the block index, as in docs/internals/formats/segment.md.
 pub(super) const BLOCKS: Table = Table("block");
 pub(super) const TOMBSTONES: Table = Table("tombstone");
+const SEGMENTS: Table = Table("segment");
+/// The unit in which a device allocates space, in bytes.
+const PAGE: u64 = 4096;
 
 pub(super) struct Volume {
     pub node: Node,
@@ -39,6 +45,23 @@ pub(super) fn in_use(cluster: &Cluster) -> Vec<Volume> {
         Some(Volume { node, path, tables: store.tables.clone(), index: store.rows.clone(), identity })
     };
     indexes.filter_map(volume).collect()
+}
+
+/// Returns the volumes whose used or dead bytes, as the SCM has them, differ from a recount of their files.
+pub(super) async fn misreported_space(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for node in cluster.datanodes() {
+        let reports = admin::datanode(cluster, &node).await?.volumes;
+        for volume in in_use(cluster).iter().filter(|volume| volume.node == node) {
+            let report = reports.iter().find(|report| !report.failed && Path::new(&report.path) == volume.path);
+            let Some(report) = report else { continue };
+            let (reported, counted) = ((report.used, report.dead_bytes), volume.count_space()?);
+            if reported != counted {
+                found.push(format!("{volume} reports {reported:?} used and dead bytes, but has {counted:?}"));
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the block or container ID at the start of an index key.
@@ -70,6 +93,28 @@ impl Volume {
     /// Returns the IDs with which the keys of a table start.
     pub fn ids(&self, table: Table) -> anyhow::Result<Vec<u64>> {
         self.index.scan_prefix(table, b"", Bound::Unbounded)?.map(|row| leading_id(&row?.0)).collect()
+    }
+
+    /// Returns the space of all segment files, and the part of it that has dead records of replicas with deletes.
+    fn count_space(&self) -> anyhow::Result<(u64, u64)> {
+        let with_deletes: BTreeSet<u64> = self.ids(TOMBSTONES)?.into_iter().map(|block| block >> LOCAL_BITS).collect();
+        let hexadecimal = |name: Option<&std::ffi::OsStr>| u64::from_str_radix(name?.to_str()?, 16).ok();
+        let (mut used, mut dead) = (0, 0);
+        for file in self.replica_files() {
+            if file.extension().is_none_or(|extension| extension != "small" && extension != "bulk") {
+                continue;
+            }
+            let (length, allocated) = self.device().file_size(&self.path.join("containers").join(&file))?;
+            used += allocated;
+            let container = hexadecimal(file.iter().next()).filter(|id| with_deletes.contains(id));
+            let (Some(container), Some(number)) = (container, hexadecimal(file.file_stem())) else { continue };
+            let key = [&container.to_be_bytes()[..], &u32::try_from(number)?.to_be_bytes()].concat();
+            let Some(row) = self.index.get(SEGMENTS, &key)? else { continue };
+            let (&[_synced, applied, live], _) = row.as_chunks::<8>() else { bail!("a segment row is too short") };
+            let after_records = length.next_multiple_of(PAGE).saturating_sub(u64::from_le_bytes(applied));
+            dead += allocated.saturating_sub(after_records + u64::from_le_bytes(live));
+        }
+        Ok((used, dead))
     }
 
     /// Returns the files of all replicas, relative to the directory that contains them.

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ozone_common::env::Space;
@@ -100,6 +100,7 @@ struct Shared {
     /// Changes when open files become invalid.
     generation: AtomicU64,
     damage_count: AtomicU64,
+    is_mounted: AtomicBool,
 }
 
 /// A block device with one file system. Clones share the same state.
@@ -120,12 +121,22 @@ impl Device {
             mount_points: Mutex::default(),
             generation: AtomicU64::new(0),
             damage_count: AtomicU64::new(0),
+            is_mounted: AtomicBool::new(true),
         }))
     }
 
     /// Returns the directory on which the device is mounted.
     pub fn mount_point(&self) -> &Path {
         &self.0.mount_point
+    }
+
+    /// Unmounts the device, which uncovers its mount point, or mounts it again. Open files keep working.
+    pub fn set_mounted(&self, is_mounted: bool) {
+        self.0.is_mounted.store(is_mounted, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_mounted(&self) -> bool {
+        self.0.is_mounted.load(Ordering::Relaxed)
     }
 
     /// Returns the device's size and kind.
@@ -243,6 +254,11 @@ impl Device {
             let mut bytes = vec![0; contents.length() as usize];
             contents.read(&mut bytes, 0).map(|_| bytes)
         })?
+    }
+
+    /// Returns the length of a file and the space that it occupies, in bytes.
+    pub fn file_size(&self, path: &Path) -> io::Result<(u64, u64)> {
+        self.with_file(path, |File { contents, .. }| (contents.length(), contents.allocated()))
     }
 
     /// Returns whether a file has data that is only in the page cache, and stays there, because its sync failed.
