@@ -5,7 +5,7 @@
 //! - `runner` starts a process for each seed, in which `run` goes through the phases.
 //! - `plan` chooses the cluster, and `cluster` starts it on the disks of `disk` and the stores of `store`.
 //! - `workload` uses the cluster and compares the results with a model.
-//! - `faults` injects random faults, and `scenarios` injects chosen ones.
+//! - `faults` injects random faults, and makes and restores backups. `scenarios` injects chosen faults.
 //! - `checks` examines the state of the roles.
 //! - `report`, `log` and `metrics` collect the result.
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ozone_client::Tuning;
 use ozone_common::config::ByteSize;
 
+use crate::cluster::Group;
 use crate::random::Random;
 
 /// Settings with which deleted data and abandoned writes are reclaimed within two minutes.
@@ -37,6 +38,42 @@ pub enum Security {
     Certificates,
 }
 
+/// What the managers have lost before a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// They are only stopped, as after a mistake of a user.
+    Nothing,
+    DataDisks,
+    /// Also their certificates and keys.
+    Hosts,
+}
+
+/// A restore from one of the run's backups, after the data has been verified.
+#[derive(Clone, Copy, Debug)]
+pub struct Restore {
+    pub groups: &'static [Group],
+    pub loss: Loss,
+    /// Whether the backup's pin is still in force.
+    pub is_pinned: bool,
+    /// Whether all keys are deleted before, and all space that no pin holds is returned.
+    pub follows_deletion: bool,
+    /// Whether a power loss interrupts the first attempt.
+    pub is_interrupted: bool,
+}
+
+impl Restore {
+    fn new(random: &Random) -> Self {
+        let groups: [(u32, &[Group]); 3] = [(2, &[Group::Om, Group::Scm]), (1, &[Group::Om]), (1, &[Group::Scm])];
+        Self {
+            groups: random.weighted(&groups),
+            loss: random.weighted(&[(1, Loss::Nothing), (1, Loss::DataDisks), (1, Loss::Hosts)]),
+            is_pinned: random.chance(0.7),
+            follows_deletion: random.chance(0.5),
+            is_interrupted: random.chance(0.3),
+        }
+    }
+}
+
 /// The cluster of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -55,6 +92,9 @@ pub struct Plan {
     /// How long the workload and the faults run.
     pub duration: Duration,
     pub has_faults: bool,
+    /// The number of backups that an admin starts during that time, on average.
+    pub backups: u32,
+    pub restore: Option<Restore>,
     /// Whether no timer is shortened. Otherwise deleted data and abandoned writes are reclaimed within two minutes.
     pub has_default_timers: bool,
     /// The settings of all roles that differ from the defaults, as `--set` takes them. Later entries take precedence.
@@ -78,6 +118,8 @@ impl Plan {
             security: Security::Certificates,
             duration: Duration::from_secs(60),
             has_faults: true,
+            backups: 0,
+            restore: None,
             has_default_timers: false,
             settings: Vec::new(),
             tuning: Tuning {
@@ -117,6 +159,10 @@ impl Plan {
         plan.tuning.chunk_size = ByteSize::kib(random.weighted(&[(1, 16), (2, 64), (2, 256), (1, 1024)]));
         plan.tuning.block_size = ByteSize::mib(random.weighted(&[(2, 1), (2, 2), (1, 256)]));
         plan.tuning.read_size = ByteSize::kib(random.weighted(&[(1, 16), (2, 64), (1, 4096)]));
+        if random.chance(0.35) {
+            plan.backups = random.range(1..=6) as u32;
+            plan.restore = random.chance(0.5).then(|| Restore::new(&random));
+        }
         plan
     }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{self, Cluster};
-use crate::faults::{self, Nemesis};
-use crate::plan::Plan;
+use crate::cluster::{self, Cluster, Group};
+use crate::faults::{self, Nemesis, backup, restore};
+use crate::plan::{Plan, Restore};
 use crate::random::Random;
 use crate::runner::Case;
 use crate::workload::{self, Workload};
@@ -57,7 +57,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     let cluster = phase("start", Cluster::start(plan, random.fork(), directory)).await?;
     checks::spawn();
     let mut workload = phase("prepare", Workload::start(&cluster, workload_plan)).await?;
-    let mut nemesis = Nemesis::start(&cluster, faults_plan);
+    let mut nemesis = Nemesis::start(&cluster, faults_plan, workload.timeline())?;
     phase("work", async {
         match scenario {
             Some(scenario) => (scenario.run)(nemesis.context().clone()).await?,
@@ -70,8 +70,40 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     phase("stop", workload.stop()).await?;
     phase("recover", checks::await_healthy(&cluster)).await?;
     phase("verify", workload.verify()).await?;
+    if let Some(plan) = cluster.plan().restore {
+        restore_and_verify(nemesis.context(), &mut workload, plan).await?;
+    }
     phase("delete", workload.delete_all()).await?;
-    phase("reclaim", checks::await_empty(&cluster)).await
+    phase("reclaim", backup::reclaim_all(nemesis.context())).await
+}
+
+/// Restores a backup of the work phase, and requires that the cluster has the data of that time and works as before.
+async fn restore_and_verify(context: &faults::Context, workload: &mut Workload, plan: Restore) -> anyhow::Result<()> {
+    phase("discard", async {
+        if !plan.follows_deletion {
+            return Ok(());
+        }
+        workload.delete_all().await?;
+        if plan.is_pinned { backup::reclaim_unpinned(context).await } else { backup::reclaim_all(context).await }
+    })
+    .await?;
+    let backup = phase("restore", restore::restore(context, plan)).await?;
+    phase("review", async {
+        if plan.groups.contains(&Group::Om) {
+            workload.rewind(&backup.period).await?;
+        }
+        let lost = restore::review(context, plan).await?;
+        let has_lost_keys = !lost.is_empty();
+        workload.read_back(lost).await?;
+        if has_lost_keys { workload.delete_all().await } else { Ok(()) }
+    })
+    .await?;
+    phase("release", async {
+        restore::release(context, plan).await?;
+        checks::await_healthy(&context.cluster).await?;
+        workload.verify_again().await
+    })
+    .await
 }
 
 /// Runs one phase, and counts the simulated time and the CPU time that it takes.

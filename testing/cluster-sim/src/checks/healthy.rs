@@ -11,7 +11,7 @@ use ozone_om::core::invariants::needed_blocks;
 use ozone_scm::tables::container::Container;
 
 use super::volumes::{self, Volume, block_name};
-use super::{CALL_TIMEOUT, deletes, listed, members};
+use super::{CALL_TIMEOUT, deletes, listed, members, pins};
 use crate::cluster::{Cluster, Group, Node};
 use crate::disk::Device;
 
@@ -113,7 +113,9 @@ fn missing_replicas(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let volumes = volumes::in_use(cluster);
     let mut volumes_of: BTreeMap<DatanodeId, Vec<&Volume>> = BTreeMap::new();
     let mut found = BTreeMap::new();
-    for block in needed_blocks(&om)? {
+    let mut needed = needed_blocks(&om)?;
+    pins::blocks().iter().for_each(|(_, blocks)| needed.extend(blocks.iter()));
+    for block in needed {
         let id = BlockId::new(block).context("invalid block ID")?;
         let Some(holder) = deletes::holder(&scm, block)? else {
             found.insert(id.container(), format!("the SCM has no record for {}", block_name(block)));

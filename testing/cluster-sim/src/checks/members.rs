@@ -93,6 +93,12 @@ pub(super) fn allow_rollback(group: Group) {
     history(group).lock().allows_rollback = true;
 }
 
+/// Forgets the log of a group whose members are all stopped, because a restore begins another one.
+pub(super) fn forget(group: Group) {
+    let mut history = history(group).lock();
+    (history.applied, history.newest) = (BTreeMap::new(), None);
+}
+
 pub(super) fn allows_rollback(group: Group) -> bool {
     history(group).lock().allows_rollback
 }

@@ -3,8 +3,10 @@
 //! | Invariant | Checked | In |
 //! | --- | --- | --- |
 //! | I6: counters equal a recount, and the rows of each manager are consistent | periodically | `rows` |
+//! | I6: the used and dead space of each disk volume equal a recount | after the faults and deletes | `volumes` |
 //! | I7: every needed block has all its replicas in time | after the faults | `healthy` |
 //! | I8: no needed block is deleted | at each delete on a datanode | `deletes` |
+//! | I8: a pin keeps the blocks of its backup, and no later ones | likewise, and at the end | `pins` |
 //! | I8: every other block is deleted, and its space is returned | at the end | `empty` |
 //! | I9: members have equal rows at an equal log index | at each applied batch | `members` |
 
@@ -13,6 +15,7 @@ mod empty;
 mod fsck;
 mod healthy;
 mod members;
+pub mod pins;
 mod rows;
 mod volumes;
 
@@ -20,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-pub use fsck::{prune, prune_if_asked};
+pub use deletes::{allow_loss, needed};
+pub use fsck::{prune, prune_if_asked, release_restore, restore_report};
 pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
 use parking_lot::Mutex;
@@ -69,6 +73,14 @@ pub fn allow_rollback(group: Group) {
     members::allow_rollback(group);
 }
 
+/// Declares that a stopped group is about to be restored from a backup.
+pub fn expect_restore(group: Group) {
+    members::forget(group);
+    if group == Group::Scm {
+        members::allow_rollback(group);
+    }
+}
+
 /// Returns why the cluster is not healthy now, or nothing if it is.
 pub async fn problems(cluster: &Cluster) -> Vec<String> {
     healthy::problems(cluster).await
@@ -81,6 +93,7 @@ pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
         if found.is_empty() { listed(fsck::problems(cluster).await) } else { found }
     })
     .await?;
+    await_exact_space(cluster).await?;
     // The keys still exist, so the next phase shows that pruning has deleted nothing that they need.
     if let Err(error) = prune_if_asked(cluster).await {
         tracing::info!("an action of the operator failed: {error:#}");
@@ -91,19 +104,42 @@ pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
 /// Waits until no block is left after all keys were deleted. Then closes the containers, because compaction ignores a
 /// few MiB of deleted blocks in each segment, and waits until no replica is left.
 pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
+    let remaining_blocks = async || empty::remaining_blocks(cluster);
+    await_freed(cluster, "I8: deleted data remains", remaining_blocks).await?;
+    await_exact_space(cluster).await?;
+    let remaining_space = async || empty::close_and_find_replicas(cluster).await;
+    await_freed(cluster, "I8: space was not returned", remaining_space).await?;
+    await_exact_space(cluster).await?;
+    rows::Checker::default().check()
+}
+
+/// Waits until only the blocks that a pin may hold are left after all keys were deleted.
+pub async fn await_only_pinned(cluster: &Cluster) -> anyhow::Result<()> {
+    await_freed(cluster, "I8: data that no backup contains remains", async || pins::unpinned_blocks(cluster)).await?;
+    rows::Checker::default().check()
+}
+
+/// Waits until nothing is `remaining`, while the operator looks for space to free.
+async fn await_freed(
+    cluster: &Cluster,
+    failure: &str,
+    remaining: impl AsyncFn() -> anyhow::Result<Vec<String>>,
+) -> anyhow::Result<()> {
     let next_cleanup = Mutex::new(Instant::now());
-    let after_cleanup = async |mut found: Vec<String>| {
+    wait(cluster, failure, async || {
+        let mut found = listed(remaining().await);
         if !found.is_empty() && *next_cleanup.lock() <= Instant::now() {
             *next_cleanup.lock() = Instant::now() + CLEANUP_INTERVAL;
             found.extend(clean_up(cluster).await.err().map(|error| format!("{error:#}")));
         }
         found
-    };
-    let remaining_blocks = async || after_cleanup(listed(empty::remaining_blocks(cluster))).await;
-    wait(cluster, "I8: deleted data remains", remaining_blocks).await?;
-    let remaining_space = async || after_cleanup(listed(empty::close_and_find_replicas(cluster).await)).await;
-    wait(cluster, "I8: space was not returned", remaining_space).await?;
-    rows::Checker::default().check()
+    })
+    .await
+}
+
+/// Waits until the datanodes' reports agree with their files. They lag while replicas change.
+async fn await_exact_space(cluster: &Cluster) -> anyhow::Result<()> {
+    wait(cluster, "I6: the reported space is wrong", async || listed(volumes::misreported_space(cluster).await)).await
 }
 
 /// Frees the space that the documentation or a report leaves to the operator.

@@ -51,6 +51,11 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// Returns the shared secret, unless the cluster has certificates.
+    pub fn secret(&self) -> Option<&ClusterSecret> {
+        self.secret.as_ref()
+    }
+
     fn node_directory(&self, role: Role) -> PathBuf {
         self.directory.join(role.to_string())
     }

@@ -2,6 +2,7 @@
 //!
 //! Each role and each client is a process on a host of its own. The main process, the *director*, controls them.
 
+mod command;
 mod credentials;
 mod env;
 mod node;
@@ -13,12 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+pub use command::Command;
 pub use node::Node;
 use ozone_client::proto::consensus::v1::{self as consensus, Empty, GroupCommand, group_command};
 use ozone_client::proto::scm::v1::{ListNodes, RotateKeys, SafeModeStatus};
 use ozone_client::{Authentication, CallContext, Client, Config};
 use ozone_common::env::Env;
 use ozone_common::keyring::Purpose;
+use ozone_common::peer::ClusterSecret;
 use ozone_server::Role;
 use ozone_sim_os::{Host, Process};
 use parking_lot::Mutex;
@@ -204,6 +207,29 @@ impl Cluster {
         self.0.site.credentials.admin()
     }
 
+    /// Returns the cluster's secret, unless it has certificates.
+    pub fn secret(&self) -> Option<&ClusterSecret> {
+        self.0.site.credentials.secret()
+    }
+
+    /// Returns the run's real directory, which no fault affects.
+    pub fn directory(&self) -> &Path {
+        &self.0.site.directory
+    }
+
+    /// Returns a client of the calling process, with the rights of the admin.
+    pub fn connect(&self) -> anyhow::Result<Client> {
+        self.0.site.connect()
+    }
+
+    /// Adds a host for clients.
+    pub fn add_client_host(&self) -> Host {
+        let mut hosts = self.0.client_hosts.lock();
+        let host = Host::new(Ipv4Addr::from_bits(CLIENT_NETWORK.to_bits() + hosts.len() as u32 + 1));
+        hosts.push(host);
+        host
+    }
+
     pub fn client_hosts(&self) -> Vec<Host> {
         self.0.client_hosts.lock().clone()
     }
@@ -214,11 +240,7 @@ impl Cluster {
         name: &str,
         main: impl FnOnce(Client) -> F + Send + 'static,
     ) -> Process {
-        let mut hosts = self.0.client_hosts.lock();
-        let host = Host::new(Ipv4Addr::from_bits(CLIENT_NETWORK.to_bits() + hosts.len() as u32 + 1));
-        hosts.push(host);
-        drop(hosts);
-        self.spawn_client_on(host, name, main)
+        self.spawn_client_on(self.add_client_host(), name, main)
     }
 
     /// Runs `main` as [`Self::spawn_client`] does, on an existing host.
@@ -242,5 +264,7 @@ pub fn block_on<T>(main: impl Future<Output = T>) -> T {
 
 /// Starts a process that runs `main` on its own runtime.
 pub fn spawn_process(host: Host, name: &str, main: impl AsyncFnOnce() + Send + 'static) -> Process {
+    // A new thread can receive only a small closure.
+    let main = Box::new(main);
     host.spawn(name, move || block_on(main())).expect("the operating system can create a thread")
 }

@@ -146,6 +146,7 @@ impl DiskFile for OpenFile {
     fn write_all_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let length = slices.iter().map(|slice| slice.len() as u64).sum::<u64>();
         self.check_alignment(&[length as usize, offset as usize])?;
+        super::plaintext::forbid(slices, self.device.mount_point());
         if self.is_direct {
             self.device
                 .wait_in_queue(|queue, now| queue.transfer(now, self.inode, std::iter::once(offset..offset + length)));

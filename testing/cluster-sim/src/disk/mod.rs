@@ -8,12 +8,14 @@
 //! - `device` adds latency and faults, and `file` implements open files.
 //! - `queue` gives a device a transfer rate and seeks, if a scenario asks for them.
 //! - `damage_log` records when the disks of a cluster have damage.
+//! - `plaintext` searches each write for data that must be encrypted.
 
 mod contents;
 mod damage_log;
 mod device;
 mod file;
 mod file_system;
+mod plaintext;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,7 @@ pub use damage_log::{ActiveDamage, DamageLog, DamagePosition};
 use device::Access;
 pub use device::{Device, DeviceModel, Fault, Image};
 use file::{OpenFile, lock_directory};
+pub use plaintext::MARKER;
 pub use queue::Speed;
 
 /// The device that is mounted at `/`.
@@ -76,7 +79,7 @@ impl SimDisk {
         device
     }
 
-    /// Returns all devices, starting with the root device.
+    /// Returns all devices, also those that are not mounted, starting with the root device.
     pub fn devices(&self) -> Vec<Device> {
         self.devices.lock().clone()
     }
@@ -84,7 +87,7 @@ impl SimDisk {
     /// Returns the device that contains `path`.
     pub fn device(&self, path: &Path) -> Device {
         let devices = self.devices.lock();
-        let mounted = devices.iter().filter(|device| path.starts_with(device.mount_point()));
+        let mounted = devices.iter().filter(|device| device.is_mounted() && path.starts_with(device.mount_point()));
         mounted.max_by_key(|device| device.mount_point().as_os_str().len()).unwrap_or(&devices[0]).clone()
     }
 

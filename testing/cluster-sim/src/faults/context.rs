@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::backup::Backups;
 use super::budget::{Budget, Tier};
 use super::claims::{Aspect, Claim, Claims};
 use super::network::Network;
@@ -39,6 +40,8 @@ pub struct Shared {
     pub random: Random,
     /// The faults of the network.
     pub network: Network,
+    /// The backups that the admin has made.
+    pub backups: Backups,
     pub(super) plan: Plan,
     pub(super) claims: Claims,
     pub(super) budget: Budget,
@@ -46,6 +49,8 @@ pub struct Shared {
     pub(super) wrong_clock: tokio::sync::Mutex<()>,
     /// Whether the SCM group has lost its newer state, so that the operator may accept the older one.
     pub(super) scm_state_is_lost: AtomicBool,
+    /// Whether the SCM was restored, so that it may list datanodes that were removed since.
+    pub(super) scm_is_restored: AtomicBool,
     /// Notified whenever a task waits for the cluster, so that the operator looks at its status.
     pub(super) waiting: Notify,
     /// The setting `scm.dead_after`.
@@ -63,16 +68,18 @@ impl Deref for Context {
 }
 
 impl Context {
-    pub(super) fn new(cluster: &Cluster, plan: Plan) -> Self {
+    pub(super) fn new(cluster: &Cluster, plan: Plan, backups: Backups) -> Self {
         Self(Arc::new(Shared {
             cluster: cluster.clone(),
             random: cluster.random(),
             network: Network::new(cluster),
+            backups,
             plan,
             claims: Claims::default(),
             budget: Budget::new(cluster.damage_log().clone()),
             wrong_clock: tokio::sync::Mutex::default(),
             scm_state_is_lost: AtomicBool::new(false),
+            scm_is_restored: AtomicBool::new(false),
             waiting: Notify::new(),
             dead_after: cluster.scms()[0].settings().scm.dead_after.duration(),
             ending: CancellationToken::new(),
@@ -170,7 +177,7 @@ impl Context {
     }
 
     /// Fails with the problems that the cluster's status shows. Renews the budget of each tier that has none.
-    async fn require_recovered(&self) -> Result<()> {
+    pub(super) async fn require_recovered(&self) -> Result<()> {
         let status = self.status().await;
         let problems: Vec<String> = Tier::ALL.into_iter().flat_map(|tier| status.problems(tier)).collect();
         if !problems.is_empty() {

@@ -2,20 +2,22 @@
 //!
 //! Each fault is an async function that injects, waits and undoes. The [`Plan`] selects the kinds and their frequency.
 //! Faults that destroy stored data take the [`budget`] of their role first, so that a run never loses more than the
-//! product promises to survive.
+//! product promises to survive. Meanwhile an admin makes a [`backup`] now and then, which the run may [`restore`].
 
 pub mod admin;
+pub mod backup;
 mod budget;
 mod claims;
 mod clock;
 mod context;
 pub mod damage;
-mod disk;
+pub mod disk;
 pub mod membership;
 pub mod network;
 mod operator;
 mod plan;
 mod process;
+pub mod restore;
 pub mod rollback;
 mod status;
 
@@ -29,20 +31,26 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::Cluster;
 use crate::report;
+use crate::workload::Timeline;
 
 /// The tasks that inject faults and operate the cluster.
 pub struct Nemesis {
     context: Context,
     injector: JoinHandle<()>,
+    backups: JoinHandle<()>,
     _operator: AbortOnDropHandle<()>,
 }
 
 impl Nemesis {
-    /// Starts to inject the faults of `plan`.
-    pub fn start(cluster: &Cluster, plan: Plan) -> Self {
-        let context = Context::new(cluster, plan);
+    /// Starts to inject the faults of `plan`, and to make backups, which are recorded in `timeline`.
+    ///
+    /// # Errors
+    /// Fails if the directory for the backups cannot be created.
+    pub fn start(cluster: &Cluster, plan: Plan, timeline: Timeline) -> Result<Self> {
+        let context = Context::new(cluster, plan, backup::Backups::new(cluster, timeline)?);
+        let backups = tokio::task::spawn_local(backup::run(context.clone()));
         let _operator = AbortOnDropHandle::new(tokio::spawn(operator::run(context.clone())));
-        Self { injector: tokio::spawn(inject(context.clone())), context, _operator }
+        Ok(Self { injector: tokio::spawn(inject(context.clone())), backups, context, _operator })
     }
 
     /// Returns the context with which a scenario injects faults of its own.
@@ -56,7 +64,7 @@ impl Nemesis {
     /// # Errors
     /// Fails if problems remain although the operator has performed every action that the product names.
     pub async fn heal(&mut self) -> Result<()> {
-        let Self { context, injector, .. } = self;
+        let Self { context, injector, backups, .. } = self;
         tracing::info!("ending all faults");
         context.end_faults();
         injector.await?;
@@ -64,7 +72,12 @@ impl Nemesis {
         for node in context.cluster.nodes() {
             node.start();
         }
-        context.await_recovery().await
+        backups.await?;
+        context.await_recovery().await?;
+        if context.cluster.plan().restore.is_some() && context.backups.chosen().is_none() {
+            context.persist("make a backup", || backup::take_for_restore(context)).await?;
+        }
+        context.backups.verify().await
     }
 }
 
@@ -108,6 +121,7 @@ async fn run(context: Context, kind: Kind) {
         Kind::ClockSkew => clock::skew(context).await,
         Kind::ClockJump => clock::jump(context).await,
         Kind::SlowDisk => disk::slow(context).await,
+        Kind::LateMount => disk::random_late_mount(context).await,
         Kind::FullDisk => disk::full(context).await,
         Kind::DiskErrors => disk::errors(context).await,
         Kind::LyingSync => damage::random_lying_sync(context).await,

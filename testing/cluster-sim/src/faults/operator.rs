@@ -27,6 +27,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const PERSISTENT_AFTER: Duration = Duration::from_secs(35);
 /// The words with which a manager and a datanode advise giving up their files.
 const START_EMPTY_ADVICE: [&str; 2] = ["move the directory away and start with --bootstrap", "as a new datanode"];
+/// The words with which a datanode says that a failed disk volume needs no command.
+const RETURNS_BY_ITSELF: &str = "returns by itself";
 const FORCED_REPLACE: &str = "operator: disk replace --force";
 
 /// Operates the cluster until the task is aborted.
@@ -152,7 +154,9 @@ async fn remove_if_gone(context: &Context, overview: &scm::Overview, info: &scm:
         None => info.health == "DEAD" || info.operation == "DECOMMISSIONED",
     };
     if is_gone {
-        let request = scm::RemoveNode { datanode: admin::id_of(info), ..Default::default() };
+        // A restored SCM counts the datanode as a member of deleted containers, which no repair can replace.
+        let force = context.scm_is_restored.load(Ordering::Relaxed);
+        let request = scm::RemoveNode { datanode: admin::id_of(info), force, ..Default::default() };
         context.cluster.admin().scm()?.remove_node(&context.cluster.context(admin::TIMEOUT), request).await?;
         record("datanode remove", info.address.as_ref().map_or("", |address| &address.host));
     }
@@ -160,6 +164,7 @@ async fn remove_if_gone(context: &Context, overview: &scm::Overview, info: &scm:
 }
 
 /// Runs `disk enable` for each failed disk volume whose fault has ended, and `disk replace` if its data is unusable.
+/// Leaves a volume alone that promises to return by itself, unless a fault may have destroyed it.
 ///
 /// The SCM may take the block of a failed write for a container's last data. The replacement is then forced, and the
 /// container pruned. If a key needs the container, it stays missing, and the run fails.
@@ -168,7 +173,9 @@ async fn restore_disks(context: &Context, info: &scm::NodeInfo, has_missing: boo
     let node = cluster.datanodes().into_iter().find(|node| admin::is_at(info, node) && info.health == "HEALTHY");
     let Some(node) = node.filter(|_| info.volumes.iter().any(|volume| volume.failed)) else { return Ok(()) };
     let Some(_disks) = context.claims.try_claim(node.host(), Aspect::Disks) else { return Ok(()) };
-    for volume in info.volumes.iter().filter(|volume| volume.failed) {
+    let is_damaged = context.budget.is_damaged(&node);
+    for volume in info.volumes.iter().filter(|it| it.failed && (is_damaged || !it.failure.contains(RETURNS_BY_ITSELF)))
+    {
         let manage = |action: scm::DiskAction, force: bool| async move {
             let (datanode, path) = (admin::id_of(info), volume.path.clone());
             let request = scm::ManageDisk { datanode, action: action.into(), path, force, ..Default::default() };

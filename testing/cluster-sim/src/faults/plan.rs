@@ -24,6 +24,7 @@ pub(super) enum Kind {
     ClockSkew,
     ClockJump,
     SlowDisk,
+    LateMount,
     FullDisk,
     DiskErrors,
     LyingSync,
@@ -48,7 +49,7 @@ impl Kind {
 }
 
 /// Each kind, with the probability that a run enables it and its greatest weight.
-const KINDS: [(Kind, f64, u64); 29] = [
+const KINDS: [(Kind, f64, u64); 30] = [
     (Kind::Kill, 0.5, 10),
     (Kind::Restart, 0.25, 5),
     (Kind::Pause, 0.35, 10),
@@ -64,6 +65,7 @@ const KINDS: [(Kind, f64, u64); 29] = [
     (Kind::ClockSkew, 0.2, 5),
     (Kind::ClockJump, 0.25, 5),
     (Kind::SlowDisk, 0.25, 10),
+    (Kind::LateMount, 0.15, 5),
     (Kind::FullDisk, 0.2, 5),
     (Kind::DiskErrors, 0.25, 10),
     (Kind::LyingSync, 0.25, 10),

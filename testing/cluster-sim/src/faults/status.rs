@@ -64,6 +64,19 @@ impl Status {
     }
 
     fn datanode_problems(&self) -> Vec<String> {
+        let mut problems = self.node_problems();
+        let Ok(overview) = &self.overview else { return problems };
+        let report = overview.containers.clone().unwrap_or_default();
+        if report.under_replicated + report.missing + report.unhealthy + report.divergent + report.closing > 0 {
+            let waits: Vec<&str> = overview.repair_waits.iter().map(|wait| wait.text.as_str()).collect();
+            problems
+                .push(format!("{} containers are closing; {:?}; waiting for {waits:?}", report.closing, report.worst));
+        }
+        problems
+    }
+
+    /// Returns the problems of the datanodes themselves, without those of their containers.
+    pub fn node_problems(&self) -> Vec<String> {
         let overview = match &self.overview {
             Ok(overview) => overview,
             Err(error) => return vec![format!("the datanodes' state is unknown: {error:#}")],
@@ -83,12 +96,6 @@ impl Status {
             }
             let failed = info.volumes.iter().filter(|volume| volume.failed);
             problems.extend(failed.map(|volume| format!("`{}` of {host} has failed", volume.path)));
-        }
-        let report = overview.containers.clone().unwrap_or_default();
-        if report.under_replicated + report.missing + report.unhealthy + report.divergent + report.closing > 0 {
-            let waits: Vec<&str> = overview.repair_waits.iter().map(|wait| wait.text.as_str()).collect();
-            problems
-                .push(format!("{} containers are closing; {:?}; waiting for {waits:?}", report.closing, report.worst));
         }
         problems
     }

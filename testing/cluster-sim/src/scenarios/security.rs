@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{ADMIN, Cluster};
 use crate::faults::Context;
 use crate::plan::{Plan, Security};
-use crate::report;
+use crate::{report, workload};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,6 +31,12 @@ const STRANGER: &str = "stranger";
 pub fn plan_rotation(plan: &mut Plan) {
     (plan.security, plan.has_faults) = (Security::Certificates, false);
     plan.set("scm.certificate_lifetime", "2min");
+}
+
+/// Encrypts all data, so that each rotation leaves some under an earlier key.
+pub fn workload(workload: &mut workload::Plan) {
+    workload.buckets.iter_mut().for_each(|bucket| bucket.is_encrypted = true);
+    workload.files.is_encrypted = true;
 }
 
 /// Rotates all keys every five seconds, and then the root certificate twice.

@@ -6,6 +6,7 @@ use ozone_common::Error;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
+use super::content::Content;
 use super::lifecycle::Rules;
 use super::model::{Model, Versioning};
 use super::plan::BucketPlan;
@@ -24,16 +25,19 @@ pub struct Bucket {
     model: Mutex<Model>,
 }
 
+/// Returns the setting with which a bucket encrypts all new data.
+pub fn default_encryption() -> om::Setting {
+    let document = om::DefaultEncryption { algorithm: "AES256".into(), ..Default::default() }.encode_to_vec();
+    om::Setting { kind: om::SettingKind::Encryption as i32, document: Some(document.into()) }
+}
+
 impl Bucket {
     /// Creates the bucket in the cluster.
     pub async fn create(client: &Client, ctx: &CallContext, name: String, plan: BucketPlan) -> Result<Self, Error> {
         let rules = plan.has_lifecycle.then(Rules::starting_now);
         let model = Mutex::new(Model::new(&name, plan.versioning, rules));
         let bucket = Self { name, plan, rules, info: Mutex::default(), model };
-        let encryption = bucket.plan.is_encrypted.then(|| {
-            let document = om::DefaultEncryption { algorithm: "AES256".into(), ..Default::default() }.encode_to_vec();
-            om::Setting { kind: om::SettingKind::Encryption as i32, document: Some(document.into()) }
-        });
+        let encryption = bucket.plan.is_encrypted.then(default_encryption);
         let request = om::CreateBucket {
             address: bucket.address(),
             replication: bucket.plan.replication.into(),
@@ -70,6 +74,12 @@ impl Bucket {
         let model = self.model();
         let mut names = (0_u32..).map(|generation| format!("hot/{}-{generation:04}", slot % self.plan.hot_keys));
         names.find(|name| !model.is_retired(name)).expect("only names in use are retired")
+    }
+
+    /// Returns new data for this bucket.
+    pub fn new_content(&self, random: &Random, length: u64) -> Content {
+        let content = Content { seed: random.next_u64(), length };
+        if self.plan.is_encrypted { content.secret() } else { content }
     }
 
     /// Returns a name that has never been used.

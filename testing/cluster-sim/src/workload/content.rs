@@ -4,7 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::disk::MARKER;
+
 const WORD: u64 = 8;
+/// In secret content, the last of this many words is the marker.
+const MARKER_INTERVAL: u64 = 8;
+/// The upper half of the seed of secret content.
+const SECRET_TAG: u64 = 0x5ec2_e75e;
 
 /// A sequence of bytes in which each byte depends on the seed and on its offset, so that misplaced data is detected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -16,6 +22,11 @@ pub struct Content {
 }
 
 impl Content {
+    /// Returns content of the same length that may reach a disk only encrypted, because it contains [`MARKER`].
+    pub fn secret(self) -> Self {
+        Self { seed: SECRET_TAG << 32 | self.seed & u64::from(u32::MAX), ..self }
+    }
+
     /// Returns the bytes in `range`.
     pub fn bytes(&self, range: Range<u64>) -> Bytes {
         let words = range.start / WORD..range.end.div_ceil(WORD);
@@ -25,6 +36,11 @@ impl Content {
             let mixed = state.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             *word = (mixed ^ mixed >> 32).to_le_bytes();
             state = state.wrapping_add(1);
+        }
+        if self.seed >> 32 == SECRET_TAG {
+            let first = MARKER_INTERVAL - 1 - words.start % MARKER_INTERVAL;
+            let marked = bytes.chunks_exact_mut(WORD as usize).skip(first as usize).step_by(MARKER_INTERVAL as usize);
+            marked.for_each(|word| word.copy_from_slice(MARKER.as_bytes()));
         }
         let skipped = (range.start % WORD) as usize;
         Bytes::from(bytes).slice(skipped..skipped + (range.end - range.start) as usize)
@@ -47,6 +63,7 @@ mod tests {
         let content = Content { seed: 7, length: 100 };
         let all = content.bytes(0..100);
         assert_eq!(content.bytes(13..59), all.slice(13..59));
+        assert_eq!(content.secret().bytes(13..99), content.secret().bytes(0..100).slice(13..99));
         assert_eq!(content.mismatch(13, &all[13..59]), None);
         assert!(content.mismatch(8, &all[16..32]).is_some());
         assert!(Content { seed: 8, ..content }.mismatch(0, &all).is_some());

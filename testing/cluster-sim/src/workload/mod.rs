@@ -14,13 +14,14 @@ mod model;
 mod outcome;
 mod plan;
 mod processes;
+mod timeline;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use ozone_client::proto::om::v1 as om;
 use ozone_sim_os::Process;
 use parking_lot::Mutex;
@@ -34,13 +35,20 @@ use self::bucket::Bucket;
 use self::files::Files;
 use self::outcome::Failures;
 pub use self::plan::Plan;
+pub use self::timeline::{Period, Timeline};
 use crate::cluster::Cluster;
+use crate::disk::MARKER;
 
 /// The deadline of each request outside the time of faults.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time within which the requests in flight must end after the faults have stopped.
 const STOP_WITHIN: Duration = Duration::from_secs(5 * 60);
 const STOP_POLL: Duration = Duration::from_millis(100);
+/// The user whose S3 secret is [`MARKER`]. The OM encrypts it, and does so again after each rotation of its keys.
+const SECRET_OWNER: &str = "owner-of-a-secret";
+
+/// The bucket and the name of each key that has lost data.
+pub type LostKeys = BTreeSet<(String, String)>;
 
 /// The state that all clients share. It outlives a killed client.
 struct Shared {
@@ -64,11 +72,14 @@ pub struct Workload {
     shared: Arc<Shared>,
     supervisor: JoinHandle<()>,
     files: Files,
+    is_deleted: bool,
 }
 
 impl Workload {
     /// Creates the buckets and starts the clients.
     pub async fn start(cluster: &Cluster, plan: Plan) -> Result<Self> {
+        let request = om::SetSecret { user: SECRET_OWNER.into(), secret_key: MARKER.into() };
+        cluster.admin().set_secret(&cluster.context(TIMEOUT), request).await.context("failed to store a secret")?;
         let mut buckets = Vec::new();
         for (index, bucket) in plan.buckets.iter().enumerate() {
             let created =
@@ -88,7 +99,13 @@ impl Workload {
             verifying: CancellationToken::new(),
             plan,
         });
-        Ok(Self { cluster: cluster.clone(), supervisor: processes::start(cluster, &shared), shared, files })
+        let supervisor = processes::start(cluster, &shared);
+        Ok(Self { cluster: cluster.clone(), supervisor, shared, files, is_deleted: false })
+    }
+
+    /// Returns the handle with which an admin records its backups in the models.
+    pub fn timeline(&self) -> Timeline {
+        Timeline { shared: self.shared.clone(), files: self.files.recorder() }
     }
 
     /// Lets the clients finish their present actions, and waits until they are idle.
@@ -105,26 +122,70 @@ impl Workload {
 
     /// Checks that the clients work again, and then reads everything back with a new client.
     pub async fn verify(&mut self) -> Result<()> {
+        self.refresh_buckets().await?;
+        self.shared.verifying.cancel();
+        (&mut self.supervisor).await?;
+        self.read_back(LostKeys::new()).await
+    }
+
+    async fn refresh_buckets(&self) -> Result<()> {
         for bucket in &self.shared.buckets {
             let request = om::InfoBucket { address: bucket.address() };
             let info = self.cluster.admin().info_bucket(&self.cluster.context(TIMEOUT), request).await?;
             *bucket.info.lock() = info;
         }
-        self.shared.verifying.cancel();
-        (&mut self.supervisor).await?;
+        Ok(())
+    }
+
+    /// Compares everything with the models, and writes new data. If any keys are `lost`, it only reads the others.
+    pub async fn read_back(&self, lost: LostKeys) -> Result<()> {
+        let request = om::GetSecret { user: SECRET_OWNER.into(), ..Default::default() };
+        let secret = self.cluster.admin().get_secret(&self.cluster.context(TIMEOUT), request).await;
+        ensure!(secret.context("I1: failed to read a secret")?.secret_key == MARKER, "I2: a secret has changed");
+        if self.is_deleted {
+            return Ok(());
+        }
         let (shared, random, (done, finished)) = (self.shared.clone(), self.cluster.random(), oneshot::channel());
+        let lost = Arc::new(lost);
+        let lost_objects = lost.clone();
         self.cluster.spawn_client("verifier", async move |client| {
             let actor = Actor::strict(client, random, shared);
-            actor.verify().await;
+            match lost_objects.is_empty() {
+                true => actor.verify().await,
+                false => actor.verify_except(&lost_objects).await,
+            }
             actor.client.shutdown().await;
             done.send(()).expect("the director waits for the verifier");
         });
-        self.files.verify().await?;
+        self.files.verify(lost).await?;
         finished.await.context("the verifier has died")
     }
 
-    /// Deletes all buckets and their volume.
+    /// Expects everything to be as it was during a backup, which the OM now runs on. The clients must have ended.
+    pub async fn rewind(&mut self, period: &Period) -> Result<()> {
+        self.shared.buckets.iter().zip(&period.buckets).for_each(|(bucket, period)| bucket.model().rewind(period));
+        self.is_deleted = false;
+        self.refresh_buckets().await?;
+        self.files.rewind(period.files).await
+    }
+
+    /// Verifies the data once more. If the buckets were deleted, it creates them again and writes to them.
+    pub async fn verify_again(&mut self) -> Result<()> {
+        if !self.is_deleted {
+            return self.read_back(LostKeys::new()).await;
+        }
+        let mut plan = self.shared.plan.clone();
+        (plan.clients, plan.files.clients) = (0, 0);
+        *self = Self::start(&self.cluster, plan).await?;
+        self.stop().await?;
+        self.verify().await
+    }
+
+    /// Deletes all buckets and their volume, unless they were deleted before.
     pub async fn delete_all(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.is_deleted, true) {
+            return Ok(());
+        }
         self.files.delete_all().await?;
         for bucket in &self.shared.buckets {
             cleanup::delete_bucket(&self.cluster, bucket).await?;

@@ -152,10 +152,25 @@ impl Plan {
     /// Makes clients read, delete and snapshot small keys while their containers are packed.
     pub fn focus_on_packing(&mut self) {
         self.buckets.truncate(1);
-        (self.buckets[0].replication, self.buckets[0].is_encrypted) = ("EC/rs-3-2-512k", false);
+        self.buckets[0].replication = "EC/rs-3-2-512k";
         self.buckets[0].sizes = vec![(1, Size::Small)];
         self.actions.extend([(5, Action::CloseContainer), (10, Action::Delete), (5, Action::Snapshot)]);
         self.byte_budget = 16 * MIB;
+    }
+
+    /// Makes clients write and delete data in every form that a backup can refer to.
+    pub fn focus_on_backups(&mut self) {
+        self.focus_on_packing();
+        let packed = &mut self.buckets[0];
+        (packed.versioning, packed.has_lock, packed.is_encrypted) = (Versioning::Off, false, true);
+        let sizes = vec![(4, Size::Inline), (4, Size::Small), (2, Size::Large)];
+        let other = BucketPlan { versioning: Versioning::Enabled, is_encrypted: false, sizes, ..packed.clone() };
+        self.buckets.push(other);
+        use Action::*;
+        let changes = [(10, Put), (10, PutNew), (10, Delete), (6, Multipart), (5, CloseContainer), (2, Rewrite)];
+        self.actions = changes.into_iter().chain([(20, Get), (4, Version), (2, Snapshot)]).collect();
+        (self.clients, self.tasks_per_client, self.round, self.byte_budget) = (2, 1, Duration::from_secs(1), 6 * MIB);
+        (self.files.clients, self.files.rounds, self.files.write_max) = (1, 20, 8 * KIB);
     }
 }
 
@@ -170,7 +185,7 @@ impl BucketPlan {
             versioning,
             has_lock: versioning == Versioning::Enabled && random.chance(0.5),
             has_lifecycle: random.chance(0.4),
-            is_encrypted: random.chance(0.15),
+            is_encrypted: random.chance(0.3),
             hot_keys: random.range(1..=4),
             sizes,
         }

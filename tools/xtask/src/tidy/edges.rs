@@ -70,10 +70,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "ozone-cluster-sim",
         &[
+            "ozone-backup",
             "ozone-client",
             "ozone-common",
             "ozone-consensus",
             "ozone-datanode",
+            "ozone-encryption",
             "ozone-kvstore",
             "ozone-om",
             "ozone-proto",

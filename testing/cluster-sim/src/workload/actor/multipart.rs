@@ -50,7 +50,7 @@ impl Actor {
             planned.insert(0, (self.random.range(1..=3) as u32, self.any_content(bucket), false));
         }
         if self.random.chance(0.1) && self.can_afford(PART_LENGTH_MIN) {
-            planned.push((1, Content { seed: self.random.next_u64(), length: PART_LENGTH_MIN }, true));
+            planned.push((1, bucket.new_content(&self.random, PART_LENGTH_MIN), true));
         }
         let mut parts = Vec::new();
         for (part, content, is_included) in planned {

@@ -14,7 +14,6 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use super::{Actor, Unsuccessful, to_bytes, to_name};
 use crate::report;
 use crate::workload::bucket::Bucket;
-use crate::workload::content::Content;
 use crate::workload::lifecycle::true_time_ms;
 use crate::workload::model::{Condition, Object, Operation};
 
@@ -137,7 +136,7 @@ impl Actor {
     /// Starts a download, replaces or deletes the key, and continues the download after a pause. The pause is often
     /// longer than the time for which a read token protects the blocks.
     pub(super) async fn get_slowly(&self, bucket: &Bucket) -> Option<()> {
-        let content = Content { seed: self.random.next_u64(), length: self.random.log_range(2 * NARROW..=16 * NARROW) };
+        let content = bucket.new_content(&self.random, self.random.log_range(2 * NARROW..=16 * NARROW));
         self.can_afford(content.length).then_some(())?;
         let key = bucket.new_key("slow/");
         self.put(bucket, &key, content, None).await?;

@@ -8,8 +8,8 @@ use ozone_client::proto::om::v1 as om;
 use super::read::Found;
 use super::{Actor, to_name};
 use crate::report;
+use crate::workload::LostKeys;
 use crate::workload::bucket::Bucket;
-use crate::workload::content::Content;
 use crate::workload::lifecycle::{self, Rules, true_time_ms};
 use crate::workload::model::{ObjectId, Versioning};
 
@@ -30,6 +30,32 @@ impl Actor {
                 report::violation("I1", format!("bucket {} could not be read completely", bucket.name));
             }
         }
+    }
+
+    /// Checks the versions and snapshots of all buckets, and the data of all keys except `lost`.
+    pub async fn verify_except(&self, lost: &LostKeys) {
+        for bucket in &self.shared.buckets {
+            if self.verify_bucket_except(bucket, lost).await.is_none() {
+                report::violation("I1", format!("bucket {} could not be read completely", bucket.name));
+            }
+        }
+    }
+
+    async fn verify_bucket_except(&self, bucket: &Bucket, lost: &LostKeys) -> Option<()> {
+        let mut read = AlreadyRead::new();
+        let mut keys = self.list_versions(bucket, "").await?;
+        keys.retain(|key, _| !lost.contains(&(bucket.name.clone(), key.clone())));
+        for (key, versions) in keys {
+            for (version, _) in &versions {
+                let found = self.lookup_version(bucket, &key, version).await;
+                self.read_once(bucket, found, &mut read).await?;
+            }
+        }
+        let snapshots = bucket.model().snapshots.clone();
+        for (name, snapshot) in &snapshots {
+            self.compare_snapshot(bucket, name, snapshot).await?;
+        }
+        Some(())
     }
 
     /// Checks that a client that has lived through the faults can read and write again.
@@ -119,8 +145,7 @@ impl Actor {
     async fn verify_writes(&self, bucket: &Bucket) -> Option<()> {
         for (_, size) in &bucket.plan.sizes {
             let key = bucket.new_key("final/");
-            self.put(bucket, &key, Content { seed: self.random.next_u64(), length: *size.lengths().start() }, None)
-                .await?;
+            self.put(bucket, &key, bucket.new_content(&self.random, *size.lengths().start()), None).await?;
             let found = self.lookup(bucket, &key).await??;
             self.read_whole(bucket, &found).await?;
         }

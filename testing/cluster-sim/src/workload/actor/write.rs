@@ -8,6 +8,7 @@ use ozone_client::proto::scm::v1 as scm;
 use ozone_client::{CallContext, KeyWriter, Written};
 use ozone_common::id::LOCAL_BITS;
 use ozone_common::{Error, ErrorCode};
+use ozone_encryption::stored_length;
 
 use super::{Actor, millis, to_bytes};
 use crate::cluster::ADMIN;
@@ -20,6 +21,9 @@ use crate::workload::plan::Size;
 
 /// The interval at which a gateway notifies a narrow writer that no data has arrived.
 const NARROW_TICK: Duration = Duration::from_secs(5);
+/// The number of containers that clients close even without a byte budget, because scenarios wait for their packing.
+const FREE_CLOSES: u64 = 4;
+const CLOSED: &str = "objects: closed containers";
 
 /// Requires that a key is absent, or that it is a given object.
 #[derive(Clone)]
@@ -56,7 +60,7 @@ impl Actor {
         if length > *Size::Small.lengths().end() && !self.can_afford(length) {
             length = self.length_of(Size::Small);
         }
-        Content { seed: self.random.next_u64(), length }
+        bucket.new_content(&self.random, length)
     }
 
     /// Returns a random length, which is often next to a power of two, where blocks, chunks and cells end.
@@ -112,12 +116,13 @@ impl Actor {
         self.commit(bucket, key, vec![content], written, None).await
     }
 
-    /// Streams an object into a new key of any bucket.
+    /// Streams an object into a new key of any bucket that may store its data.
     pub(super) async fn copy(&self, bucket: &Bucket, key: &str) -> Option<()> {
         let found = self.lookup(bucket, key).await??;
         let length = found.object.length();
         self.can_afford(length).then_some(())?;
         let target = self.random.pick(&self.shared.buckets)?;
+        let target = if bucket.plan.is_encrypted && !target.plan.is_encrypted { bucket } else { target };
         let (mut download, mut writer) = (self.download(bucket, &found, 0..length)?, self.writer(target, length)?);
         while let Some(bytes) = download.next().await? {
             self.check(target, "write a copy", writer.write(bytes).await)?;
@@ -175,15 +180,16 @@ impl Actor {
     /// Writes the largest small block, which is enough for its container to be packed, and closes that container.
     pub(super) async fn close_container(&self, bucket: &Bucket) -> Option<()> {
         let is_erasure_coded = bucket.plan.replication.starts_with("EC/");
-        let length = *if is_erasure_coded { Size::Medium } else { Size::Small }.lengths().end();
-        self.can_afford(length).then_some(())?;
+        let stored = *if is_erasure_coded { Size::Medium } else { Size::Small }.lengths().end();
+        let length = if bucket.plan.is_encrypted { stored - (stored_length(stored) - stored) } else { stored };
+        (self.can_afford(length) || report::counted(CLOSED) < FREE_CLOSES).then_some(())?;
         let key = bucket.new_key("new/");
-        self.put(bucket, &key, Content { seed: self.random.next_u64(), length }, None).await?;
+        self.put(bucket, &key, bucket.new_content(&self.random, length), None).await?;
         let block = self.lookup(bucket, &key).await??.response.blocks.first()?.block?;
         let request = scm::CloseContainers { containers: vec![block.id >> LOCAL_BITS] };
         let ctx = CallContext { user: Some(ADMIN.into()), ..self.context() };
         let close = async { self.client.scm()?.close_containers(&ctx, request).await };
-        self.check(bucket, "close a container", close.await).map(drop)
+        self.check(bucket, "close a container", close.await).map(|_| report::count(CLOSED))
     }
 
     fn writer(&self, bucket: &Bucket, length: u64) -> Option<KeyWriter> {

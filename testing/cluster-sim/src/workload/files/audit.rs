@@ -12,13 +12,14 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::{Instant, sleep};
 
-use super::operation::{Entry, Operation, Outcome, Query, Reply};
+use super::operation::{Entry, Operation, Outcome, Query, Reply, join};
 use super::plan::LeaseEnding;
 use super::session::{POLL_INTERVAL, Session, list_files};
 use super::user::{SNAPSHOT_NAMES, User};
 use super::{Setup, bucket, context, resolve, root_name};
 use crate::random::Random;
 use crate::report;
+use crate::workload::LostKeys;
 use crate::workload::outcome::Failures;
 
 /// The number of changes with an unknown outcome that triggers an audit.
@@ -59,6 +60,26 @@ pub async fn verify(client: Client, setup: Arc<Setup>, random: Random) {
         report::violation("availability", "the verification of the files was interrupted");
     }
     user.finish().await;
+}
+
+/// Checks every name, and the bytes of all files except `lost`. No other client may be running.
+pub async fn verify_except(client: Client, setup: Arc<Setup>, lost: Arc<LostKeys>) {
+    let mut session = Session::new(client, &setup, Failures::forbidden());
+    session.is_auditor = true;
+    if read_except(&mut session, &lost).await.is_err() {
+        report::violation("availability", "the verification of the files was interrupted");
+    }
+}
+
+async fn read_except(session: &mut Session, lost: &LostKeys) -> Result<(), Interrupted> {
+    observe(session).await?;
+    let root = root_name(session.recorder.lock().epoch);
+    for Entry { path, .. } in list(session, None, Query::ListFiles).await? {
+        if !lost.contains(&(bucket().bucket, join(&root, &path))) {
+            query(session, None, Query::Read { path, offset: 0 }).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn verify_with(user: &mut User, setup: &Setup) -> Result<(), Interrupted> {

@@ -29,6 +29,8 @@ enum Event {
     End(u64),
     AbandonLease(u64),
     Fence,
+    BeginPeriod(usize),
+    EndPeriod,
 }
 
 /// A possible state, with the pending calls that have already taken effect in it.
@@ -36,6 +38,14 @@ enum Event {
 struct Configuration {
     state: State,
     finished: BTreeSet<u64>,
+}
+
+impl Configuration {
+    /// Returns a state in which no call takes another step.
+    fn settled(mut state: State) -> Self {
+        state.cancel_steps();
+        Self { state, finished: BTreeSet::new() }
+    }
 }
 
 /// The calls of all clients on one tree.
@@ -52,6 +62,10 @@ pub struct History {
     pending: BTreeMap<u64, Call>,
     /// Never empty.
     configurations: BTreeSet<Configuration>,
+    /// For each backup, the states that the tree may have had while it ran.
+    periods: Vec<BTreeSet<State>>,
+    /// The backup that runs at the checker's position.
+    period: Option<usize>,
 }
 
 impl History {
@@ -65,6 +79,8 @@ impl History {
             queued: BTreeMap::new(),
             pending: BTreeMap::new(),
             configurations: BTreeSet::from([Configuration::default()]),
+            periods: Vec::new(),
+            period: None,
         }
     }
 
@@ -101,12 +117,39 @@ impl History {
         self.events.push_back(Event::Fence);
     }
 
+    /// Records the start of a backup, and returns the number of its period. Periods must not overlap.
+    pub fn begin_period(&mut self) -> usize {
+        let period = self.periods.len();
+        self.periods.push(BTreeSet::new());
+        self.events.push_back(Event::BeginPeriod(period));
+        period
+    }
+
+    /// Records the end of a backup.
+    pub fn end_period(&mut self) {
+        self.events.push_back(Event::EndPeriod);
+    }
+
+    /// Expects the tree to be as it was at some instant of `period`, and its writers to be gone. Every call must have
+    /// been checked.
+    pub fn rewind(&mut self, period: usize) {
+        let states = &self.periods[period];
+        let files = states.iter().flat_map(|state| state.tree.files.values());
+        self.rules.abandoned_leases.extend(files.map(|file| file.lease));
+        self.configurations = states.iter().cloned().map(Configuration::settled).collect();
+        self.pending.clear();
+    }
+
     /// Records the outcome of a call, and checks as much of the history as possible.
     pub fn set_outcome(&mut self, id: u64, outcome: Outcome) -> Result<(), Violation> {
         if let Some(operation) = self.running.remove(&id) {
             self.queued.insert(id, Call { id, operation, outcome });
         }
         while let Some(event) = self.events.front().copied() {
+            if let (Some(period), Event::End(_) | Event::EndPeriod) = (self.period, event) {
+                let reached = self.explore(|_| false);
+                self.periods[period].extend(reached.into_iter().map(|configuration| configuration.state));
+            }
             match event {
                 Event::Start(id) => match self.queued.remove(&id) {
                     Some(call) => self.admit(call),
@@ -117,6 +160,8 @@ impl History {
                     self.rules.abandoned_leases.insert(lease);
                 }
                 Event::Fence => self.cancel_pending(),
+                Event::BeginPeriod(period) => self.period = Some(period),
+                Event::EndPeriod => self.period = None,
             }
             self.events.pop_front();
         }
@@ -149,11 +194,8 @@ impl History {
 
     /// Keeps the states that result if each pending call has either taken effect or never will.
     fn cancel_pending(&mut self) {
-        let cancel = |Configuration { mut state, .. }| {
-            state.cancel_steps();
-            Configuration { state, finished: BTreeSet::new() }
-        };
-        self.configurations = self.explore(|_| false).into_iter().map(cancel).collect();
+        let reached = self.explore(|_| false).into_iter();
+        self.configurations = reached.map(|configuration| Configuration::settled(configuration.state)).collect();
         self.pending.clear();
     }
 

@@ -64,6 +64,20 @@ fn synced_bytes_must_survive() {
 }
 
 #[test]
+fn restored_tree_is_as_it_was_at_some_instant_of_the_backup() {
+    for (text, is_legal) in [("012", false), ("0123", true), ("01234", true), ("012345", false)] {
+        let mut history = history();
+        assert!(run(&mut history, vec![(sync(3, 1), DONE)]));
+        let period = history.begin_period();
+        assert!(run(&mut history, vec![(sync(4, 1), DONE)]));
+        history.end_period();
+        assert!(run(&mut history, vec![(sync(5, 1), DONE)]));
+        history.rewind(period);
+        assert_eq!(run(&mut history, vec![read(text)]), is_legal, "{text}");
+    }
+}
+
+#[test]
 fn call_with_unknown_outcome_takes_effect_at_most_once_and_before_the_fence() {
     let failed = || (sync(5, 2), Outcome::Unknown);
     assert!(run(&mut history(), vec![failed(), read("012"), read("01256")]));

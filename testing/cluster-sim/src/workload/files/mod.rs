@@ -31,9 +31,11 @@ use tokio::time::{Instant, sleep};
 
 use self::model::Rules;
 pub use self::plan::Plan;
-use self::recorder::Recorder;
+pub use self::recorder::Recorder;
 use self::session::{POLL_INTERVAL, Session};
 use self::user::User;
+use super::LostKeys;
+use super::bucket::default_encryption;
 use super::content::Content;
 use super::outcome::Failures;
 use crate::cluster::Cluster;
@@ -74,7 +76,8 @@ impl Files {
     pub async fn start(cluster: &Cluster, plan: &Plan, random: Random, failures: Failures) -> anyhow::Result<Self> {
         create_tree(cluster, plan).await.context("failed to create the tree of the filesystem workload")?;
         let (duration, length) = (cluster.plan().duration, plan.write_max + POOL_OFFSETS);
-        let pool = Content { seed: random.next_u64(), length }.bytes(0..length);
+        let content = Content { seed: random.next_u64(), length };
+        let pool = if plan.is_encrypted { content.secret() } else { content }.bytes(0..length);
         let recorder = Recorder::new(Rules {
             pool: pool.clone(),
             has_uniform_replication: plan.has_uniform_replication(),
@@ -101,10 +104,30 @@ impl Files {
         Ok(())
     }
 
-    /// Checks the tree in a healthy cluster, where no call may fail.
-    pub async fn verify(&self) -> anyhow::Result<()> {
+    /// Returns the records of all calls.
+    pub fn recorder(&self) -> Recorder {
+        self.setup.recorder.clone()
+    }
+
+    /// Expects the tree to be as it was during a backup, which the OM now runs on.
+    pub async fn rewind(&self, period: usize) -> anyhow::Result<()> {
+        // A late call can create a former root again, but never a later one.
+        let fs = FileSystem::new(self.cluster.admin().clone(), Root::Volumes);
+        let roots = fs.list(&context(0), &resolve(""), b"", 0).await?.entries;
+        let mut records = self.setup.recorder.lock();
+        let exists = |epoch: &u64| roots.iter().any(|root| root.name == root_name(*epoch));
+        records.epoch = (0..=records.epoch).rfind(exists).context("I5: the restored bucket has no tree")?;
+        records.history.rewind(period);
+        Ok(())
+    }
+
+    /// Checks the tree in a healthy cluster, where no call may fail. If any keys are `lost`, it only reads the others.
+    pub async fn verify(&self, lost: Arc<LostKeys>) -> anyhow::Result<()> {
         let (setup, random) = (self.setup.clone(), self.random.fork());
-        let process = self.cluster.spawn_client("files-verifier", |client| audit::verify(client, setup, random));
+        let process = self.cluster.spawn_client("files-verifier", async move |client| match lost.is_empty() {
+            true => audit::verify(client, setup, random).await,
+            false => audit::verify_except(client, setup, lost).await,
+        });
         ensure!(ends_within(process, VERIFY_TIMEOUT).await, "the verification of the files did not end");
         ensure!(self.setup.recorder.lock().history.is_checked(), "a filesystem call has no outcome");
         Ok(())
@@ -136,6 +159,7 @@ async fn create_tree(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
         inline: inline.into(),
         layout: "FILE_SYSTEM_OPTIMIZED".to_owned(),
         create_volume: true,
+        settings: Vec::from_iter(plan.is_encrypted.then(default_encryption)),
         ..Default::default()
     };
     client.create_bucket(ctx, request).await?;

@@ -56,6 +56,7 @@ pub struct Plan {
     /// The number of audits, besides those that calls with unknown outcomes require.
     pub audits: u32,
     pub is_erasure_coded: bool,
+    pub is_encrypted: bool,
     pub allows_inline: bool,
     /// The maximum length of a write, in bytes.
     pub write_max: u64,
@@ -101,11 +102,12 @@ impl Plan {
                 (8, LeaseEnding::Takeover),
                 (2, LeaseEnding::Expiry),
             ]),
+            is_encrypted: random.chance(0.3),
         }
     }
 
     /// Returns whether every byte is stored three times, so that the model can predict the effect of a space quota.
     pub fn has_uniform_replication(&self) -> bool {
-        !self.is_erasure_coded && !self.allows_inline
+        !self.is_erasure_coded && !self.allows_inline && !self.is_encrypted
     }
 }

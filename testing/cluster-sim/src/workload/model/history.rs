@@ -41,6 +41,13 @@ struct Candidate {
     applied: BTreeSet<usize>,
 }
 
+impl Candidate {
+    /// Returns the candidate after a step to `state`, which applies an operation unless it is an expiry.
+    fn after(&self, state: KeyState, operation: Option<usize>) -> Self {
+        Self { state, applied: self.applied.iter().copied().chain(operation).collect() }
+    }
+}
+
 /// The operations on one key.
 pub struct History {
     versioning: Versioning,
@@ -111,6 +118,50 @@ impl History {
         Ok(())
     }
 
+    /// Returns the history that starts with any state that the key may have had between the tick `start` and `end`.
+    /// This history must have started with a key that does not exist, and must have all operations up to `end`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::check`].
+    pub fn rewind(&self, start: u64, end: Stamp, offset_ms: u64) -> Result<Self, String> {
+        let new = || Self::new(self.versioning, self.expiry_ms);
+        let (mut replay, mut states) = (new(), BTreeSet::new());
+        self.records.iter().for_each(|record| replay.add(record.clone()));
+        // Only a return excludes states, so it is enough to look before each one.
+        let returns = self.records.iter().filter_map(|record| Some(record.end?.tick));
+        for horizon in BTreeSet::from_iter(returns.filter(|tick| (start..end.tick).contains(tick)).chain([end.tick])) {
+            replay.check(horizon, offset_ms)?;
+            states.extend(replay.reachable(offset_ms + end.time.as_millis() as u64));
+        }
+        let candidates = states.into_iter().map(|state| Candidate { state, applied: BTreeSet::new() }).collect();
+        Ok(Self { candidates, ..new() })
+    }
+
+    /// Returns the states that the open changes can lead to.
+    fn reachable(&self, time_ms: u64) -> impl Iterator<Item = KeyState> + use<> {
+        let (mut visited, mut stack) = (BTreeSet::new(), self.candidates.clone());
+        while let Some(candidate) = stack.pop() {
+            if !visited.insert(candidate.clone()) {
+                continue;
+            }
+            for index in &self.open - &candidate.applied {
+                let operation = &self.records[index].operation;
+                if !operation.is_read() {
+                    let states = candidate.state.apply(operation, self.versioning, time_ms);
+                    stack.extend(states.into_iter().map(|state| candidate.after(state, Some(index))));
+                }
+            }
+            stack.extend(self.expire(&candidate.state, time_ms).into_iter().map(|state| candidate.after(state, None)));
+        }
+        visited.into_iter().map(|candidate| candidate.state)
+    }
+
+    /// Returns the states that can follow if a lifecycle rule is due.
+    fn expire(&self, state: &KeyState, time_ms: u64) -> Vec<KeyState> {
+        let is_due = self.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= time_ms);
+        if is_due { state.expire(self.versioning) } else { Vec::new() }
+    }
+
     /// Returns the candidates in which the operation `returning` has taken effect, after any other open operations.
     fn linearize(&self, returning: usize, time_ms: u64) -> BTreeSet<Candidate> {
         let (mut found, mut visited) = (BTreeSet::new(), BTreeSet::new());
@@ -131,13 +182,8 @@ impl History {
             if candidate.applied.remove(&returning) {
                 found.insert(candidate);
             } else if visited.insert(candidate.clone()) {
-                if self.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= time_ms) {
-                    steps.extend(candidate.state.expire(self.versioning).into_iter().map(|state| (state, None)));
-                }
-                stack.extend(steps.into_iter().map(|(state, index)| Candidate {
-                    state,
-                    applied: candidate.applied.iter().copied().chain(index).collect(),
-                }));
+                steps.extend(self.expire(&candidate.state, time_ms).into_iter().map(|state| (state, None)));
+                stack.extend(steps.into_iter().map(|(state, index)| candidate.after(state, index)));
             }
         }
         found

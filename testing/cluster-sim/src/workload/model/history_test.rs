@@ -8,9 +8,15 @@ use super::key::{Condition, Lock, ObjectId, Operation, VersionId, Versioning};
 /// An operation with the times of its call and its return, in milliseconds. A return of 0 means an unknown outcome.
 type Entry = (u64, u64, Operation);
 
+fn stamp(tick: u64) -> Stamp {
+    Stamp { tick, time: Duration::from_millis(tick) }
+}
+
 fn is_linearizable(versioning: Versioning, expiry_ms: Option<u64>, entries: &[Entry]) -> bool {
-    let stamp = |tick| Stamp { tick, time: Duration::from_millis(tick) };
-    let mut history = History::new(versioning, expiry_ms);
+    accepts(&mut History::new(versioning, expiry_ms), entries)
+}
+
+fn accepts(history: &mut History, entries: &[Entry]) -> bool {
     for (start, end, operation) in entries.iter().cloned() {
         history.add(Record {
             label: "test".into(),
@@ -49,6 +55,17 @@ fn checks_a_register() {
     for (name, expected, entries) in cases {
         assert_eq!(is_linearizable(Versioning::Off, None, entries), expected, "{name}");
     }
+}
+
+#[test]
+fn a_restored_key_is_as_it_was_at_some_instant_of_the_backup() {
+    let mut history = History::new(Versioning::Off, None);
+    let times = [(1, 2), (3, 4), (11, 12), (13, 14), (19, 22), (23, 24)];
+    let writes = (1..).zip(times).map(|(object, (start, end))| (start, end, put(object, Condition::Any)));
+    assert!(accepts(&mut history, &Vec::from_iter(writes)));
+    let is_possible =
+        |object: &u64| accepts(&mut history.rewind(10, stamp(20), 0).unwrap(), &[(30, 31, read(*object))]);
+    assert_eq!(Vec::from_iter((0..=6).filter(is_possible)), [2, 3, 4, 5]);
 }
 
 #[test]

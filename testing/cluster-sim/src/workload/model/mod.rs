@@ -55,6 +55,12 @@ struct Key {
     unlisted: usize,
 }
 
+impl Key {
+    fn new(history: History) -> Self {
+        Self { history, in_flight: 0, changes: 0, unlisted: 0 }
+    }
+}
+
 /// A multipart upload whose parts are all acknowledged.
 #[derive(Clone, Debug)]
 pub struct Upload {
@@ -66,6 +72,16 @@ pub struct Upload {
 
 /// The keys of a snapshot.
 pub type Snapshot = Arc<BTreeMap<String, ObjectId>>;
+
+/// The time during which a backup ran, with the snapshots and uploads whose state was certain for all of it.
+pub struct Period {
+    start: u64,
+    end: Stamp,
+    snapshots: BTreeMap<String, Snapshot>,
+    deleted_snapshots: BTreeSet<String>,
+    abandoned_uploads: Vec<Upload>,
+    ended_uploads: BTreeSet<String>,
+}
 
 /// What the clients know about a bucket.
 pub struct Model {
@@ -206,9 +222,48 @@ impl Model {
         }
     }
 
+    /// Records the start of a backup.
+    pub fn begin_period(&mut self) -> Period {
+        let now = self.stamp();
+        Period {
+            start: now.tick,
+            end: now,
+            snapshots: self.snapshots.clone(),
+            deleted_snapshots: self.deleted_snapshots.clone(),
+            abandoned_uploads: self.abandoned_uploads.clone(),
+            ended_uploads: self.ended_uploads.clone(),
+        }
+    }
+
+    /// Records the end of a backup.
+    pub fn end_period(&mut self, period: &mut Period) {
+        period.end = self.stamp();
+        period.snapshots.retain(|name, _| self.snapshots.contains_key(name));
+        period.abandoned_uploads.retain(|upload| self.abandoned_uploads.iter().any(|other| other.id == upload.id));
+    }
+
+    /// Expects each key to be as it was at some instant of `period`. A model can be rewound once, while it is idle.
+    pub fn rewind(&mut self, period: &Period) {
+        assert!(self.calls.is_empty(), "a request is in flight");
+        let offset_ms = self.offset_ms();
+        for (name, key) in &mut self.keys {
+            match key.history.rewind(period.start, period.end, offset_ms) {
+                Ok(history) => *key = Key::new(history),
+                Err(text) => report::violation("I3", format!("key {}/{name}: {text}", self.name)),
+            }
+        }
+        self.snapshots.clone_from(&period.snapshots);
+        self.deleted_snapshots.clone_from(&period.deleted_snapshots);
+        self.abandoned_uploads.clone_from(&period.abandoned_uploads);
+        self.ended_uploads.clone_from(&period.ended_uploads);
+    }
+
+    fn offset_ms(&self) -> u64 {
+        ozone_sim_os::EPOCH.as_millis() as u64 + self.clock_lead_ms
+    }
+
     fn check(&mut self) {
-        let horizon = self.calls.keys().next().copied().unwrap_or(u64::MAX);
-        let offset_ms = ozone_sim_os::EPOCH.as_millis() as u64 + self.clock_lead_ms;
+        let (horizon, offset_ms) = (self.calls.keys().next().copied().unwrap_or(u64::MAX), self.offset_ms());
         self.unchecked.retain(|name| {
             let history = &mut self.keys.get_mut(name).expect("keys are never removed").history;
             if let Err(text) = history.check(horizon, offset_ms) {
@@ -224,8 +279,7 @@ impl Model {
 
     fn key(&mut self, name: &str) -> &mut Key {
         self.keys.entry(name.to_owned()).or_insert_with(|| {
-            let history = History::new(self.versioning, self.rules.and_then(|rules| rules.earliest_expiry_ms(name)));
-            Key { history, in_flight: 0, changes: 0, unlisted: 0 }
+            Key::new(History::new(self.versioning, self.rules.and_then(|rules| rules.earliest_expiry_ms(name))))
         })
     }
 }

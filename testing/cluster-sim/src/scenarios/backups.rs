@@ -1,0 +1,108 @@
+//! Scenarios that make a backup under load. The run restores it after the usual phases, as its plan says.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::steps::{wait, within};
+use crate::checks::needed;
+use crate::checks::pins::packed_containers;
+use crate::cluster::Group;
+use crate::faults::Context;
+use crate::faults::backup::take_for_restore;
+use crate::plan::{Loss, Plan, Restore, Security};
+use crate::{report, workload};
+
+const BOTH: Restore = Restore {
+    groups: &[Group::Om, Group::Scm],
+    loss: Loss::DataDisks,
+    is_pinned: true,
+    follows_deletion: true,
+    is_interrupted: false,
+};
+/// The time in which a packed container with deleted blocks is repacked.
+const REPACK_TIME: Duration = Duration::from_secs(30);
+/// The time within which the workload must have reached a situation.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn plan(plan: &mut Plan, restore: Restore) {
+    super::basic(plan);
+    (plan.has_faults, plan.restore) = (false, Some(restore));
+    plan.set("scm.pack_after", "5s");
+    plan.set("scm.repack_after", "5s");
+}
+
+/// All keys are deleted, and the disks of all managers are lost. The pin has kept everything.
+pub fn plan_pinned(run: &mut Plan) {
+    plan(run, BOTH);
+}
+
+/// The same without a pin, so that the restored managers refer to containers that no longer exist.
+pub fn plan_unpinned(run: &mut Plan) {
+    plan(run, Restore { is_pinned: false, ..BOTH });
+    (run.oms, run.scms) = (1, 1);
+}
+
+/// Only the OM goes back, at the second attempt, and the release frees everything that was written since.
+pub fn plan_om(run: &mut Plan) {
+    let groups = &[Group::Om];
+    plan(run, Restore { groups, loss: Loss::Nothing, follows_deletion: false, is_interrupted: true, ..BOTH });
+    run.scms = 1;
+}
+
+/// The hosts of all SCMs are lost, with the key of the root certificate. No key is lost.
+pub fn plan_scm(run: &mut Plan) {
+    plan(run, Restore { groups: &[Group::Scm], loss: Loss::Hosts, follows_deletion: false, ..BOTH });
+    (run.oms, run.security) = (1, Security::Certificates);
+}
+
+pub fn workload(workload: &mut workload::Plan) {
+    workload.focus_on_backups();
+}
+
+/// Makes a backup whose containers are packed afterwards.
+pub async fn back_up_before_packing(context: &Context) -> Result<()> {
+    wait(8).await;
+    take_for_restore(context).await?;
+    await_packing().await
+}
+
+/// Makes such a backup, and rotates the keys that encrypt the later objects.
+pub async fn back_up_before_rotation(context: &Context) -> Result<()> {
+    wait(8).await;
+    take_for_restore(context).await?;
+    context.cluster.rotate_keys().await?;
+    await_packing().await
+}
+
+/// Makes a backup that has packed blocks.
+pub async fn back_up_after_packing(context: &Context) -> Result<()> {
+    await_packing().await?;
+    take_for_restore(context).await.map(drop)
+}
+
+/// Makes such backups until the packed blocks of one have moved to another container.
+pub async fn back_up_before_repacking(context: &Context) -> Result<()> {
+    await_packing().await?;
+    within(TIMEOUT, "repack the blocks of a backup", async || {
+        let blocks = take_for_restore(context).await?.blocks.clone();
+        let before = packed_containers(&blocks)?;
+        within(REPACK_TIME, "repack a container", async || {
+            let after = packed_containers(&blocks)?;
+            ensure!(before.iter().any(|(id, packed)| after.get(id) != Some(packed)), "{before:?} have not changed");
+            Ok(())
+        })
+        .await
+    })
+    .await
+}
+
+/// Waits until some keys have packed blocks, and a multipart upload has been completed.
+async fn await_packing() -> Result<()> {
+    within(TIMEOUT, "write all kinds of objects", async || {
+        ensure!(report::counted("objects: completed uploads") > 0, "no upload is complete");
+        ensure!(!packed_containers(&*needed()?)?.is_empty(), "no key has a packed block");
+        Ok(())
+    })
+    .await
+}
