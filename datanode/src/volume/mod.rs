@@ -403,7 +403,9 @@ impl DiskVolume {
         *used = UsedSpace { total: used.total + new.total - old.total, dead: used.dead + new.dead - old.dead };
         // Keep the estimate current until the file system is queried again.
         let subtract = |available: u64| Some(available.saturating_sub(new.total.saturating_sub(old.total)));
-        let _ = self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        for estimate in [&self.available, &self.repack_space] {
+            let _ = estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        }
     }
 
     /// Changes the record of a segment, if the segment still exists, and accounts for its space.

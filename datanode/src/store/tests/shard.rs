@@ -3,8 +3,8 @@
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::scm::v1::ReplicaLabel;
 
-use super::fixture::{Fixture, block, container, content, error_code};
-use crate::store::NewReplica;
+use super::fixture::{Fixture, block, container, content, error_code, take_result};
+use crate::store::{Durability, NewReplica};
 
 const RESERVED: u64 = 1 << 20;
 const BLOCK: u64 = 100_000;
@@ -59,4 +59,15 @@ fn only_the_replacement_of_a_packed_shard_uses_the_headroom_and_half_of_the_rese
     let written = (1..20).take_while(|local| put(&mut fixture, 9, *local).is_ok()).count() as u64;
     assert_eq!(written, space / BLOCK, "a shard that is larger than announced stops at the same limit");
     fixture.delete(REPLICATED, 1, 1, 1).unwrap();
+}
+
+#[test]
+fn a_repacking_uses_up_its_space_also_between_two_queries_of_the_file_system() {
+    let mut fixture = full_store();
+    let space = fixture.store().usage()[0].repack_bytes;
+    create_shard(&fixture, BLOCK, PACKED).unwrap();
+    let written = fixture.submit_put(block(9, 1), 1, &content(block(9, 1), BLOCK as usize), Durability::Disk);
+    while fixture.writers.iter_mut().any(|writer| writer.run_once()) {}
+    take_result(&written).unwrap();
+    assert!(fixture.store().usage()[0].repack_bytes <= space - BLOCK);
 }
