@@ -8,7 +8,8 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_kvstore::Batch;
 use ozone_proto::scm::v1::node_command::Command as NodeCommand;
 use ozone_proto::scm::v1::{
-    ContainerReplicaReport, CountLiveBlocks, DiskVolumeReport, LiveBlocks, NodeReport, PackContainer, ReplicaState,
+    AcceptContainerLoss, ContainerReplicaReport, CountLiveBlocks, DiskVolumeReport, LiveBlocks, NodeReport,
+    PackContainer, PruneContainers, ReplicaState,
 };
 use tokio::sync::mpsc;
 
@@ -20,11 +21,13 @@ use crate::core::packing::Step;
 use crate::log::{ReplicatedLog, Wakeups};
 use crate::log_test::LocalLog;
 use crate::scm::Scm;
+use crate::service::admin;
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::deleted_block::Range;
 use crate::tables::node::Node;
 use crate::tables::packing::{self, Packing};
+use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 use crate::test_support::{config, empty_report, secret};
 
@@ -387,6 +390,48 @@ async fn accepting_a_loss_keeps_the_remaining_columns() {
         assert_eq!(kept, columns.unwrap_or(&[]));
         assert_eq!(fixture.is_deleted(1), columns == Some(&[]));
     }
+}
+
+#[tokio::test]
+async fn a_column_that_corrupt_shards_can_rebuild_is_not_given_up() {
+    let mut fixture = Fixture::new(1, &[]).await;
+    let report_corrupt = |n| {
+        let (container, state, blocks) = (PACKED + 1, ReplicaState::Unhealthy as i32, SHARD_BLOCKS.into());
+        let replica = ContainerReplicaReport { container, state, blocks, place: n, ..Default::default() };
+        fixture.report(n, NodeReport { containers: vec![replica], ..empty_report() });
+    };
+    fixture.wipe(&[1]);
+    report_corrupt(2);
+    report_corrupt(4);
+    assert!(accept_loss(&fixture.scm, id(PACKED + 1)).await.unwrap_err().message.contains("can be rebuilt"));
+    // A shard that was rebuilt only in part counts as corrupt.
+    report_corrupt(1);
+    accept_loss(&fixture.scm, id(PACKED + 1)).await.unwrap();
+    assert_eq!(fixture.tick(5000).await, [1]);
+    assert_eq!(fixture.next_pack().remaining_columns, [0, 1, 2]);
+}
+
+#[tokio::test]
+async fn small_blocks_are_not_given_up_while_a_lost_packing_may_still_be_adopted() {
+    let fixture = Fixture::new(1, &[MIB]).await;
+    let recover = |last_container| {
+        let mut rows = Batch::new();
+        Recovery { last_container, ..Recovery::default() }.put(&mut rows);
+        fixture.log.store().write(&rows).unwrap();
+    };
+    let scm = &fixture.scm;
+    let accept = async |n| admin::accept_container_loss(scm, &AcceptContainerLoss { containers: vec![n] }).await;
+    let prune = async || admin::prune_containers(scm, PruneContainers { containers: vec![PACKED + 1] }).await;
+    fixture.wipe(&[1, 2, 3, 4, 5]);
+    // All datanodes are up, but the adopter has not examined their reports.
+    recover(2 * PACKED);
+    for refused in [accept(1).await, accept(2).await, prune().await] {
+        assert!(refused.unwrap_err().message.contains("may have been packed"));
+    }
+    // The container is newer than the lost history.
+    recover(PACKED);
+    accept(1).await.unwrap();
+    assert!(fixture.is_deleted(1));
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::observe::replica_map::ReportedReplica;
 use crate::plan::compare::{Comparison, ReplicaSummary};
-use crate::plan::packing::remaining_columns;
+use crate::plan::packing::{can_rebuild_column, remaining_columns};
 use crate::scm::{ObservedState, Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
@@ -274,9 +274,14 @@ async fn accept_packed_loss(scm: &Scm, leading: LeaderTerm, packed: &Container) 
         return refuse("no key is read from it");
     };
     let replicas = observed_replicas(&scm.observed.lock(), id, &BTreeSet::new());
-    let Some(columns) = remaining_columns(Comparison { container: packed, replicas: &replicas }) else {
+    let comparison = Comparison { container: packed, replicas: &replicas };
+    let Some(columns) = remaining_columns(comparison) else {
         return refuse("enough of its shards are intact to rebuild the others");
     };
+    // The repacking reads no parity, so it would drop blocks that readers can still get.
+    if can_rebuild_column(comparison) {
+        return refuse("a lost shard can be rebuilt from the others; start repair or add a datanode, and wait for it");
+    }
     if has_silent_member(scm, packed, &scm.removed_datanodes()?) {
         return refuse(SILENT_MEMBER);
     }

@@ -111,6 +111,13 @@ pub fn remaining_columns(comparison: Comparison<'_>) -> Option<Vec<(u32, Datanod
     (intact.len() < data).then(|| (0..data as u32).filter_map(best).collect())
 }
 
+/// Returns whether a column has no replica, although enough healthy or corrupt shards remain to compute its blocks.
+pub fn can_rebuild_column(comparison: Comparison<'_>) -> bool {
+    let positions: BTreeSet<u32> = comparison.sources().map(|it| it.position).filter(|it| *it != 0).collect();
+    let data = comparison.container.replication.readable_from();
+    positions.len() >= data && (1..=data as u32).any(|column| !positions.contains(&column))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -125,19 +125,34 @@ pub(super) async fn close_containers(scm: &Scm, request: &wire::CloseContainers)
     get_containers(scm, &get).await
 }
 
+/// Returns whether a datanode or disk may hold containers that the SCM has not examined since it lost state.
+async fn may_adopt_more(scm: &Arc<Scm>) -> Result<bool> {
+    Ok(nodes::has_silent_datanode(scm).await? || adopter::may_find_replicas(scm))
+}
+
+/// Fails if a history that the SCM lost may have packed a container's blocks onto any disk that is offline now. Once
+/// the container is given up, the SCM would delete that packing instead of adopting it.
+async fn rule_out_lost_packing(scm: &Arc<Scm>, id: u64) -> Result<()> {
+    let last_lost = Recovery::read(&scm.log.view()).map_err(storage_error)?.last_container;
+    if id <= last_lost && may_adopt_more(scm).await? {
+        return Err(Error::invalid(format!(
+            "cannot give up container {id}: its blocks may have been packed onto a datanode that is down, is still \
+             reporting or has a failed disk; bring that back or remove it"
+        )));
+    }
+    Ok(())
+}
+
 /// Accepts the loss of the containers' missing blocks, so that their remaining blocks count as complete.
-pub(super) async fn accept_container_loss(
+pub(crate) async fn accept_container_loss(
     scm: &Arc<Scm>,
     request: &wire::AcceptContainerLoss,
 ) -> Result<wire::ContainerList> {
     let list = get_containers(scm, &wire::GetContainers { containers: request.containers.clone() }).await?;
-    let last_lost = Recovery::read(&scm.log.view()).map_err(storage_error)?.last_container;
     // fsck names the original container of packed blocks.
     for info in list.containers.iter().map(|info| info.packed.as_deref().unwrap_or(info)) {
-        // The history that the SCM lost may have repacked the blocks onto any datanode.
-        if info.replication.starts_with("EC-PACKED") && info.id <= last_lost && nodes::has_silent_datanode(scm).await? {
-            let text = format!("cannot accept the loss of container {} while a datanode is down", info.id);
-            return Err(Error::invalid(text));
+        if ["EC-SMALL", "EC-PACKED"].iter().any(|kind| info.replication.starts_with(kind)) {
+            rule_out_lost_packing(scm, info.id).await?;
         }
         accept_loss(scm, container_id(info.id)?).await?;
     }
@@ -145,14 +160,19 @@ pub(super) async fn accept_container_loss(
 }
 
 /// Deletes containers that have no blocks or cannot be adopted, and returns their updated state.
-pub(super) async fn prune_containers(scm: &Arc<Scm>, request: wire::PruneContainers) -> Result<wire::ContainerList> {
+pub(crate) async fn prune_containers(scm: &Arc<Scm>, request: wire::PruneContainers) -> Result<wire::ContainerList> {
     let get = wire::GetContainers { containers: request.containers };
     check_count(&get.containers)?;
     scm.log.read_barrier().await?;
     let ids = get.containers.iter().map(|id| container_id(*id)).collect::<Result<Vec<_>>>()?;
     let (unadoptable, recorded): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| adopter::is_unadoptable(scm, *id));
-    get_containers(scm, &wire::GetContainers { containers: recorded.iter().map(|id| id.get()).collect() }).await?;
-    if !unadoptable.is_empty() && (nodes::has_silent_datanode(scm).await? || adopter::may_find_replicas(scm)) {
+    let get_recorded = wire::GetContainers { containers: recorded.iter().map(|id| id.get()).collect() };
+    for info in get_containers(scm, &get_recorded).await?.containers {
+        if info.replication.starts_with("EC-PACKED") {
+            rule_out_lost_packing(scm, info.id).await?;
+        }
+    }
+    if !unadoptable.is_empty() && may_adopt_more(scm).await? {
         let text = "cannot delete containers without a record while a datanode is down or has a failed disk";
         return Err(Error::invalid(text));
     }
