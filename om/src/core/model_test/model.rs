@@ -16,7 +16,8 @@ pub(super) struct Object {
     pub md5: Bytes,
     pub blocks: Vec<u64>,
     pub inline: Option<Bytes>,
-    pub upload: Option<UploadId>,
+    /// The upload that created the object, and the MD5 of each part.
+    pub upload: Option<(UploadId, Vec<Bytes>)>,
 }
 
 #[derive(Clone, Debug, Default)]

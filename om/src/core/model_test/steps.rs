@@ -388,6 +388,11 @@ impl Test {
             .filter(|_| !self.one_in(5))
             .map(|(part, (_, md5, _))| om::CompletedPart { part: u32::from(*part), md5: md5.clone(), checksum: None })
             .collect();
+        let completed =
+            existing.as_ref().and_then(|object| object.upload.clone()).filter(|(completed, _)| *completed == id);
+        for (part, md5) in (1..).zip(completed.iter().flat_map(|(_, md5s)| md5s)) {
+            parts.push(om::CompletedPart { part, md5: md5.clone(), checksum: None });
+        }
         let chosen: Vec<u16> = parts.iter().map(|part| part.part as u16).collect();
         let mut part_error = None;
         match self.random_below(10) {
@@ -406,7 +411,7 @@ impl Test {
             _ => {}
         }
         let empty = parts.is_empty();
-        let repeated = existing.as_ref().is_some_and(|object| object.upload == Some(id));
+        let repeated = completed.is_some_and(|(_, md5s)| parts.iter().map(|part| &part.md5).eq(&md5s));
         let expected = self.not_found_error(&path).or_else(|| match &upload {
             None if repeated => None,
             None => Some(ErrorCode::UploadNotFound),
@@ -445,7 +450,7 @@ impl Test {
             md5: crate::core::multipart::checksum::etag(parts.iter().map(|part| &part.1)).unwrap(),
             blocks: parts.iter().flat_map(|part| part.2.clone()).collect(),
             inline: None,
-            upload: Some(id),
+            upload: Some((id, parts.iter().map(|part| part.1.clone()).collect())),
         };
         bucket.keys.insert(upload.key, object);
     }

@@ -133,7 +133,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let Some(upload) = upload::get(tx.view, bucket, complete.key.as_bytes(), complete.upload)? else {
         // This may be a retry of a completion that already succeeded.
         let row = find_completed(tx.view, &bucket_row, complete.key.as_bytes(), complete.upload)?;
-        let row = row.ok_or_else(|| upload_not_found(complete.upload))?;
+        let row = row.filter(|row| lists_parts_of(&complete, row)).ok_or_else(|| upload_not_found(complete.upload))?;
         return Ok(Op::KeyCommitted(om::KeyCommitted {
             generation: row.generation,
             modified_ms: row.modified_ms,
@@ -197,6 +197,12 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
     tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
+}
+
+/// Returns whether a completion lists the parts that `row` consists of. An append clears the ETag that would tell.
+fn lists_parts_of(complete: &CompleteUpload, row: &KeyRow) -> bool {
+    let etag = checksum::etag(complete.parts.iter().map(|part| &part.md5)).unwrap_or_default();
+    row.etag_parts == 0 || (complete.parts.len() == row.etag_parts as usize && etag == row.etag_md5)
 }
 
 /// Returns the row of the version that completing `upload` created, if it still exists.

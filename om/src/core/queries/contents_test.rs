@@ -259,6 +259,7 @@ fn repeated_completion_has_the_same_answer_while_its_version_exists() {
         test.delete("k", "");
         let expected = om::KeyCommitted { replaced: false, ..first.clone() };
         assert_eq!(test.complete(&upload, [1]), Ok(Op::KeyCommitted(expected)));
+        assert_eq!(test.complete(&upload, [1, 2]), Err(ErrorCode::UploadNotFound));
         test.delete("k", &first.version);
         assert_eq!(test.complete(&upload, [1]), Err(ErrorCode::UploadNotFound));
     }
