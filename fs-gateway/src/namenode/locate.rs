@@ -48,11 +48,11 @@ impl Call {
 
     /// Looks up the real blocks of a range of a file, including all data that its writer has flushed.
     pub async fn locate_flushed(&self, location: &ResolvedPath, offset: u64, length: u64) -> Result<KeyFound, Error> {
-        let found = self.fs.locate(&self.ctx, location, offset, length).await?;
+        let found = self.fs.locate_range(&self.ctx, location, offset, length).await?;
         if !self.settle_for_read(location, found.info.as_ref().map_or(0, |info| info.lease)).await? {
             return Ok(found);
         }
-        Box::pin(self.fs.locate(&self.renewed_context(), location, offset, length)).await
+        Box::pin(self.fs.locate_range(&self.renewed_context(), location, offset, length)).await
     }
 
     /// Returns all blocks of a file. Looks up the real replicas only if there are several gateways to choose from.
@@ -62,7 +62,7 @@ impl Call {
             // then.
             true => {
                 // Boxed, because a listing moves this future once for each entry.
-                let found = Box::pin(self.fs.locate(&self.ctx, location, 0, 0)).await;
+                let found = Box::pin(self.fs.locate_range(&self.ctx, location, 0, 0)).await;
                 found.map(|found| found.blocks).unwrap_or_default()
             }
             false => Vec::new(),

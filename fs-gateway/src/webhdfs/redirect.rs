@@ -70,7 +70,7 @@ impl WebRequest {
         let mut other = None;
         if self.may_leave() && !parameters.flag("data")? && length >= REDIRECTED_READ_MIN {
             let (location, offset) = (call.resolve(&self.path).await?, parameters.value("offset")?.unwrap_or(0));
-            let found = Box::pin(call.fs.locate(&call.ctx, &location, offset, length)).await;
+            let found = Box::pin(call.fs.locate_range(&call.ctx, &location, offset, length)).await;
             let found = found.map_err(|error| HdfsError::with_path(error, &self.path))?;
             let info = found.info.unwrap_or_default();
             if info.length.saturating_sub(offset) >= REDIRECTED_READ_MIN {

@@ -569,7 +569,7 @@ impl FileSystem {
         offset: u64,
         length: Option<u64>,
     ) -> Result<(Inode, Option<KeyReader>), Error> {
-        let found = self.locate(ctx, location, offset, length.unwrap_or(0)).await?;
+        let found = self.locate_range(ctx, location, offset, length.unwrap_or(0)).await?;
         let (bucket, _) = self.bucket_and_path(location, "file data")?;
         let status = Inode::from(found.info.clone().unwrap_or_default());
         let end = length.map_or(status.length, |length| offset.saturating_add(length).min(status.length));
@@ -589,6 +589,32 @@ impl FileSystem {
         offset: u64,
         length: u64,
     ) -> Result<om::KeyFound, Error> {
+        self.lookup_file(ctx, location, offset, length, false).await
+    }
+
+    /// Like [`FileSystem::locate`], but returns only the parts and encryption segments that overlap the range, so its
+    /// cost does not depend on the file's size.
+    ///
+    /// # Errors
+    /// Those of [`FileSystem::locate`].
+    pub async fn locate_range(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        offset: u64,
+        length: u64,
+    ) -> Result<om::KeyFound, Error> {
+        self.lookup_file(ctx, location, offset, length, true).await
+    }
+
+    async fn lookup_file(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        offset: u64,
+        length: u64,
+        only_range: bool,
+    ) -> Result<om::KeyFound, Error> {
         let not_a_file = || Error::new(ErrorCode::NotAFile, "cannot read the path: it is a directory");
         let ResolvedPath::In(bucket, path) = location else { return Err(not_a_file()) };
         if path.is_empty() {
@@ -600,7 +626,7 @@ impl FileSystem {
             want_data: true,
             data_offset: offset,
             data_length: length,
-            only_range: true,
+            only_range,
             ..om::LookupKey::default()
         };
         match self.client.lookup_key(ctx, request).await {
