@@ -153,8 +153,11 @@ fn start_open(
     PendingOpen::spawn(env, move |env, accesses| {
         // A volume that is open under two paths would have its replicas discarded as duplicates of themselves.
         let id = identity::load_or_create(env, &config.path, &owner, &config.admission);
-        // The right disk may still be mounted.
-        let id = id.inspect_err(|_| accesses.interrupt())?;
+        // The right disk may still be mounted, unless the directory was to become a new volume.
+        if id.is_err() && config.admission.not_new.is_some() {
+            accesses.interrupt();
+        }
+        let id = id?;
         if let Some(other) = claims.lock().insert(id, config.path.clone()) {
             return Err(OpenError::Foreign(Error::invalid(format!(
                 "`{}` and `{}` are the same disk volume; correct the mounts, or list only one in `datanode.volumes`",
@@ -355,5 +358,20 @@ mod tests {
             |path| VolumeConfig { path, media: None, reserved_bytes: 1 << 20, admission: Admission::default() };
         let error = Store::open(vec![config(real), config(link)], owner, Options::default(), env).err().unwrap();
         assert!(error.message.contains("are the same disk volume"), "{error}");
+    }
+
+    #[test]
+    fn waits_for_a_missing_volume_but_not_for_one_that_cannot_be_created() {
+        let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
+        env.disk.write_atomic(&root.path().join("file"), b"").unwrap();
+        let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), datanode: DatanodeId::from_bytes([2; 16]) };
+        let volumes = [("working", false), ("file/new", false), ("missing", true)].map(|(name, was_used)| {
+            let admission = Admission { not_new: was_used.then(|| "not mounted".into()), ..Admission::default() };
+            VolumeConfig { path: root.path().join(name), media: None, reserved_bytes: 1 << 20, admission }
+        });
+        let store = Store::open(volumes.into(), owner, Options::default(), env).unwrap();
+        assert_eq!(store.shared().interrupted_volumes(), [(2, root.path().join("missing"))]);
+        let failure = store.usage().remove(1).failed.unwrap();
+        assert!(failure.contains("could not be created") && !failure.contains("returns by itself"), "{failure}");
     }
 }

@@ -81,15 +81,17 @@ impl Disks {
         current.iter().filter(is_dropped).for_each(|path| log_unlisted(path));
     }
 
-    /// Opens the volume `id` in place of the interrupted volume `number`, which must be closed. Unlike `disk enable`,
-    /// this changes nothing that an admin has decided. Does nothing while a command runs, or if `id` is another volume.
+    /// Opens the volume `id` in place of the interrupted volume `number`. Unlike `disk enable`, this changes nothing
+    /// that an admin has decided. Does nothing while a command runs or an old opening is not closed, or if `id` is
+    /// another volume.
     ///
     /// # Errors
     /// Fails if a state file cannot be written, or if the volume cannot be opened.
     pub(super) fn reopen(&self, number: usize, path: &Path, id: DiskVolumeId) -> Result<()> {
         let Some(identity) = self.identity.try_lock() else { return Ok(()) };
         let list = self.list.lock().clone();
-        if !self.is_interrupted(number) || !list.expects(path, id) {
+        // ORDER: check for errors last, because the old opening can record one until it is closed.
+        if !list.expects(path, id) || !self.store.shared().is_closed(path) || !self.is_interrupted(number) {
             return Ok(());
         }
         if list.path_of(id).is_none() {

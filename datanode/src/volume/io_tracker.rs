@@ -99,8 +99,13 @@ impl IoTracker {
         self.run(change, is_device_fault)
     }
 
-    /// Runs a sync. Even a full disk counts as an error here, because the kernel may have dropped the dirty pages.
+    /// Syncs an open file. Every error counts, because the kernel may have dropped the dirty pages.
     fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.run(sync, |_| true)
+    }
+
+    /// Opens and syncs a directory. Errors that come from opening it, as after an unmount, do not count.
+    fn sync_dir(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.run(sync, |error| is_device_fault(error) || is_full(error))
     }
 
@@ -169,7 +174,7 @@ impl Disk for TrackedDisk {
         self.tracker.change(|| self.disk.remove_dir_all(path))
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.tracker.sync(|| self.disk.sync_dir(path))
+        self.tracker.sync_dir(|| self.disk.sync_dir(path))
     }
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.tracker.read(|| self.disk.space(path))
@@ -243,6 +248,7 @@ mod tests {
         let read: Operation = |tracker, outcome| tracker.read(|| outcome);
         let change: Operation = |tracker, outcome| tracker.change(|| outcome);
         let sync: Operation = |tracker, outcome| tracker.sync(|| outcome);
+        let sync_dir: Operation = |tracker, outcome| tracker.sync_dir(|| outcome);
         // The last column is the result if the operation fails before the interruption, and if it fails afterwards.
         for (operation, errno, expected) in [
             (read, Errno::IO, [true, false]),
@@ -253,6 +259,9 @@ mod tests {
             (change, Errno::MFILE, [true, true]),
             (sync, Errno::IO, [false, false]),
             (sync, Errno::NOSPC, [false, false]),
+            (sync, Errno::ACCESS, [false, false]),
+            (sync_dir, Errno::NOSPC, [false, false]),
+            (sync_dir, Errno::NOENT, [true, true]),
         ] {
             let may_return = [false, true].map(|fails_afterwards| {
                 let tracker = IoTracker::new(Arc::new(ManualClock::at(0)));
