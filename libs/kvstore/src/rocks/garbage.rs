@@ -6,9 +6,12 @@
 //!   a live value.
 //! - *Blob collection* copies the live values out of the oldest blob files. RocksDB can do this during any compaction,
 //!   but then has no limit on the space that it needs, so it is enabled only for this step.
+//!
+//! A step of blob collection rewrites all SST files of its table. A large table is therefore left to RocksDB's own
+//! collection, except on a full disk.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, LiveFile, properties};
@@ -19,6 +22,8 @@ use crate::{Batch, Compaction, Error, Op, Result, Table, TableOptions, Urgency};
 
 /// LIMIT: the bytes that one step may write. This exceeds RocksDB's limit for a single compaction, 1.6 GiB.
 const STEP_BYTES_MAX: u64 = 2 << 30;
+/// The size of a table's SST files above which a step of blob collection would write more rows than values.
+const LARGE_TABLE_BYTES: u64 = STEP_BYTES_MAX / 4;
 /// A routine step needs this many deletes in a table.
 const ROUTINE_DELETES_MIN: u64 = 256;
 /// A routine step leaves smaller tables, and smaller amounts of dead values, alone.
@@ -39,6 +44,8 @@ const ATTEMPTED: &str = "compact deleted rows";
 pub(super) struct Garbage {
     table: Table,
     has_blobs: bool,
+    /// Whether RocksDB collects the blob files during its own compactions.
+    collects_in_background: AtomicBool,
     /// The deletes that no completed sweep covers. Those before the store was opened are unknown.
     deletes: AtomicU64,
     sweep: Mutex<Sweep>,
@@ -53,7 +60,13 @@ struct Sweep {
 
 impl Garbage {
     pub fn new(&(table, kind): &(Table, TableOptions)) -> Self {
-        Self { table, has_blobs: kind == TableOptions::Values, deletes: AtomicU64::new(0), sweep: Mutex::default() }
+        Self {
+            table,
+            has_blobs: kind == TableOptions::Values,
+            collects_in_background: AtomicBool::new(false),
+            deletes: AtomicU64::new(0),
+            sweep: Mutex::default(),
+        }
     }
 }
 
@@ -115,8 +128,21 @@ impl RocksStore {
 
     /// Runs the steps that are due and fit into `free_bytes`.
     pub(super) fn run_steps(&self, urgency: Urgency, free_bytes: u64) -> Result<Compaction> {
+        self.run_steps_with(urgency, free_bytes, LARGE_TABLE_BYTES)
+    }
+
+    fn run_steps_with(&self, urgency: Urgency, free_bytes: u64, large_table_bytes: u64) -> Result<Compaction> {
         let mut budget = Budget { left: free_bytes, spent: 0, outcome: Compaction::default() };
-        let mut tables: Vec<&Garbage> = self.garbage.iter().collect();
+        let mut tables: Vec<&Garbage> = Vec::new();
+        for garbage in &self.garbage {
+            let in_background = garbage.has_blobs
+                && urgency == Urgency::Routine
+                && self.file_bytes(garbage.table)?.0 > large_table_bytes;
+            self.collect_in_background(garbage, in_background)?;
+            if !in_background {
+                tables.push(garbage);
+            }
+        }
         tables.sort_by_cached_key(|garbage| std::cmp::Reverse(garbage.deletes.load(Ordering::Relaxed)));
         for garbage in &tables {
             self.sweep(garbage, urgency, &mut budget)?;
@@ -125,6 +151,21 @@ impl RocksStore {
             self.collect_blobs(garbage.table, urgency, &mut budget)?;
         }
         Ok(budget.outcome)
+    }
+
+    /// Turns RocksDB's own collection of a table's blob files on or off.
+    fn collect_in_background(&self, garbage: &Garbage, is_on: bool) -> Result<()> {
+        // An option takes effect even if RocksDB fails to record it on disk.
+        if garbage.collects_in_background.swap(is_on, Ordering::Relaxed) == is_on {
+            return Ok(());
+        }
+        let options = [
+            ("enable_blob_garbage_collection", if is_on { "true" } else { "false" }),
+            ("blob_garbage_collection_age_cutoff", "0.5"),
+            ("blob_garbage_collection_force_threshold", if is_on { "0.5" } else { "1.0" }),
+        ];
+        let family = self.family(garbage.table, ATTEMPTED)?;
+        self.db.set_options_cf(family, &options).map_err(|error| self.error(ATTEMPTED, &error))
     }
 
     /// Returns the sizes of a table's SST files and of its blob files.
@@ -368,6 +409,26 @@ mod tests {
         assert_eq!(blocked, Compaction { has_compacted: false, needed_bytes: Some(store.compaction_bytes()) });
         assert_eq!(compact_all(&store, Urgency::DiskFull, store.compaction_bytes()), Compaction::default());
         assert!(store.table_bytes(TABLE).unwrap() < TOTAL_BYTES * 95 / 100);
+    }
+
+    #[test]
+    fn large_table_of_values_is_left_to_rocksdb_until_the_disk_is_full() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path(), TableOptions::Values);
+        fill(&store);
+        delete(&store, |row| row % 4 != 0);
+        assert_eq!(store.run_steps_with(Urgency::Routine, u64::MAX, 0).unwrap(), Compaction::default());
+        // No blob file is completely dead, so only a collection frees any.
+        store.flush().unwrap();
+        store.compact(TABLE, None, None).unwrap();
+        assert!(store.table_bytes(TABLE).unwrap() < TOTAL_BYTES * 3 / 4);
+
+        assert!(store.run_steps_with(Urgency::DiskFull, u64::MAX, 0).unwrap().has_compacted);
+        assert!(store.table_bytes(TABLE).unwrap() < TOTAL_BYTES / 3);
+        for row in 0..ROWS {
+            let found = store.get(TABLE, &row.to_be_bytes()).unwrap().map(Vec::from);
+            assert_eq!(found, (row % 4 == 0).then(|| value(row)));
+        }
     }
 
     #[test]
