@@ -656,6 +656,9 @@ fn empty_replica_records_members_only_if_no_disk_was_lost() {
     fixture.store().set_complete_since(Some(900_000));
     assert_eq!(close(&mut fixture), 0, "the SCM's clock may be ahead");
     fixture.store().set_complete_since(Some(800_000));
+    fixture.clock.jump_to(850_000);
+    assert_eq!(close(&mut fixture), 0, "the SCM's clock was far ahead");
+    fixture.clock.jump_to(1_000_000);
     assert_eq!(close(&mut fixture), 1);
 }
 
