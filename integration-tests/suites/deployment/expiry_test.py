@@ -94,6 +94,9 @@ def test_manager_that_missed_a_new_root_joins_again(servers, method):
         late.stop("server")
         late.run(first.run("admin token create --role manager"))
         late.start()
+    # Until the manager's SCM has caught up, it accepts the admin's certificate from the retired root.
+    roots = [host.certificates / "admin/ca.pem" for host in (first, late)]
+    wait_for("the manager's admin has the new root", lambda: roots[0].read_text() == roots[1].read_text())
     wait_for("the manager's admin is accepted", lambda: late.attempt("admin cert list").returncode == 0)
     first.wait_for_voters(3)
     assert {entry["id"] for entry in late.json("admin cert list") if entry["role"] != "admin"} == ids
