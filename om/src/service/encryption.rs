@@ -8,14 +8,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ozone_common::checksum::crc32c;
 use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, RetryClass};
-use ozone_encryption::{DataKey, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, generate_salt, segment, stored_length};
+use ozone_encryption::{
+    DataKey, FrameDecryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, generate_salt, segment, stored_length,
+};
 use ozone_kms::{DEFAULT_KEY, Kms, KmsError};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
-use super::{Context, Om, reply};
+use super::{Context, Om, decode_reply, reply};
 use crate::core::command::Address;
 use crate::core::encryption::{self, SEGMENTS_MAX};
 use crate::core::files::file;
@@ -156,6 +159,43 @@ impl<L: Log> Om<L> {
         match self.unwrap_data_key(&context.identity.user, encryption).await {
             Ok(data_key) => segment::derive_keys(&mut found.segments, &range, &data_key, &encryption.context),
             Err(error) => found.key_error = Some(error.into()),
+        }
+    }
+
+    /// Replaces the inline bytes of an encrypted file in the reply of `OpenFile` or `ResumeFile` with their plaintext.
+    /// The command cannot do so, because its reply is stored to answer retries. A later lookup could find another file.
+    ///
+    /// If decryption fails, the reply stays as it is. The writer needs its lease to close the file, and learns the cause
+    /// from a lookup.
+    pub(super) async fn decrypt_opened(&self, context: &Context<'_>, stored: Bytes) -> Result<Bytes, Error> {
+        let Op::FileOpened(mut opened) = decode_reply(stored.clone())? else { return Ok(stored) };
+        let mut found = om::KeyFound { info: opened.info.clone(), ..Default::default() };
+        found.segments = segment::list(&found);
+        let Some(length) = found.segments.first().map(|only| only.length).filter(|_| !opened.inline.is_empty()) else {
+            return Ok(stored);
+        };
+        self.add_segment_keys(context, &mut found, 0..length).await;
+        let decrypt = || {
+            found.key_error.map_or(Ok(()), |error| Err(Error::from(error)))?;
+            let (mut decryptor, _) = FrameDecryptor::new(&found.segments, &(0..length))?;
+            decryptor.push(Some(std::mem::take(&mut opened.inline)))?;
+            let mut plaintext = Vec::new();
+            while decryptor.remaining() > 0 {
+                match decryptor.decrypt_next()? {
+                    Some(bytes) => plaintext.extend_from_slice(&bytes),
+                    None => decryptor.push(None)?,
+                }
+            }
+            Ok::<_, Error>(Bytes::from(plaintext))
+        };
+        match decrypt() {
+            Ok(inline) => {
+                Ok(reply(Op::FileOpened(om::FileOpened { inline_crc32c: Some(crc32c(&inline)), inline, ..opened })))
+            }
+            Err(error) => {
+                tracing::debug!(%error, "failed to decrypt the inline bytes of an opened file");
+                Ok(stored)
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use ozone_common::checksum::crc32c;
 use ozone_common::keyring::{Key, Purpose};
 use ozone_common::{Error, ErrorCode};
 use ozone_encryption::{FrameDecryptor, FrameEncryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, stored_length};
@@ -12,7 +13,7 @@ use ozone_rpc::session::Peer;
 use prost::Message;
 
 use super::service_test::{ServiceFixture, address, block, client, gateway, setup};
-use crate::core::command::{Caller, Command};
+use crate::core::command::{Caller, Command, ObjectMetadata, OpenFile, OpenMode};
 use crate::core::encryption::SEGMENTS_MAX;
 use crate::log::Log;
 use crate::prepare::convert;
@@ -169,7 +170,10 @@ async fn keys_follow_the_master_key_and_are_never_stored() {
         secrets.push(found.segments[0].key.clone());
     }
     // The log keeps this response for retries.
-    let mut stored = vec![Bytes::from(opened(&fixture, "after", om::OpenMode::Append).await.encode_to_vec())];
+    let (address, path) = (convert::address(address()).unwrap(), convert::key("after".into()).unwrap());
+    let (holder, mode, metadata) = ("writer".into(), OpenMode::Append, ObjectMetadata::default());
+    let open = OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 };
+    let mut stored = vec![fixture.om.log.propose_internal(Command::OpenFile(open)).await.unwrap()];
     let store = fixture.om.log.store();
     for (table, _) in TABLES {
         let rows = store.scan(*table, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap();
@@ -177,6 +181,20 @@ async fn keys_follow_the_master_key_and_are_never_stored() {
     }
     for secret in secrets {
         assert!(stored.iter().all(|bytes| bytes.windows(secret.len()).all(|window| window != secret)));
+    }
+}
+
+#[tokio::test]
+async fn writer_gets_the_plaintext_of_an_inline_file_with_its_lease() {
+    let fixture = fixture().await;
+    set_default(&fixture, "AES256").await;
+    fixture.call(Op::CommitKey(encrypted_commit(&fixture, "log", "salaries").await)).await.unwrap();
+    let appended = opened(&fixture, "log", om::OpenMode::Append).await;
+    let lease = appended.info.as_ref().unwrap().lease;
+    let resume = om::ResumeFile { bucket: address(), lease, holder: "writer".into(), epoch: 1 };
+    let Reply::FileOpened(resumed) = fixture.call(Op::ResumeFile(resume)).await.unwrap() else { panic!() };
+    for opened in [appended, resumed] {
+        assert_eq!((opened.inline, opened.inline_crc32c), ("salaries".into(), Some(crc32c(b"salaries"))));
     }
 }
 

@@ -46,10 +46,13 @@ impl<L: Log> Om<L> {
             call_id: request.call,
         };
         let hide_lease = mode == OpenMode::Create && !request.report_lease;
-        self.propose_change(context, Command::OpenFile(open)).await.map_err(|error| match error.code {
-            ErrorCode::LeaseHeld if hide_lease => Error::new(ErrorCode::KeyAlreadyExists, error.message),
-            _ => error,
-        })
+        match self.propose_change(context, Command::OpenFile(open)).await {
+            Ok(opened) if mode == OpenMode::Append => Box::pin(self.decrypt_opened(context, opened)).await,
+            Err(error) if error.code == ErrorCode::LeaseHeld && hide_lease => {
+                Err(Error::new(ErrorCode::KeyAlreadyExists, error.message))
+            }
+            result => result,
+        }
     }
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
@@ -83,8 +86,9 @@ impl<L: Log> Om<L> {
         let om::ResumeFile { bucket, lease, holder, epoch } = request;
         convert::name(&holder, "a writer")?;
         let holder = context.lease_holder(holder);
-        self.propose_change(context, Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch })
-            .await
+        let resume = Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch };
+        let opened = self.propose_change(context, resume).await?;
+        Box::pin(self.decrypt_opened(context, opened)).await
     }
 
     pub(super) async fn set_write_stream(

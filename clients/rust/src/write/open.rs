@@ -45,15 +45,16 @@ impl Client {
         }
     }
 
-    /// Replaces the inline bytes of an encrypted file with their plaintext. The response itself has no key, because the
-    /// OM stores it to answer retries.
+    /// Replaces the inline bytes of an encrypted file with their plaintext, unless the OM has done so. An OM of release
+    /// 0.1.1 never does, and a later one not if it cannot get the data key. Encrypted bytes are longer than the file.
     async fn decrypt_inline(
         &self,
         ctx: &CallContext,
         bucket: &Option<om::BucketAddress>,
         opened: &mut om::FileOpened,
     ) -> Result<(), Error> {
-        let info = opened.info.as_ref().filter(|info| encryption_of(info).is_some() && !opened.inline.is_empty());
+        let stored_length = opened.inline.len() as u64;
+        let info = opened.info.as_ref().filter(|info| encryption_of(info).is_some() && stored_length > info.length);
         let Some(info) = info else { return Ok(()) };
         let (key, content, range) = (info.key.clone(), info.content, 0..info.length);
         let request = om::LookupKey { bucket: bucket.clone(), key, content, want_data: true, ..Default::default() };
