@@ -15,7 +15,7 @@ use ozone_rpc::Credentials;
 use ozone_rpc::address::port_of;
 use tokio::sync::watch;
 
-use crate::full_disks::Places;
+use crate::full_disks::WrittenPaths;
 use crate::{Role, Settings};
 
 /// Interval and timeout of the reports.
@@ -52,7 +52,7 @@ pub(crate) fn report_activity(
     };
     let mut scm = (has_scm && meter.is_some()).then(&connect).transpose()?;
     let (clock, (found, full_disks)) = (env.clock.clone(), watch::channel(Vec::new()));
-    let watching = Places::of(role, settings).watch(env.clone(), found);
+    let watching = WrittenPaths::of(role, settings).watch(env.clone(), found);
     let reporting = async move {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

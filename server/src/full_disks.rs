@@ -16,25 +16,25 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// The directories to which a role writes, each with a name for its contents.
-pub(crate) struct Places(Vec<(&'static str, PathBuf)>);
+pub(crate) struct WrittenPaths(Vec<(&'static str, PathBuf)>);
 
-impl Places {
+impl WrittenPaths {
     pub fn of(role: Role, settings: &Settings) -> Self {
         let (telemetry, backup) = (&settings.telemetry, &settings.backup);
         let directory = |file: &Path| file.parent().map(Path::to_owned);
         let default_audit = || settings.default_audit_file(role).ok().filter(|_| !telemetry.audit_to_log);
         let has_backups = matches!(role, Role::Scm(_)) && backup.is_scheduled() && backup.has_directory_target();
-        let places = [
+        let paths = [
             ("state files", matches!(role, Role::Datanode(_)).then(|| settings.datanode.data.clone())),
             ("certificates", settings.certificate_directory(role)),
             ("log", telemetry.log_file.as_deref().and_then(directory)),
             ("audit log", telemetry.audit_file.clone().or_else(default_audit).as_deref().and_then(directory)),
             ("backups", has_backups.then(|| PathBuf::from(&backup.target))),
         ];
-        Self(places.into_iter().filter_map(|(contents, path)| Some((contents, path?))).collect())
+        Self(paths.into_iter().filter_map(|(contents, path)| Some((contents, path?))).collect())
     }
 
-    /// Returns the places whose disks are full. Blocks on disk I/O.
+    /// Returns the paths whose disks are full. Blocks on disk I/O.
     fn find_full(&self, disk: &dyn Disk) -> Vec<FullDisk> {
         let is_full = |path: &Path| {
             // A directory that a full disk kept from being created is on the disk of its parent.
@@ -72,11 +72,11 @@ mod tests {
         let text = "cluster.data = '/o3'\ncluster.certificates = '/keys'\ndatanode.data = '/o3/dn'\n\
                     telemetry.log_file = '/log/o3.log'";
         let settings: Settings = ozone_common::config::parse("x".as_ref(), text).unwrap();
-        let (places, disk) = (Places::of(Role::Datanode(1), &settings), MemDisk::new());
+        let (paths, disk) = (WrittenPaths::of(Role::Datanode(1), &settings), MemDisk::new());
         disk.faults.set_available(FREE_BYTES_MIN);
-        assert_eq!(places.find_full(&disk), []);
+        assert_eq!(paths.find_full(&disk), []);
         disk.faults.set_available(FREE_BYTES_MIN - 1);
-        let paths: Vec<String> = places.find_full(&disk).into_iter().map(|full| full.path).collect();
-        assert_eq!(paths, ["/o3/dn", "/keys/datanode", "/log", "/o3/audit"]);
+        let full: Vec<String> = paths.find_full(&disk).into_iter().map(|full| full.path).collect();
+        assert_eq!(full, ["/o3/dn", "/keys/datanode", "/log", "/o3/audit"]);
     }
 }

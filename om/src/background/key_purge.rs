@@ -55,7 +55,7 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
     let mut plan = Plan::default();
     let mut spans: Vec<BlockSpan> = Vec::new();
     let rows = view.scan(deleted::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
-    // ORDER: read the holds after the scan has begun. A hold that they lack then covers none of the scanned rows.
+    // `view` is a snapshot, so it has every hold that covers one of the rows.
     let holds = hold::all(view)?;
     // The blocks of a pin with a window are not in the queue.
     let windows = pinned::windows(view)?;

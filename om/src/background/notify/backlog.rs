@@ -79,7 +79,7 @@ pub(super) struct Batch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     Delivered,
-    /// The target is unavailable, for all that is known.
+    /// The request failed for a reason that does not depend on the event.
     Failed(Error),
     /// The target has refused the request with this event, and may accept others.
     Rejected(Error),

@@ -30,7 +30,7 @@ pub(crate) struct Contents {
 }
 
 /// The parts to read.
-enum Wanted {
+enum PartSelector {
     /// The parts that overlap a range of the object.
     Bytes(Range<u64>),
     /// The first `count` parts whose numbers are at least `first`.
@@ -62,8 +62,8 @@ pub(super) fn read(
         _ => contents.range.clone(),
     };
     let wanted = match by_number && row.is_multipart() {
-        true => Wanted::Numbers { first: request.first_part, count: request.part_count as usize },
-        false => Wanted::Bytes(listed.clone()),
+        true => PartSelector::Numbers { first: request.first_part, count: request.part_count as usize },
+        false => PartSelector::Bytes(listed.clone()),
     };
     let parts_length = row.parts_length()?;
     let parts = match row.upload_id()? {
@@ -78,7 +78,7 @@ pub(super) fn read(
         }
         _ => Vec::new(),
     };
-    if matches!(wanted, Wanted::Numbers { .. }) {
+    if matches!(wanted, PartSelector::Numbers { .. }) {
         let ends = parts.first().zip(parts.last());
         contents.range =
             ends.map_or(0..0, |((first, _), (last, part))| first.offset..last.offset + part.object_length());
@@ -120,13 +120,13 @@ fn read_parts(
     view: &dyn Read,
     (bucket, upload): (BucketId, UploadId),
     parts_length: u64,
-    wanted: &Wanted,
+    wanted: &PartSelector,
     parts_max: usize,
 ) -> Result<Option<Vec<PlacedPart>>> {
     let mut start = match wanted {
-        Wanted::Bytes(Range { start: 0, .. }) => PartStart::default(),
-        Wanted::Bytes(range) => index::seek(view, bucket, upload, RunKey::Offset(range.start))?,
-        Wanted::Numbers { first, .. } => index::seek(view, bucket, upload, RunKey::Number(*first))?,
+        PartSelector::Bytes(Range { start: 0, .. }) => PartStart::default(),
+        PartSelector::Bytes(range) => index::seek(view, bucket, upload, RunKey::Offset(range.start))?,
+        PartSelector::Numbers { first, .. } => index::seek(view, bucket, upload, RunKey::Number(*first))?,
     };
     let (from, mut parts) = (part::key(bucket, upload, start.number), Vec::new());
     for (read, entry) in
@@ -144,10 +144,10 @@ fn read_parts(
         }
         let (is_wanted, is_last) = match wanted {
             // An empty part has no bytes, and is wanted if the range includes its offset.
-            Wanted::Bytes(range) => {
+            PartSelector::Bytes(range) => {
                 (start.offset > range.start || placed.offset >= range.start, start.offset >= range.end)
             }
-            Wanted::Numbers { first, count } => (u32::from(placed.number) >= *first, parts.len() + 1 == *count),
+            PartSelector::Numbers { first, count } => (u32::from(placed.number) >= *first, parts.len() + 1 == *count),
         };
         if is_wanted {
             parts.push((placed, part));
