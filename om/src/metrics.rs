@@ -2,7 +2,7 @@
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::prepare::action::Action;
+use crate::prepare::operations::Action;
 
 /// The metrics of one operation.
 pub(crate) struct OpMetrics {

@@ -20,7 +20,7 @@ use super::queries::read::{self, KeyDetails};
 use super::snapshots::diff;
 use super::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name, put};
 use super::{CoreError, DirectoryCache, NamespaceView, execute, invariants};
-use crate::prepare::access::required_access;
+use crate::prepare::operations::required_access;
 use crate::tables::grant::GrantRange;
 use crate::tables::key::{EncryptionRow, MetaRow};
 use crate::tables::upload::UploadId;

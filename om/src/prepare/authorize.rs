@@ -5,8 +5,8 @@
 
 use ozone_common::{Error, ErrorCode};
 
-use super::action::{Action, Resource};
 use super::identity::{CredentialKind, Identity, PeerKind};
+use super::operations::{Action, Resource};
 
 /// The callers that may perform an action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,6 +15,8 @@ pub enum Rule {
     Process,
     /// Like `Process`, and also an SCM, which asks for the OM's status before it initializes itself.
     Status,
+    /// An admin's own client, or the console, which asks without a user.
+    Operator,
     /// Any user, or an anonymous call that an S3 gateway has authorized. Policies, ACLs and modes then decide.
     Data,
     /// Any user, except through an S3 gateway.
@@ -30,6 +32,8 @@ pub enum Rule {
     TenantSecret,
     /// Like `TenantSecret`, but only for the secret's user and for admins.
     Secret,
+    /// Like `Secret`, but only for admins.
+    AdminSecret,
     /// An admin's own client or the console, except with a delegation token.
     Admin,
     /// Like `Admin`, but not through the console, because the action can lose data or the group's quorum.
@@ -46,49 +50,6 @@ pub enum Rule {
     Console,
 }
 
-/// Returns the rule of an action. The match is exhaustive, so a new action does not compile until it has a rule.
-pub const fn rule(action: Action) -> Rule {
-    use Action as A;
-    match action {
-        // Grants and leases belong to a process, and the block tokens in a `RenewRead` are its authorization.
-        A::AcquireGrant | A::RenewGrant | A::ReleaseGrant | A::ReportFailedWrite | A::RenewRead => Rule::Process,
-        A::RenewLease | A::DescribeGroup => Rule::Process,
-        A::Status | A::GetShardMap | A::GetSpace => Rule::Status,
-        A::CreateBucket | A::InfoBucket | A::ListBuckets | A::UpdateBucket | A::DeleteBucket => Rule::Data,
-        A::PutSetting | A::GetSetting => Rule::Data,
-        A::CommitKey | A::LookupKey | A::StatKeys | A::ListKeys | A::ListVersions | A::RenameKey => Rule::Data,
-        A::SetTags | A::SetLock | A::SetS3Acl | A::DeleteKey | A::DeleteKeys => Rule::Data,
-        A::InitiateUpload | A::CommitPart | A::CompleteUpload | A::AbortUpload => Rule::Data,
-        A::ListParts | A::ListUploads => Rule::Data,
-        A::InfoVolume | A::ListVolumes | A::SetBucketReplication | A::RewriteKey => Rule::User,
-        A::CreateDirectory | A::UpdateDirectory | A::DeletePath | A::SetAttributes => Rule::User,
-        A::GetStatus | A::LookupInode | A::ListStatus | A::GetContentSummary | A::GetUsage => Rule::User,
-        A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::ListOpenFiles => Rule::User,
-        A::CreateSnapshot | A::DeleteSnapshot | A::RenameSnapshot | A::InfoSnapshot => Rule::User,
-        A::ListSnapshots | A::DiffSnapshots | A::ListSnapshottable => Rule::User,
-        A::IssueSegmentKeys => Rule::User,
-        A::GetAcl | A::ChangeAcl | A::CheckAccess | A::GetCaller | A::GetCapacity => Rule::User,
-        A::CreateVolume | A::UpdateVolume | A::DeleteVolume | A::ListIdentities | A::CancelToken => Rule::Unrestricted,
-        // The handlers admit only admins and the user concerned.
-        A::GetUser | A::ExplainAccess => Rule::Unrestricted,
-        A::RenewToken => Rule::RenewToken,
-        A::IssueToken => Rule::IssueToken,
-        A::ChangeTenantUser => Rule::TenantSecret,
-        A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
-        A::PutAccessKey | A::CheckAccessKey => Rule::Secret,
-        A::PutPolicy | A::ListPolicies | A::ListUsers | A::ChangeIdentity => Rule::Admin,
-        A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore | A::RepairFsck => Rule::Recovery,
-        A::CreateCheckpoint | A::ReadCheckpoint => Rule::Backup,
-        A::PinBlocks | A::NarrowPin | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
-        A::StartFsck | A::GetFsck | A::CancelFsck | A::ListAffectedKeys => Rule::Admin,
-        A::LookupSecret => Rule::S3Gateway,
-        A::VerifyLogin => Rule::Console,
-        A::LookupToken => Rule::FsGateway,
-        A::LookupBucket | A::DescribeUser => Rule::Gateway,
-        A::SetWriteStream | A::GetWriteStream => Rule::FsGateway,
-    }
-}
-
 impl Rule {
     /// Returns the kinds of process that may call, other than holders of the cluster secret, and their description.
     const fn peers(self) -> (&'static [PeerKind], &'static str) {
@@ -97,12 +58,16 @@ impl Rule {
             Self::Process | Self::Data => {
                 (&[Client, S3Gateway, FsGateway, Console], "clients and authenticated gateways")
             }
-            Self::Status => (&[Client, S3Gateway, FsGateway, Console, Scm], "clients, authenticated gateways and SCMs"),
+            Self::Status | Self::Operator => {
+                (&[Client, S3Gateway, FsGateway, Console, Scm], "clients, authenticated gateways and SCMs")
+            }
             Self::User | Self::Unrestricted => {
                 (&[Client, FsGateway, Console], "clients, filesystem gateways and consoles")
             }
             Self::RenewToken | Self::IssueToken => (&[Client, FsGateway], "clients and filesystem gateways"),
-            Self::TenantSecret | Self::Secret | Self::Admin => (&[Client, Console], "clients and consoles"),
+            Self::TenantSecret | Self::Secret | Self::AdminSecret | Self::Admin => {
+                (&[Client, Console], "clients and consoles")
+            }
             Self::Recovery => (&[Client], "clients"),
             Self::Console => (&[Console], "consoles"),
             Self::Backup => (&[Client, Scm], "clients and SCMs"),
@@ -116,7 +81,13 @@ impl Rule {
     pub const fn is_for_user(self) -> bool {
         !matches!(
             self,
-            Self::Process | Self::Status | Self::S3Gateway | Self::FsGateway | Self::Gateway | Self::Console
+            Self::Process
+                | Self::Status
+                | Self::Operator
+                | Self::S3Gateway
+                | Self::FsGateway
+                | Self::Gateway
+                | Self::Console
         )
     }
 }
@@ -130,10 +101,7 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
         let text = format!("user `{}` may not {} {resource}: {reason}", identity.user, action.name());
         Err(Error::new(ErrorCode::PermissionDenied, text))
     };
-    let rule = match (action, resource) {
-        (Action::ChangeAcl, Resource::Volume(_)) => Rule::Unrestricted,
-        _ => rule(action),
-    };
+    let rule = action.rule();
     let (peers, description) = rule.peers();
     if identity.peer != PeerKind::SecretHolder && !peers.contains(&identity.peer) {
         return denied(&format!("only {description} are allowed"));
@@ -153,21 +121,19 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
     let is_operator = matches!(identity.peer, PeerKind::Console | PeerKind::SecretHolder)
         || identity.peer == PeerKind::Client && identity.admin;
     match rule {
-        // The response names the backups and sums the data of all tenants. The console asks without a user.
-        _ if action == Action::GetSpace && !is_operator => denied("only admins and consoles are allowed"),
-        Rule::Process | Rule::Status | Rule::Data | Rule::User => Ok(()),
+        Rule::Operator if !is_operator => denied("only admins and consoles are allowed"),
+        Rule::Process | Rule::Status | Rule::Operator | Rule::Data | Rule::User => Ok(()),
         Rule::S3Gateway | Rule::FsGateway | Rule::Gateway | Rule::Console => Ok(()),
         // S3's rules cover none of the remaining operations.
         _ if identity.gateway_authorized => denied("S3 requests are not allowed"),
         _ if is_restricted => denied("a session with a session policy is not allowed"),
         Rule::Backup if identity.admin && identity.credential == CredentialKind::Permanent => Ok(()),
-        Rule::Backup => denied("only admins with an access key or a certificate are allowed"),
-        // A user must not choose the name of a key, which could be the name of a future user.
-        _ if matches!(action, Action::PutAccessKey | Action::CheckAccessKey) && !identity.admin => {
-            denied("only admins are allowed")
-        }
+        Rule::Backup => denied("only admins with an access key that does not expire, or a certificate, are allowed"),
+        Rule::AdminSecret if !identity.admin => denied("only admins are allowed"),
         // Filesystem gateways issue logins, so a login must not lead to an admin's privileges.
-        Rule::Admin | Rule::Recovery | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
+        Rule::Admin | Rule::Recovery | Rule::Secret | Rule::TenantSecret | Rule::AdminSecret
+            if is_login && identity.is_admin_user =>
+        {
             denied("an admin must use an access key or a certificate, not a Kerberos login")
         }
         Rule::Secret | Rule::TenantSecret if is_login => match is_own_secret || is_own_tenant_user {
@@ -178,12 +144,14 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
         Rule::RenewToken | Rule::Admin | Rule::Recovery if identity.credential == CredentialKind::DelegationToken => {
             denied("a delegation token is not allowed")
         }
-        Rule::IssueToken | Rule::TenantSecret | Rule::Secret if identity.credential != CredentialKind::Permanent => {
-            denied("a session or a delegation token cannot obtain or change other credentials")
+        Rule::IssueToken | Rule::TenantSecret | Rule::Secret | Rule::AdminSecret
+            if identity.credential != CredentialKind::Permanent =>
+        {
+            denied("a session, a token or a key that expires cannot obtain or change other credentials")
         }
         Rule::Admin | Rule::Recovery if !identity.admin => denied("only admins are allowed"),
         Rule::Secret if !identity.admin && !is_own_secret => denied("only the secret's user and admins are allowed"),
         Rule::Unrestricted | Rule::RenewToken | Rule::IssueToken | Rule::TenantSecret | Rule::Secret => Ok(()),
-        Rule::Admin | Rule::Recovery => Ok(()),
+        Rule::AdminSecret | Rule::Admin | Rule::Recovery => Ok(()),
     }
 }

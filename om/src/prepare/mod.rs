@@ -2,11 +2,10 @@
 //! arguments.
 
 pub mod access;
-pub mod action;
 pub mod authorize;
-pub mod bounds;
 pub mod convert;
 pub mod identity;
+pub mod operations;
 pub mod os_groups;
 pub mod policy;
 pub mod principal;

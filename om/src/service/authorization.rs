@@ -11,11 +11,11 @@ use ozone_rpc::session::IncomingCall;
 
 use super::{Context, Om, reply};
 use crate::core::command::Policies;
+use crate::core::identity::user_state;
 use crate::log::Log;
-use crate::prepare::access;
-use crate::prepare::action::{Action, Resource};
-use crate::prepare::authorize::{Rule, rule};
-use crate::prepare::identity::Identity;
+use crate::prepare::authorize::Rule;
+use crate::prepare::identity::{CredentialKind, Identity, PeerKind};
+use crate::prepare::operations::{self, Action, Kind, Resource};
 use crate::prepare::os_groups::{self, OsGroups};
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 use crate::prepare::principal::{Principal, PrincipalCache};
@@ -25,6 +25,8 @@ pub(super) struct AuditGuard<'a, L: Log> {
     pub om: &'a Om<L>,
     pub identity: &'a Identity,
     pub action: Action,
+    /// For `Authorize`: the action that it checks. A refusal is audited as that action's, which will not be sent.
+    pub wrapped: Option<Action>,
     pub resource: &'a Resource,
     pub is_finished: bool,
 }
@@ -33,7 +35,8 @@ impl<L: Log> AuditGuard<'_, L> {
     /// Audits the call with its outcome.
     pub fn finish(mut self, outcome: Outcome<'_>) {
         self.is_finished = true;
-        self.om.audit(self.identity, self.action, self.resource, outcome);
+        let refused = self.wrapped.filter(|_| matches!(outcome, Outcome::Failure(_)));
+        self.om.audit(self.identity, refused.unwrap_or(self.action), self.resource, outcome);
     }
 }
 
@@ -79,16 +82,32 @@ impl<L: Log> Om<L> {
         action: Action,
         op: &om_request::Op,
     ) -> Result<Context<'a>, Error> {
-        let (required_access, policies) = (access::required_access(op)?, Policies::default());
+        let (required_access, policies) = (operations::required_access(op)?, Policies::default());
         let context = Context { call, identity, required_access, groups: Vec::new(), superuser: false, policies };
         // Only a gateway may set a write stream, but it does so with the writer's permissions.
         let needs_permissions =
-            matches!(rule(action), Rule::Data | Rule::User | Rule::Unrestricted) || action == Action::SetWriteStream;
+            matches!(action.rule(), Rule::Data | Rule::User | Rule::Unrestricted) || action == Action::SetWriteStream;
+        if !identity.real_user.is_empty() {
+            self.require_active(&identity.real_user)?;
+        }
         // Administration must work without a leader and without the user database.
         if identity.user.is_empty() || !needs_permissions {
+            // The SCM's backups do not depend on the admin in whose name they run.
+            let is_scheduled = action.rule() == Rule::Backup && identity.peer != PeerKind::Client;
+            if action.rule().is_for_user() && !identity.user.is_empty() && !is_scheduled {
+                self.require_active(&identity.user)?;
+            }
             return Ok(context);
         }
         let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
+        if principal.suspended_until_ms != 0 && self.now_ms() < principal.suspended_until_ms {
+            return Err(user_state::suspended(&identity.user));
+        }
+        // A connection outlives its credential by up to a second, and the revocation has removed the user's `Deny`.
+        if principal.is_unassigned {
+            let text = format!("user `{}` is not assigned to the tenant", identity.user);
+            return Err(Error::new(ErrorCode::PermissionDenied, text));
+        }
         // A session policy cancels a superuser's privileges, as it does an admin's.
         let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
         let context = Context { groups: principal.groups.clone(), superuser, ..context };
@@ -121,6 +140,7 @@ impl<L: Log> Om<L> {
             principal,
             is_admin: identity.is_admin_user,
             session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
+            is_session: identity.credential == CredentialKind::Session,
             address: identity.origin.address,
             is_encrypted: identity.is_encrypted,
             now_ms: self.env.clock.now_ms(),
@@ -140,8 +160,7 @@ impl<L: Log> Om<L> {
     /// `om.groups`, and those of the operating system.
     pub(super) async fn external_groups(&self, user: &str, asserted: &[String]) -> Result<Vec<String>, Error> {
         let mut groups = [asserted.to_vec(), self.config.groups_of(user)].concat();
-        // The users of tenants and of identity providers have no account in the operating system.
-        if self.config.os_groups && !user.contains(['$', ':']) {
+        if self.config.os_groups && os_groups::may_have_account(user) {
             groups.extend(self.authorizer.os_groups.get(user).await?);
         }
         Ok(groups)
@@ -149,8 +168,7 @@ impl<L: Log> Om<L> {
 
     /// Returns a guard that must live until `action` has been applied, if the action can change a user's permissions.
     pub(super) fn invalidate_principals_after(&self, action: Action) -> Option<Invalidation<'_>> {
-        matches!(action, Action::PutPolicy | Action::ChangeIdentity | Action::ChangeTenantUser)
-            .then(|| Invalidation(&self.authorizer.principals))
+        (action.kind() == Kind::IdentityChange).then(|| Invalidation(&self.authorizer.principals))
     }
 
     pub(super) async fn describe_user(&self, request: om::DescribeUser) -> Result<Bytes, Error> {
@@ -163,7 +181,7 @@ impl<L: Log> Om<L> {
 
     /// Writes the audit record of a change or a denial, and of a user's read if `om.audit_reads` is set.
     fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
-        if !(action.changes() || outcome.is_denial() || self.config.audit_reads && rule(action).is_for_user()) {
+        if !(action.changes() || outcome.is_denial() || self.config.audit_reads && action.rule().is_for_user()) {
             return;
         }
         let Identity { user, real_user, origin, protocol, .. } = identity;

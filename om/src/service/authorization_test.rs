@@ -16,9 +16,9 @@ use prost::encoding::{WireType, encode_key};
 
 use super::service_test::{client, setup};
 use crate::log::Log;
-use crate::prepare::action::{Action, classify};
 use crate::prepare::authorize::authorize;
 use crate::prepare::identity::{CredentialKind, Identity};
+use crate::prepare::operations::{Action, classify};
 
 pub(super) fn verified(name: &str, method: UserMethod, groups: &[&str], policy: &str) -> Peer {
     let user = VerifiedUser {
@@ -87,6 +87,8 @@ pub(super) fn all_operations() -> Vec<Op> {
             Op::GetSecret(request) => request.user = "alice".into(),
             Op::PutAccessKey(request) => request.user = "alice".into(),
             Op::SetSecret(request) => request.user = "alice".into(),
+            Op::CreateExpiringKey(request) => request.user = "alice".into(),
+            Op::SetKeyExpiry(request) => request.user = "alice".into(),
             Op::RevokeSecret(request) => request.user = "alice".into(),
             Op::CancelUserTokens(request) => request.user = "alice".into(),
             Op::ChangeAcl(request) => request.object.get_or_insert_default().bucket = "bucket".into(),
@@ -95,6 +97,7 @@ pub(super) fn all_operations() -> Vec<Op> {
     }
     let command = Some(checkpoint_command::Command::Create(Default::default()));
     operations.push(Op::Checkpoint(ozone_proto::consensus::v1::CheckpointCommand { command }));
+    operations.push(Op::ChangeAcl(Default::default()));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
     operations.push(Op::Group(GroupCommand { command: Some(group_command::Command::Describe(Default::default())) }));
     operations
@@ -137,27 +140,29 @@ const ALLOWED: &[(&str, &str)] = &[
         "uorcisptSAFKJWw",
         "CreateBucket InfoBucket ListBuckets UpdateBucket DeleteBucket PutSetting GetSetting CommitKey LookupKey \
          StatKeys ListKeys ListVersions RenameKey SetTags SetLock SetS3Acl DeleteKey DeleteKeys InitiateUpload \
-         CommitPart CompleteUpload AbortUpload ListParts ListUploads",
+         CommitPart CompleteUpload AbortUpload ListParts ListUploads Authorize",
     ),
     (
         "uorcisptFKWw",
         "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
-         DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
+         DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
+         ListEntries",
     ),
-    ("nuorcisptSAFNKJCWwX", "Status GetShardMap"),
+    ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
     ("rcstKJWwX", "GetSpace"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
+    ("uorcistFKWw", "ChangeVolumeAcl"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
     ("uorciKWw", "ChangeTenantUser"),
-    ("rcKW", "PutAccessKey CheckAccessKey"),
-    ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
+    ("rcKW", "PutAccessKey CheckAccessKey ChangeUser"),
+    ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens CreateExpiringKey SetKeyExpiry"),
     ("rcsKW", "PutPolicy ListPolicies ListUsers ChangeIdentity"),
     ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks NarrowPin UnpinBlocks ListDeleteHolds"),
-    ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys"),
+    ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys GetStrictAccess EnableStrictAccess"),
     ("SAKJ", "LookupSecret"),
     ("WwXKJ", "VerifyLogin"),
     ("FNKJ", "LookupToken SetWriteStream GetWriteStream"),

@@ -17,6 +17,9 @@ mod backup;
 mod backup_test;
 mod bucket;
 mod delegation;
+mod dry_run;
+#[cfg(test)]
+mod dry_run_test;
 mod encryption;
 #[cfg(test)]
 mod encryption_test;
@@ -60,12 +63,18 @@ mod status;
 #[cfg(test)]
 pub(crate) mod test_support;
 #[cfg(test)]
+mod tenant_test;
+#[cfg(test)]
 mod time_test;
 mod tree;
 mod usage;
 #[cfg(test)]
 mod usage_test;
 mod user;
+#[cfg(test)]
+mod user_state_test;
+#[cfg(test)]
+mod volume_acl_test;
 
 use std::sync::Arc;
 
@@ -89,6 +98,7 @@ pub use self::access_key::check_access_key;
 use self::authorization::AuditGuard;
 pub use self::identity::{check_identity_name, check_policy};
 pub use self::secret::check_name;
+use crate::background::key_use::KeyUses;
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};
 use crate::blocks::location_cache::LocationCache;
 use crate::blocks::read_leases::ReadLeases;
@@ -99,10 +109,9 @@ use crate::core::command::{Caller, Command, CommandRequest, Policies, RequiredAc
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
-use crate::prepare::action::{self, Action, Resource};
 use crate::prepare::authorize::authorize;
 use crate::prepare::identity::Identity;
-use crate::prepare::{access, bounds};
+use crate::prepare::operations::{self, Action, Kind, Resource};
 use crate::rollback::{Fence, MarkedScm};
 use crate::secret_cipher::SecretCipher;
 
@@ -121,6 +130,7 @@ pub(crate) struct Om<L> {
     /// The versioned keys of this OM.
     pub keys: KeyRing,
     pub secrets: SecretCipher,
+    pub key_uses: KeyUses,
     failure_reports: grant::FailureReports,
     /// The source of the master keys of SSE-KMS.
     kms: Option<Arc<dyn ozone_kms::Kms>>,
@@ -175,6 +185,7 @@ impl Context<'_> {
             superuser: self.superuser,
             policies: self.policies.clone(),
             direct: self.direct_user().is_some(),
+            uses_access_key: self.uses_access_key(),
             always_checks_acls: self.identity.always_checks_acls(),
             origin: self.identity.origin.clone(),
         }
@@ -225,6 +236,7 @@ impl<L: Log> Om<L> {
         Self {
             authorizer: authorization::Caches::new(&env),
             secrets: SecretCipher::new(keys.clone(), env.rng.clone()),
+            key_uses: KeyUses::default(),
             failure_reports: grant::FailureReports::default(),
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             log,
@@ -279,12 +291,14 @@ impl<L: Log> Om<L> {
         let op = request.op.ok_or_else(|| {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
-        let (action, resource) = action::classify(&op);
+        let (action, resource) = operations::classify(&op);
         let mut span = Span::child("om", &call.request_id);
         span.set_operation(action.name());
         let identity =
             self.config.with_admins(|admins| Identity::from_call(&call, request.judged, request.origin, admins));
-        let audit = AuditGuard { om: self, identity: &identity, action, resource: &resource, is_finished: false };
+        let wrapped = operations::wrapped_action(&op);
+        let audit =
+            AuditGuard { om: self, identity: &identity, action, wrapped, resource: &resource, is_finished: false };
         let result = match self
             .check_shard_map(request.shard_map_version)
             .and_then(|()| self.check_rate(&identity, action, &resource))
@@ -298,8 +312,7 @@ impl<L: Log> Om<L> {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
             let seconds = self.env.clock.boot().saturating_sub(started).as_secs_f64();
             op.seconds.record(seconds);
-            // Probes would make an idle cluster look busy.
-            if !matches!(action, Action::Status | Action::DescribeGroup | Action::GetShardMap | Action::GetSpace) {
+            if action.kind() != Kind::Probe {
                 traffic::OM.request(seconds, result.as_ref().is_err_and(|error| error.code.is_server_fault()));
             }
         }
@@ -323,9 +336,9 @@ impl<L: Log> Om<L> {
         op: om_request::Op,
     ) -> Result<Bytes, Error> {
         authorize(identity, action, resource)?;
-        bounds::check(&op)?;
+        operations::check_bounds(&op)?;
         let context = self.context(call, identity, action, &op).await?;
-        if !action.changes() && !access::is_checked_with_read(&op) {
+        if !action.changes() && action.kind() != Kind::SelfCheckedRead {
             self.check_read_acls(&context).await?;
         }
         let _invalidation = self.invalidate_principals_after(action);
@@ -380,6 +393,7 @@ impl<L: Log> Om<L> {
             Op::DiffSnapshots(request) => self.diff_snapshots(context, request).await,
             Op::GetAcl(request) => self.get_acl(request).await,
             Op::ChangeAcl(request) => self.change_acl(context, request).await,
+            Op::Authorize(request) => Box::pin(self.authorize_only(context, request)).await,
             Op::CheckAccess(request) => self.check_access(context, &request),
             Op::InitiateUpload(request) => self.initiate_upload(context, request).await,
             Op::CommitPart(request) => self.commit_part(context, request).await,
@@ -389,12 +403,12 @@ impl<L: Log> Om<L> {
             Op::AbortUpload(request) => self.abort_upload(context, request).await,
             Op::CreateVolume(request) => self.create_volume(context, request).await,
             Op::InfoVolume(request) => self.info_volume(request).await,
-            Op::ListVolumes(request) => self.list_volumes(request).await,
+            Op::ListVolumes(request) => self.list_volumes(context, request).await,
             Op::UpdateVolume(request) => self.update_volume(context, request).await,
             Op::DeleteVolume(request) => self.delete_volume(context, request).await,
             Op::CreateBucket(request) => self.create_bucket(context, request).await,
             Op::InfoBucket(request) => self.info_bucket(request).await,
-            Op::ListBuckets(request) => self.list_buckets(request).await,
+            Op::ListBuckets(request) => self.list_buckets(context, request).await,
             Op::UpdateBucket(request) => self.update_bucket(context, request).await,
             Op::SetBucketReplication(request) => self.set_bucket_replication(context, request).await,
             Op::DeleteBucket(request) => self.delete_bucket(context, request).await,
@@ -404,6 +418,8 @@ impl<L: Log> Om<L> {
             Op::GetSecret(request) => self.get_secret(context, request).await,
             Op::PutAccessKey(request) => self.put_access_key(context, request).await,
             Op::SetSecret(request) => self.set_secret(context, request).await,
+            Op::CreateExpiringKey(request) => self.create_expiring_key(context, request).await,
+            Op::SetKeyExpiry(request) => self.set_key_expiry(context, request).await,
             Op::RevokeSecret(request) => self.revoke_secret(context, request).await,
             Op::LookupSecret(request) => self.lookup_secret(request).await,
             Op::VerifyLogin(request) => self.verify_login(request).await,
@@ -417,6 +433,7 @@ impl<L: Log> Om<L> {
             Op::ChangeIdentity(request) => self.change_identity(context, request).await,
             Op::ListIdentities(request) => self.list_identities(context, request).await,
             Op::ChangeTenantUser(request) => self.change_tenant_user(context, request).await,
+            Op::ChangeUser(request) => self.change_user(context, request).await,
             Op::ListUsers(request) => self.list_users(request).await,
             Op::GetUser(request) => self.get_user(context, request).await,
             Op::ExplainAccess(request) => self.explain_access(context, request).await,
@@ -443,6 +460,8 @@ impl<L: Log> Om<L> {
             Op::ListAffectedKeys(request) => {
                 self.list_affected_keys(request).await.map(om_response::Op::AffectedKeys).map(reply)
             }
+            Op::GetStrictAccess(_) => self.strict_access().await,
+            Op::EnableStrictAccess(_) => self.propose_change(context, Command::EnableStrictAccess).await,
             Op::GetShardMap(_) => self.shard_map().await,
             Op::AddShard(_) => self.propose_change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),

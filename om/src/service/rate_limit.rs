@@ -6,8 +6,8 @@ use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
 
 use super::Om;
-use crate::prepare::action::{Action, Resource};
 use crate::prepare::identity::Identity;
+use crate::prepare::operations::{Action, Kind, Resource};
 
 impl<L> Om<L> {
     /// Counts a call against the limits of its user and bucket.
@@ -15,8 +15,7 @@ impl<L> Om<L> {
     /// # Errors
     /// `Overloaded` if the user or the bucket is over its limit. The client library retries until its deadline.
     pub(super) fn check_rate(&self, identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
-        // A refused renewal would fail transfers that were already admitted.
-        let is_renewal = matches!(action, Action::RenewGrant | Action::RenewLease | Action::RenewRead);
+        let is_renewal = action.kind() == Kind::Renewal;
         let is_console_user = identity.protocol == Protocol::Console && !identity.user.is_empty();
         if is_renewal || (identity.authenticated && identity.role != PeerRole::Client && !is_console_user) {
             return Ok(());

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_request;
 
 use super::{Context, Om};
 use crate::core::command::{Caller, Policies, RequiredAccess};
+use crate::core::identity::acl::is_owner;
 use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
-use crate::prepare::access;
+use crate::prepare::operations;
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 
 /// Everything that is needed to check a call on another thread.
@@ -42,6 +43,19 @@ pub(super) struct CallerRights {
 }
 
 impl CallerRights {
+    /// Returns whether a listing shows a volume or bucket of `owner`, which the request `info` describes. Admins and the
+    /// owner always see it, because they must be able to find it even if its own policy or mode refuses them.
+    pub fn may_see(&self, view: &NamespaceView<'_>, owner: &str, info: &om_request::Op) -> Result<bool, CoreError> {
+        if self.caller.admin || is_owner(&self.caller, owner) {
+            return Ok(true);
+        }
+        match self.check_for(info)?.run(view).map(drop) {
+            Ok(()) => Ok(true),
+            Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the check that `op` would get as a call of its own.
     pub fn check_for(&self, op: &om_request::Op) -> Result<ReadCheck, Error> {
         let requires_allow = self.settings.acl_enabled || self.caller.always_checks_acls;
@@ -50,7 +64,7 @@ impl CallerRights {
             None => Policies::default(),
         };
         let caller = Caller { policies, ..self.caller.clone() };
-        Ok(ReadCheck { settings: self.settings, caller, required: access::required_access(op)? })
+        Ok(ReadCheck { settings: self.settings, caller, required: operations::required_access(op)? })
     }
 }
 

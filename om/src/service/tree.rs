@@ -10,8 +10,8 @@ use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
 use crate::core::permissions::Permissions;
 use crate::log::Log;
-use crate::prepare::action::Action;
 use crate::prepare::convert;
+use crate::prepare::operations::Action;
 
 impl<L: Log> Om<L> {
     pub(super) async fn create_directory(

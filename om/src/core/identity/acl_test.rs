@@ -11,7 +11,7 @@ use super::acl::get;
 use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, address, bucket, check_access, name, put};
 use crate::core::transaction::find_bucket;
-use crate::prepare::access::required_access;
+use crate::prepare::operations::required_access;
 use crate::tables::key;
 
 /// The targets in the table, outermost first: the volume, the bucket, the prefix `a/` and the key `a/b`.

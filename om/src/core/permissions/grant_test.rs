@@ -10,7 +10,7 @@ use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::queries::list;
 use crate::core::test_support::{address, bucket, name, put};
-use crate::prepare::access::required_access;
+use crate::prepare::operations::required_access;
 
 /// Returns a bucket with the object `objects/o`, and with alice's files `public/f` and `private/f`.
 fn setup() -> TestBucket {

@@ -15,6 +15,8 @@
 //!
 //! A bucket is *shared* once its root has a mode. Until then, a cluster with native ACLs enabled ignores what default
 //! modes give to the group and to others, and admits only users that have a grant or a native ACL on the bucket.
+//!
+//! Outside the tenant, a tenant's user gets the permissions of "others" only with a grant or a native ACL on the bucket.
 
 mod mode;
 mod posix;
@@ -30,11 +32,13 @@ mod test_support;
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
+use ozone_common::name::VolumeName;
 
 pub(crate) use self::mode::{EXECUTE, READ, WRITE};
 pub use self::posix::Operation;
 pub(crate) use self::posix::{Permissions, hide_attributes};
-use super::command::{AclTarget, Caller};
+use super::buckets::controls;
+use super::command::{AclTarget, Address, Caller};
 use super::identity::acl;
 use super::transaction::Tx;
 use super::{CoreError, NamespaceView, Settings};
@@ -49,12 +53,24 @@ pub struct RequiredAccess {
     /// The path and the operations that POSIX permissions must allow on it. If `None`, modes give no access, so a
     /// bucket with POSIX permissions requires a grant.
     pub posix: Option<(Bytes, Vec<Operation>)>,
+    /// Whether only the ACLs of the volumes and links on the way to the target apply, and not those of its bucket.
+    pub(crate) is_reach_only: bool,
 }
 
 impl RequiredAccess {
     /// Requires `right` on `target`.
     pub fn new(target: AclTarget, right: Right) -> Self {
-        Self { target, right, posix: None }
+        Self { target, right, posix: None, is_reach_only: false }
+    }
+
+    /// Requires only that the volumes and links on the way to a bucket admit the caller.
+    pub fn to_reach(address: Address) -> Self {
+        Self { is_reach_only: true, ..Self::new(AclTarget::Bucket(address), Right::Read) }
+    }
+
+    /// Requires only that a volume lets the caller pass to the buckets in it.
+    pub fn to_pass(volume: VolumeName) -> Self {
+        Self { is_reach_only: true, ..Self::new(AclTarget::Volume(volume), Right::Read) }
     }
 
     /// Adds the operations that POSIX permissions must allow on `path`. An empty path is the bucket's root.
@@ -101,6 +117,9 @@ pub(crate) fn check<'a>(
     let Some(reached) = acl::reach_bucket(view, caller, required, has_acls && !is_public)? else {
         return Ok(None);
     };
+    if required.is_reach_only {
+        return Ok(None);
+    }
     let native = if has_acls { Some(reached.check(view, caller, required)) } else { None };
     if !reached.bucket.posix_permissions {
         return native.unwrap_or(Ok(())).map(|()| None);
@@ -122,7 +141,16 @@ pub(crate) fn check<'a>(
     {
         return Err(denial);
     }
-    let permissions = Permissions { caller, bucket: reached.bucket, has_grant, is_private };
+    let is_outsider = !has_grant && reached.excludes_outsider(view, caller, required)?;
+    // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
+    let is_owner_enforced =
+        !acl::is_owner(caller, &reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
+    let permissions =
+        Permissions { caller, bucket: reached.bucket, has_grant, is_private, is_outsider, is_owner_enforced };
+    if is_outsider {
+        // The status of the root needs no permission otherwise.
+        permissions.require(&permissions.bucket.root(), EXECUTE, || "/".to_owned())?;
+    }
     if let Some((path, operations)) = &required.posix {
         permissions.check(view, path, operations, extent)?;
     }

@@ -10,7 +10,7 @@ use crate::core::command::{Address, Caller, Command, CommandRequest, Layout, Set
 use crate::core::queries::list;
 use crate::core::test_support::{CoreFixture, Outcome, address, bucket, directory, name, put};
 use crate::core::{CoreError, NamespaceView};
-use crate::prepare::access::required_access;
+use crate::prepare::operations::required_access;
 
 /// The owner of the bucket.
 pub const OWNER: &str = "olga";

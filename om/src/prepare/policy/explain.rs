@@ -24,7 +24,7 @@ use crate::core::command::{Caller, RequiredAccess};
 use crate::core::identity::{acl, policy};
 use crate::core::permissions::{self, Extent};
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
-use crate::prepare::{access, convert};
+use crate::prepare::{convert, operations};
 use crate::tables::bucket::BucketRow;
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::setting;
@@ -84,7 +84,7 @@ impl Probe<'_> {
     /// Fails if a name is invalid, the bucket does not exist, or the action cannot be explained.
     pub fn explain(&self) -> Result<om::AccessExplanation, CoreError> {
         let (op, target) = self.operation()?;
-        let required = access::required_access(&op)?;
+        let required = operations::required_access(&op)?;
         let bucket = match self.scope()? {
             Scope::Bucket(address) => Some(find_bucket(self.view, &address)?),
             Scope::Volume(..) => None,
@@ -123,7 +123,7 @@ impl Probe<'_> {
         let bucket = find_bucket(self.view, &address)?;
         let op = self.get_setting(SettingKind::Policy);
         let evaluation = self.evaluate(Action::GetBucketPolicy, Target::Bucket)?;
-        Ok(self.conclude(&evaluation, Some(&bucket), &op, &access::required_access(&op)?)?.allowed)
+        Ok(self.conclude(&evaluation, Some(&bucket), &op, &operations::required_access(&op)?)?.allowed)
     }
 
     fn address(&self) -> Option<om::BucketAddress> {
@@ -188,7 +188,7 @@ impl Probe<'_> {
     fn evaluate(&self, action: Action, target: Target) -> Result<Evaluation, CoreError> {
         let need = (action, target);
         let (grants, tags) = (vec![need.clone()], HashMap::new());
-        let needs = Needs { scope: self.scope()?, grants, vetoes: Vec::new(), items: Vec::new(), tags };
+        let needs = Needs { grants, tags, ..Needs::new(self.scope()?) };
         needs.check_lengths()?;
         let steps = RefCell::new(Vec::new());
         let observe = |request: &AccessRequest<'_>, rules: &Rules<'_>, verdict: Verdict| {
@@ -219,9 +219,6 @@ impl Probe<'_> {
         let has_native_rules = self.settings.acl_enabled || bucket.is_some_and(BucketRow::is_shared);
         match (*verdict, explanation.decision) {
             (Verdict::Allowed, Decision::Allowed(reason)) => {
-                // The gateway returns a bucket's ACL from its cache, without a call in the user's name.
-                let is_cached = matches!(op, Op::GetSetting(get) if get.kind() == SettingKind::Acl);
-                let required = if is_cached { &[][..] } else { required };
                 let caller = Caller { gateway_authorized: true, ..self.caller.clone() };
                 let outcome = self.check_native(&caller, required)?;
                 Ok(if outcome.allowed { Outcome::new(true, self.allowing_rule(reason, bucket)) } else { outcome })

@@ -1,7 +1,7 @@
 //! Evaluates S3's access rules for the calls that no S3 gateway has evaluated: those over HDFS, WebHDFS and the native
 //! API.
 //!
-//! [`needs`] translates a request into the S3 actions that have the same effect, and [`evaluate`] decides each of them
+//! An operation declares the S3 actions that have the same effect ([`needs`]), and [`evaluate`] decides each of them
 //! with `ozone-iam`. The core runs the check on the rows that the command then changes, so a concurrent rename or a
 //! replaced link cannot separate the decision from its object.
 
@@ -9,7 +9,7 @@ mod bucket_cache;
 mod context;
 mod evaluate;
 mod explain;
-mod needs;
+pub(super) mod needs;
 
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ pub(crate) use self::explain::{Probe, parse_action};
 use self::needs::{Need, Needs};
 use crate::core::command::{Policies, PolicyCheck};
 use crate::core::{CoreError, NamespaceView};
+use crate::prepare::operations;
 
 /// The S3 actions of one request, and everything other than rows that their evaluation needs.
 struct Check {
@@ -43,8 +44,9 @@ pub(crate) fn check_for(
     buckets: &Arc<BucketRulesCache>,
     requires_allow: bool,
 ) -> Result<Policies, Error> {
-    let Some(needs) = needs::of(op)? else { return Ok(Policies::default()) };
+    let Some(mut needs) = operations::s3_actions(op)? else { return Ok(Policies::default()) };
     needs.check_lengths()?;
+    needs.change = context::Change::of(op);
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
