@@ -301,14 +301,16 @@ impl<'a> OpenBlock<'a> {
 
     /// Makes sure that the OM names this gateway as the file's writer.
     pub async fn record_gateway(&mut self) -> Result<(), Error> {
-        if self.record == Record::Missing { self.record_block(0).await } else { Ok(()) }
+        if self.record == Record::Missing { self.record_block(0, 0).await } else { Ok(()) }
     }
 
-    /// Records that this gateway writes the file, and that `block` has the data after the file's end.
-    pub async fn record_block(&mut self, block: u64) -> Result<(), Error> {
+    /// Records that this gateway writes the file, and that `block` has the data after the file's end. `grant`
+    /// contains the block, or is 0 if the block is that of the stream that this gateway takes over.
+    pub async fn record_block(&mut self, block: u64, grant: u64) -> Result<(), Error> {
         let claims = BlockClaims { path: Bytes::new(), replication: self.replication, ..self.claims.clone() };
+        let offset = self.writer.length();
         // Boxed, to keep the rarely used state out of every write's future.
-        match Box::pin(unsynced::record(self.gateway, &claims, &self.address, block, self.writer.length())).await {
+        match Box::pin(unsynced::record(self.gateway, &claims, &self.address, (block, grant), offset)).await {
             Ok(()) => self.record = Record::Block(block),
             Err(error) if error.code == ErrorCode::NotSupported => {
                 self.record = Record::Unsupported;
@@ -332,9 +334,9 @@ impl<'a> OpenBlock<'a> {
         }
         let (length, is_growing) = match self.writer.unsynced() {
             Unsynced::Buffered => (0, false),
-            Unsynced::InBlock { block, length, is_growing } => {
+            Unsynced::InBlock { block, grant, length, is_growing } => {
                 if self.record != Record::Block(block) {
-                    self.record_block(block).await?;
+                    self.record_block(block, grant).await?;
                 }
                 (length, is_growing)
             }

@@ -63,12 +63,13 @@ pub(super) async fn record(
     gateway: &Gateway,
     claims: &BlockClaims,
     address: &str,
-    block: u64,
+    (block, grant): (u64, u64),
     offset: u64,
 ) -> Result<(), Error> {
     let writer = claims.encode_to_vec().into();
     let stream = Some(WriteStream { gateway: address.to_owned(), writer, block, offset });
-    let request = SetWriteStream { bucket: Some(claims.address()), lease: claims.lease, epoch: claims.epoch(), stream };
+    let bucket = Some(claims.address());
+    let request = SetWriteStream { bucket, lease: claims.lease, epoch: claims.epoch(), stream, grant };
     gateway
         .fs
         .client()

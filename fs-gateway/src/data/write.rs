@@ -71,9 +71,8 @@ async fn recover<'a>(
     let found = unsynced::find(gateway, &gateway.block_context(claims), &claims.address(), claims.lease).await?;
     if found.stream.is_some() {
         // ORDER: take over the stream before the copy, so that readers and lease recoveries wait for this gateway.
-        block
-            .record_block(found.block.as_ref().and_then(|located| located.block).map_or(0, |stored| stored.id))
-            .await?;
+        let stored = found.block.as_ref().and_then(|located| located.block);
+        block.record_block(stored.map_or(0, |stored| stored.id), 0).await?;
     }
     // The data is copied after the response, because that may take longer than the client waits for it.
     let (acked, mut survived) = (request.min_bytes_rcvd, block.inherit_buffered());
@@ -94,7 +93,7 @@ pub(super) async fn write_block(
     gateway: &Gateway,
     request: OpWriteBlock,
 ) -> io::Result<ConnectionAction> {
-    let claims = match gateway.verify_write_token(&request.header.base_header) {
+    let claims = match gateway.verify_write_token(&request.header.base_header, &connection.handle) {
         Ok(claims) => claims,
         Err(error) => return connection.send_error(&error).await.map(|()| ConnectionAction::Close),
     };

@@ -51,7 +51,7 @@ use ozone_proto::om::v1::om_response::Op;
 
 pub(crate) use buckets::shard::ShardMap;
 use buckets::{bucket, replication, setting, shard, volume};
-use command::{Command, CommandRequest};
+use command::{Command, CommandRequest, RequiredAccess};
 pub use directories::cache::DirectoryCache;
 use directories::{inodes, tree};
 pub use event::DropReason;
@@ -68,7 +68,7 @@ pub(crate) use multipart::upload::upload_not_found;
 pub use queries::{list, read};
 use snapshots::snapshot;
 use transaction::Tx;
-pub(crate) use transaction::{bucket_address, find_bucket};
+pub(crate) use transaction::{bucket_address, empty_response, find_bucket};
 pub use view::NamespaceView;
 
 /// The leader's settings that affect the execution of commands.
@@ -199,20 +199,40 @@ fn execute_until(
     settings: &Settings,
     view: &NamespaceView<'_>,
     stamp: Stamp,
-    CommandRequest { mut caller, acl_checks, command }: CommandRequest,
+    CommandRequest { caller, acl_checks, command }: CommandRequest,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
-    let allowed = caller.apply_policies(view, stamp.term, None);
     let mut tx = Tx::new(settings, view, stamp, caller);
-    let authorized = allowed.and_then(|()| acl_checks.iter().try_for_each(|required| tx.check_access(required)));
     tx.expiry_ms = expiry_ms.min(stamp.now_ms);
-    match authorized.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
+    match authorize_and_run(&mut tx, &acl_checks, command).and_then(|reply| tx.finish(reply)) {
         Ok(effects) => Ok(effects),
         Err(CoreError::Rejected(error)) => Ok(Effects::reject(error)),
         Err(CoreError::Store(error)) => Err(error),
     }
 }
 
+/// Checks whether a `CommitKey` or `CommitPart` would succeed once its data exists. The command has only a length.
+pub(crate) fn check_commit(
+    settings: &Settings,
+    view: &NamespaceView<'_>,
+    stamp: Stamp,
+    CommandRequest { caller, acl_checks, command }: CommandRequest,
+) -> Result<(), CoreError> {
+    let mut tx = Tx::new(settings, view, stamp, caller);
+    tx.has_data = false;
+    let reply = authorize_and_run(&mut tx, &acl_checks, command)?;
+    tx.finish(reply).map(drop)
+}
+
+fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Command) -> Result<Op, CoreError> {
+    tx.caller.apply_policies(tx.view, tx.stamp.term, None)?;
+    acl_checks.iter().try_for_each(|required| tx.check_access(required))?;
+    run(tx, command)
+}
+
 fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
+    if command.manages_credentials() {
+        identity::user_state::require_caller_keeps_access(tx, "")?;
+    }
     match command {
         Command::CreateVolume { volume, owner, quota, tenant } => volume::create(tx, &volume, &owner, quota, tenant),
         Command::DeleteVolume { volume } => volume::delete(tx, &volume),
@@ -247,9 +267,14 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::AbortUpload { address, key, upload } => upload::abort(tx, &address, &key, upload),
         Command::GetSecret { user, create, new_secret } => secret::get(tx, &user, create, new_secret),
         Command::SetSecret { user, secret_key } => secret::set_chosen(tx, &user, secret_key),
-        Command::CreateAccessKey { user, access_key, new_secret } => {
-            secret::create_access_key(tx, &user, &access_key, new_secret)
+        Command::CreateAccessKey { user, access_key, new_secret, expires_ms } => {
+            secret::create_access_key(tx, &user, &access_key, new_secret, expires_ms)
         }
+        Command::SetKeyExpiry { user, access_key, expires_ms } => {
+            identity::key_times::set_expiry(tx, &user, &access_key, expires_ms)
+        }
+        Command::RecordKeyUses { uses } => identity::key_times::record_uses(tx, uses),
+        Command::ChangeUser { user, change } => identity::user_state::change(tx, &user, change),
         Command::PutAccessKey { key, secret_key } => identity::declared_key::put(tx, &key, secret_key),
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
         Command::ReencryptSecrets { rows } => identity::stored_secret::replace(tx, rows),
@@ -275,6 +300,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::RepairTimes(repair) => time_repair::repair(tx, repair),
         Command::Fsck(command) => fsck::repair::run(tx, command),
         Command::AddShard => shard::add(tx),
+        Command::EnableStrictAccess => identity::access_rules::enable(tx),
         Command::SetMeta(set) => metadata::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),
         Command::CreateDirectory { address, path, attributes, require_parent } => {
@@ -288,7 +314,9 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::SetAttributes(set) => attributes::set(tx, set),
         Command::OpenFile(request) => file::open(tx, request),
         Command::SyncFile(request) => file::sync(tx, request),
-        Command::SetWriteStream { address, lease, stream } => files::stream::set(tx, &address, lease, stream),
+        Command::SetWriteStream { address, lease, stream, holder, grant } => {
+            files::stream::set(tx, &address, lease, stream, holder, grant)
+        }
         Command::ResumeFile { address, lease, holder, epoch } => file::resume(tx, &address, lease, &holder, epoch),
         Command::RecoverLease { address, path } => file::recover(tx, &address, &path),
         Command::RenewLease { holder } => file::renew(tx, &holder),

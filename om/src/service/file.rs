@@ -1,6 +1,7 @@
 //! Handlers for open files and their leases.
 
 use bytes::Bytes;
+use ozone_common::id::GrantId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::convert::{block_id, required};
@@ -96,18 +97,16 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::SetWriteStream,
     ) -> Result<Bytes, Error> {
-        let om::SetWriteStream { bucket, lease, epoch, stream } = request;
+        let om::SetWriteStream { bucket, lease, epoch, stream, grant } = request;
         let om::WriteStream { gateway, writer, block, offset } = required(stream, "stream")?;
         if gateway.len() + writer.len() > WRITE_STREAM_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "the write stream exceeds the maximum of {WRITE_STREAM_BYTES_MAX} bytes"
             )));
         }
-        if block != 0 {
-            block_id(block)?;
-        }
         let (address, stream) = (convert::address(bucket)?, StreamRow { gateway, writer, block, offset, epoch });
-        self.propose_change(context, Command::SetWriteStream { address, lease, stream }).await
+        let (holder, grant) = (context.identity.client, GrantId(grant));
+        self.propose_change(context, Command::SetWriteStream { address, lease, stream, holder, grant }).await
     }
 
     pub(super) async fn get_write_stream(&self, request: om::GetWriteStream) -> Result<Bytes, Error> {

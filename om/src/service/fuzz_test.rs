@@ -14,7 +14,7 @@ const POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "
 const TOKEN: &str = "\0\x05alice\x04yarn\0\x01\x02\x03\0";
 
 /// Returns a sample request for each operation. The samples are valid, except for IDs that only the server can assign.
-fn samples() -> Vec<Op> {
+pub(super) fn samples() -> Vec<Op> {
     let key = Bytes::from_static(b"cat.jpg");
     let meta = om::ObjectMeta {
         etag_md5: vec![7; 16].into(),
@@ -150,6 +150,9 @@ fn samples() -> Vec<Op> {
         Op::AbortUpload(om::AbortUpload { bucket: address(), key, upload }),
         Op::GetSecret(om::GetSecret { user: user.clone(), create: true, another: true }),
         Op::SetSecret(om::SetSecret { user: user.clone(), secret_key: "chosen-by-alice".into() }),
+        Op::CreateExpiringKey(om::CreateExpiringKey { user: user.clone(), expires_ms: 1 << 42 }),
+        Op::SetKeyExpiry(om::SetKeyExpiry { user: user.clone(), access_key: user.clone(), expires_ms: 1 << 42 }),
+        Op::ChangeUser(om::ChangeUser { user: "bob".into(), change: 1 }),
         Op::RevokeSecret(om::RevokeSecret { user: user.clone(), access_key: user.clone() }),
         Op::LookupSecret(om::LookupSecret { access_key: "AKIA".into(), ..Default::default() }),
         Op::VerifyLogin(om::VerifyLogin { access_key: user.clone(), secret_key: "pw".into(), ..Default::default() }),
@@ -184,6 +187,8 @@ fn samples() -> Vec<Op> {
         Op::GetSpace(om::GetSpace {}),
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),
+        Op::GetStrictAccess(om::GetStrictAccess {}),
+        Op::EnableStrictAccess(om::EnableStrictAccess {}),
         Op::AcceptRollback(om::AcceptRollback {}),
         Op::StartFsck(om::StartFsck { resume: true, ..Default::default() }),
         Op::GetFsck(om::GetFsck { id: 1 }),
@@ -232,6 +237,14 @@ fn samples() -> Vec<Op> {
             key: "cat.jpg".into(),
             acl: Some(om::S3Acl { grants: vec![om::S3Grant { grantee: 1, user: "bob".into(), permission: 1 }] }),
             ..Default::default()
+        }),
+        Op::Authorize(om::Authorize {
+            op: Some(om::authorize::Op::CommitKey(om::CommitKey {
+                bucket: address(),
+                key: "cat.jpg".into(),
+                length: 1 << 30,
+                ..Default::default()
+            })),
         }),
         Op::CheckAccess(om::CheckAccess {
             object: acl_object.clone(),
@@ -306,6 +319,7 @@ fn samples() -> Vec<Op> {
             lease: 5,
             epoch: 2,
             stream: Some(Default::default()),
+            grant: 0,
         }),
         Op::GetWriteStream(om::GetWriteStream { bucket: address(), lease: 5 }),
         Op::ResumeFile(om::ResumeFile { bucket: address(), lease: 5, holder: "writer".into(), epoch: 2 }),

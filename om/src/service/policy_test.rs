@@ -240,7 +240,7 @@ async fn a_write_stream_follows_the_writers_groups_and_policies() {
         let open = om::OpenFile { bucket: self::lake(), path: bytes("log"), holder: "h".into(), ..Default::default() };
         let Reply::FileOpened(opened) = send(Op::OpenFile(open)).await.unwrap() else { panic!() };
         let (lease, stream) = (opened.info.unwrap().lease, Some(om::WriteStream::default()));
-        let set = Op::SetWriteStream(om::SetWriteStream { bucket: self::lake(), lease, epoch: 0, stream });
+        let set = Op::SetWriteStream(om::SetWriteStream { bucket: self::lake(), lease, epoch: 0, stream, grant: 0 });
         assert!(is_allowed(send(set.clone()).await), "{source}");
         lake.bucket_policy(vec![statement("Deny", "PutObject", "lake/log")]).await;
         assert!(!is_allowed(send(set).await), "{source}");
@@ -319,6 +319,38 @@ async fn conditions_see_the_gateways_client_and_the_objects_tags() {
 }
 
 #[tokio::test]
+async fn conditions_see_the_preconditions_and_the_retention_of_a_write() {
+    let lake = Lake::new(false).await;
+    let deny = |condition: Value| {
+        let mut deny = statement("Deny", "PutObject", "lake/*");
+        deny["Condition"] = condition;
+        deny
+    };
+    lake.bucket_policy(vec![
+        deny(json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}})),
+        deny(json!({"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": 10}})),
+    ])
+    .await;
+    let create = |lock| {
+        let conditions = Some(om::Conditions { if_absent: true, ..Default::default() });
+        let meta = Some(om::ObjectMeta { lock, ..Default::default() });
+        Op::CommitKey(om::CommitKey {
+            bucket: at("s3v", "lake"),
+            key: bytes("new"),
+            meta,
+            conditions,
+            ..Default::default()
+        })
+    };
+    let forever = om::Lock { mode: 2, until_ms: 200_000_000_000_000, held: None };
+    for (op, expected) in
+        [(put("new"), false), (create(Some(forever)), false), (create(None), true), (rename("new", "moved"), true)]
+    {
+        assert_eq!(is_allowed(lake.run("alice", op.clone()).await), expected, "{op:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_deny_applies_to_the_groups_of_every_source() {
     let mut lake = Lake::new(false).await;
     lake.0.om.config.os_groups = true;
@@ -368,6 +400,7 @@ async fn identity_policies_grant_and_confine_only_in_the_users_s3_volume() {
     lake.world_acl("team", "", "world::r").await;
     lake.attach("bob", false, &[statement("Allow", "PutObject", "lake/*")]).await;
     lake.expect("bob", [(put("a"), true), (Op::CommitKey(write.clone()), false)]).await;
+    lake.expect("alice", [(setting(SettingKind::PublicAccessBlock, Vec::new()), true)]).await;
     for volume in ["s3v", "team"] {
         lake.world_acl(volume, "lake", "world::rwl").await;
     }
@@ -418,7 +451,7 @@ async fn a_version_is_protected_by_its_own_acl_and_by_each_deny() {
     // Behind a delete marker the key has no current row, and so no current ACL.
     let delete = Op::DeleteKey(om::DeleteKey { bucket: vault(), key: bytes("k"), ..Default::default() });
     lake.expect("alice", [(set_lock(false, Some(true)), true), (delete, true)]).await;
-    lake.world_acl("s3v", "vault", "world::rw").await;
+    lake.world_acl("s3v", "vault", "user:bob:rw").await;
     lake.expect("bob", [(set_lock(false, Some(false)), false), (set_tags, false)]).await;
 
     let rules = [("Allow", "*"), ("Deny", "PutObjectLegalHold"), ("Deny", "DeleteObjectVersion")];

@@ -305,8 +305,8 @@ impl KeyWriter {
         if !pipeline.failed.is_empty() {
             return Unsynced::Elsewhere;
         }
-        let (block, is_growing) = (pipeline.lease.block.get(), !pipeline.is_idle());
-        Unsynced::InBlock { block, length: open.acknowledged(), is_growing }
+        let (block, grant, is_growing) = (pipeline.lease.block.get(), pipeline.lease.hold.id(), !pipeline.is_idle());
+        Unsynced::InBlock { block, grant, length: open.acknowledged(), is_growing }
     }
 
     /// Waits until [`KeyWriter::unsynced`] may have changed. cancel-safe.

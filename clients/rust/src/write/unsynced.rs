@@ -31,6 +31,8 @@ pub enum Unsynced {
     InBlock {
         /// The block's ID.
         block: u64,
+        /// The ID of the grant that contains the block.
+        grant: u64,
         /// The number of bytes.
         length: u64,
         /// Whether more is on its way to the members.

@@ -35,6 +35,7 @@ pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::declared_key::DeclaredKey;
 pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
+pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
@@ -199,6 +200,29 @@ pub enum Command {
         access_key: String,
         /// The random secret for the new access key.
         new_secret: NewSecret,
+        /// When the key expires, or 0 for never.
+        expires_ms: u64,
+    },
+    /// Changes when an access key expires.
+    SetKeyExpiry {
+        /// The user who owns the access key.
+        user: String,
+        /// The access key.
+        access_key: String,
+        /// The new expiry, or 0 for never.
+        expires_ms: u64,
+    },
+    /// Stores when access keys were last used.
+    RecordKeyUses {
+        /// Each access key with the time of its use.
+        uses: Vec<(String, u64)>,
+    },
+    /// Suspends, resumes or deletes a user.
+    ChangeUser {
+        /// The user's name.
+        user: String,
+        /// The change to apply.
+        change: UserChange,
     },
     /// Stores an access key with a chosen name and secret.
     PutAccessKey {
@@ -326,6 +350,8 @@ pub enum Command {
     Fsck(super::fsck::repair::FsckCommand),
     /// Adds a shard for new buckets.
     AddShard,
+    /// Enables strict access rules.
+    EnableStrictAccess,
     /// Replaces a key's tags or S3 ACL, or changes its object lock.
     SetMeta(SetMeta),
     /// Changes a native ACL.
@@ -388,6 +414,10 @@ pub enum Command {
         lease: u64,
         /// The new stream.
         stream: crate::tables::open::StreamRow,
+        /// The calling process.
+        holder: ClientId,
+        /// Its grant that contains the stream's block.
+        grant: GrantId,
     },
     /// Closes an open file, regardless of which writer holds its lease.
     RecoverLease {

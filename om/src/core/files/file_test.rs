@@ -521,10 +521,13 @@ fn open_a(test: &mut Test, mode: OpenMode) -> u64 {
 fn write_stream_lasts_until_a_later_epoch_syncs() {
     let mut test = Test::new(0);
     let (lease, address) = (open_a(&mut test, OpenMode::Create), test.address.clone());
-    let set = |epoch| {
-        let stream = StreamRow { gateway: "a:1".into(), block: 7, epoch, ..StreamRow::default() };
-        Command::SetWriteStream { address: address.clone(), lease, stream }
+    let (blocks, grants) = test.blocks();
+    let block = blocks[0].id;
+    let set_by = |holder, epoch| {
+        let stream = StreamRow { gateway: "a:1".into(), block, epoch, ..StreamRow::default() };
+        Command::SetWriteStream { address: address.clone(), lease, stream, holder, grant: grants[0] }
     };
+    let set = |epoch| set_by(client(0), epoch);
     let get = |test: &mut Test| {
         test.fixture.apply(0);
         let found = super::stream::get(&test.fixture.store, &address, lease).unwrap();
@@ -552,12 +555,38 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
     test.fixture.layout = WRITE_STREAM_LAYOUT;
     test.expect("set", set(1), None);
     test.expect("sync of the same epoch", sync(1), None);
-    assert_eq!(get(&mut test), Some(("a:1".into(), 7)));
+    assert_eq!(get(&mut test), Some(("a:1".into(), block)));
     test.expect("resume", Command::ResumeFile { address: address.clone(), lease, holder: holder(0), epoch: 2 }, None);
     test.expect("set by the fenced gateway", set(1), Some(ErrorCode::StaleEpoch));
-    assert_eq!(get(&mut test), Some((String::new(), 7)), "the new gateway needs the block");
+    assert_eq!(get(&mut test), Some((String::new(), block)), "the new gateway needs the block");
     test.expect("sync of the new gateway", sync(2), None);
     assert_eq!(get(&mut test), None);
+    test.expect("set", set(2), None);
+    test.expect("resume", Command::ResumeFile { address: address.clone(), lease, holder: holder(0), epoch: 3 }, None);
+    test.expect("takeover by a gateway without the grant", set_by(client(1), 3), None);
+}
+
+#[test]
+fn write_stream_needs_an_uncommitted_block_of_the_callers_grant() {
+    let mut test = Test::new(0);
+    test.fixture.layout = WRITE_STREAM_LAYOUT;
+    let (lease, address) = (open_a(&mut test, OpenMode::Create), test.address.clone());
+    let (blocks, grants) = test.blocks();
+    let (committed, grant) = (blocks[0].id, grants[0]);
+    let sync = test.sync_command(lease, 0, 7 * blocks.len() as u64, Data::Blocks { blocks, grants }, false, false);
+    test.expect("sync", sync, None);
+    let unused = test.blocks().0[0].id;
+    for (case, block, holder, grant, error) in [
+        ("no block", 0, client(1), GrantId(0), None),
+        ("no grant", unused, client(0), GrantId(0), Some(ErrorCode::GrantExpired)),
+        ("another process's grant", unused, client(1), grant, Some(ErrorCode::GrantExpired)),
+        ("outside the grant", unused + 40, client(0), grant, Some(ErrorCode::InvalidBlock)),
+        ("committed", committed, client(0), grant, Some(ErrorCode::InvalidBlock)),
+        ("uncommitted", unused, client(0), grant, None),
+    ] {
+        let stream = StreamRow { block, ..StreamRow::default() };
+        test.expect(case, Command::SetWriteStream { address: address.clone(), lease, stream, holder, grant }, error);
+    }
 }
 
 /// Adds blocks to the file `a`, closes the file and returns its status.

@@ -2,20 +2,29 @@
 //!
 //! The stream's block still belongs to the gateway's grant, and is freed with it unless a sync commits it.
 
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, ClientId, GrantId};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::file::{check_epoch, check_writer, find_open_file, require_lease_user};
 use crate::core::command::Address;
+use crate::core::grants::claim;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, find_bucket};
 use crate::tables::open::{self, OpenRow, StreamRow};
 use crate::tables::{WRITE_STREAM_LAYOUT, encode, key};
 
-/// Replaces the stream of the file that `lease` belongs to.
-pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, lease: u64, stream: StreamRow) -> Result<Op, CoreError> {
+/// Replaces the stream of the file that `lease` belongs to. Readers of the stream get a token for its block, so a new
+/// block must be one that `holder` could commit from `grant`.
+pub(crate) fn set(
+    tx: &mut Tx<'_>,
+    address: &Address,
+    lease: u64,
+    stream: StreamRow,
+    holder: ClientId,
+    grant: GrantId,
+) -> Result<Op, CoreError> {
     if tx.stamp.layout < WRITE_STREAM_LAYOUT {
         let text = "cannot record a write stream until the upgrade is finalized; run `ozone admin upgrade finalize`";
         return Err(Error::new(ErrorCode::NotSupported, text).into());
@@ -25,6 +34,10 @@ pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, lease: u64, stream: Stream
     check_writer(tx, &open, address, &path)?;
     require_lease_user(tx, &open, lease)?;
     check_epoch(&open, stream.epoch)?;
+    // A gateway that resumes the file takes over the recorded block, which is in the grant of the previous gateway.
+    if stream.block != 0 && open.stream.as_ref().is_none_or(|recorded| recorded.block != stream.block) {
+        claim::check_unclaimed(tx, holder, grant, stream.block)?;
+    }
     tx.batch.put(open::TABLE, open::key(BucketId(bucket.id), lease), encode(&OpenRow { stream: Some(stream), ..open }));
     Ok(empty_response())
 }

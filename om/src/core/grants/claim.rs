@@ -16,6 +16,22 @@ use crate::tables::grant::{self, GrantRow};
 /// LIMIT: blocks in one commit. An object of 5 TiB needs 20,480 blocks of 256 MiB.
 pub const BLOCKS_PER_COMMIT_MAX: usize = 32_768;
 
+/// Checks that `block` is in a live grant of `holder`, and is not yet committed.
+///
+/// # Errors
+/// `GrantExpired` if `holder` has no such grant, or `InvalidBlock`.
+pub(crate) fn check_unclaimed(tx: &Tx<'_>, holder: ClientId, grant: GrantId, block: u64) -> Result<(), CoreError> {
+    let row = get_held(tx, grant, holder)?;
+    let reason = match BlockId::new(block).and_then(|id| row.find(id)) {
+        None => "is not in the writer's grant",
+        Some((number, _)) if grant::get_used(tx.view, grant, (number / 64) as u8)? >> (number % 64) & 1 == 1 => {
+            "is already committed to a key"
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(Error::new(ErrorCode::InvalidBlock, format!("block {block:#x} {reason}")).into())
+}
+
 /// Validates `blocks`, whose lengths must add up to `length`, and marks them as used in their grants.
 ///
 /// # Errors
@@ -31,6 +47,9 @@ pub(crate) fn claim(
     blocks: &[Block],
     length: u64,
 ) -> Result<(), CoreError> {
+    if !tx.has_data {
+        return Ok(());
+    }
     if blocks.len() > BLOCKS_PER_COMMIT_MAX || grants.len() > BLOCKS_PER_COMMIT_MAX {
         return Err(Error::new(
             ErrorCode::TooLarge,

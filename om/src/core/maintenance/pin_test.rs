@@ -590,7 +590,8 @@ fn a_pin_keeps_the_block_of_a_write_stream() {
         }
         let streamed = test.write(Replication::THREE, 1);
         let stream = StreamRow { block: streamed.0[0].id, offset: synced_blocks * LENGTH, ..StreamRow::default() };
-        test.run(Command::SetWriteStream { address: address.clone(), lease, stream }).unwrap();
+        let (holder, grant) = (client(0), streamed.1[0]);
+        test.run(Command::SetWriteStream { address: address.clone(), lease, stream, holder, grant }).unwrap();
         let in_backup = &committed_blocks(&View::new(&test.fixture.store, &test.fixture.overlay))
             | &BTreeSet::from([streamed.0[0].id]);
         test.run(Command::ChangePins(PinChange::Pin { backup: "b".into(), ttl_ms: PIN_TTL_MS })).unwrap();
