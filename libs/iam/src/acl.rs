@@ -111,18 +111,25 @@ pub enum CannedAcl {
 }
 
 impl CannedAcl {
+    const NAMES: [(&'static str, Self); 7] = [
+        ("private", Self::Private),
+        ("public-read", Self::PublicRead),
+        ("public-read-write", Self::PublicReadWrite),
+        ("authenticated-read", Self::AuthenticatedRead),
+        ("bucket-owner-read", Self::BucketOwnerRead),
+        ("bucket-owner-full-control", Self::BucketOwnerFullControl),
+        ("log-delivery-write", Self::LogDeliveryWrite),
+    ];
+
     /// Parses the name of a canned ACL.
     pub fn parse(name: &str) -> Option<Self> {
-        Some(match name {
-            "private" => Self::Private,
-            "public-read" => Self::PublicRead,
-            "public-read-write" => Self::PublicReadWrite,
-            "authenticated-read" => Self::AuthenticatedRead,
-            "bucket-owner-read" => Self::BucketOwnerRead,
-            "bucket-owner-full-control" => Self::BucketOwnerFullControl,
-            "log-delivery-write" => Self::LogDeliveryWrite,
-            _ => return None,
-        })
+        Self::NAMES.into_iter().find(|(known, _)| *known == name).map(|(_, canned)| canned)
+    }
+
+    /// Returns the names of the canned ACLs that [expand](Self::to_acl) into `acl`.
+    pub fn names_of(acl: &Acl, owner: &str, bucket_owner: &str) -> Vec<&'static str> {
+        let matching = Self::NAMES.into_iter().filter(|(_, canned)| canned.to_acl(owner, bucket_owner) == *acl);
+        matching.map(|(name, _)| name).collect()
     }
 
     /// Expands the canned ACL into grants, for a resource of `owner` in a bucket of `bucket_owner`.

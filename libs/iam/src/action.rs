@@ -46,94 +46,47 @@ actions! {
     ReplicateObject ReplicateDelete ReplicateTags GetObjectVersionForReplication ObjectOwnerOverrideToBucketOwner InitiateReplication
 }
 
-/// S3 actions that a policy may name although no request to this server uses them. A name that is neither in this list
-/// nor an [`Action`] is rejected as a typo.
-const UNUSED_ACTIONS: &[&str] = &[
-    "AssociateAccessGrantsIdentityCenter",
-    "CreateAccessGrant",
-    "CreateAccessGrantsInstance",
-    "CreateAccessGrantsLocation",
-    "CreateAccessPoint",
-    "CreateAccessPointForObjectLambda",
-    "CreateBucketMetadataTableConfiguration",
-    "CreateJob",
-    "CreateMultiRegionAccessPoint",
-    "CreateStorageLensGroup",
-    "DeleteAccessGrant",
-    "DeleteAccessGrantsInstance",
-    "DeleteAccessGrantsInstanceResourcePolicy",
-    "DeleteAccessGrantsLocation",
-    "DeleteAccessPoint",
-    "DeleteAccessPointForObjectLambda",
-    "DeleteAccessPointPolicy",
-    "DeleteAccessPointPolicyForObjectLambda",
-    "DeleteBucketMetadataTableConfiguration",
-    "DeleteJobTagging",
-    "DeleteMultiRegionAccessPoint",
-    "DeleteStorageLensConfiguration",
-    "DeleteStorageLensConfigurationTagging",
-    "DeleteStorageLensGroup",
-    "DescribeJob",
-    "DescribeMultiRegionAccessPointOperation",
-    "DissociateAccessGrantsIdentityCenter",
-    "GetAccessGrant",
-    "GetAccessGrantsInstance",
-    "GetAccessGrantsInstanceForPrefix",
-    "GetAccessGrantsInstanceResourcePolicy",
-    "GetAccessGrantsLocation",
-    "GetAccessPoint",
-    "GetAccessPointConfigurationForObjectLambda",
-    "GetAccessPointForObjectLambda",
-    "GetAccessPointPolicy",
-    "GetAccessPointPolicyForObjectLambda",
-    "GetAccessPointPolicyStatus",
-    "GetAccessPointPolicyStatusForObjectLambda",
-    "GetAccountPublicAccessBlock",
-    "GetBucketAbac",
-    "GetBucketMetadataTableConfiguration",
-    "GetDataAccess",
-    "GetJobTagging",
-    "GetMultiRegionAccessPoint",
-    "GetMultiRegionAccessPointPolicy",
-    "GetMultiRegionAccessPointPolicyStatus",
-    "GetMultiRegionAccessPointRoutes",
-    "GetStorageLensConfiguration",
-    "GetStorageLensConfigurationTagging",
-    "GetStorageLensDashboard",
-    "GetStorageLensGroup",
-    "ListAccessGrants",
-    "ListAccessGrantsInstances",
-    "ListAccessGrantsLocations",
-    "ListAccessPoints",
-    "ListAccessPointsForObjectLambda",
-    "ListCallerAccessGrants",
-    "ListJobs",
-    "ListMultiRegionAccessPoints",
-    "ListStorageLensConfigurations",
-    "ListStorageLensGroups",
-    "ListTagsForResource",
-    "PauseReplication",
-    "PutAccessGrantsInstanceResourcePolicy",
-    "PutAccessPointConfigurationForObjectLambda",
-    "PutAccessPointPolicy",
-    "PutAccessPointPolicyForObjectLambda",
-    "PutAccessPointPublicAccessBlock",
-    "PutAccountPublicAccessBlock",
-    "PutBucketAbac",
-    "PutJobTagging",
-    "PutMultiRegionAccessPointPolicy",
-    "PutStorageLensConfiguration",
-    "PutStorageLensConfigurationTagging",
-    "SubmitMultiRegionAccessPointRoutes",
-    "UntagResource",
-    "UpdateAccessGrantsLocation",
-    "UpdateBucketMetadataInventoryTableConfiguration",
-    "UpdateBucketMetadataJournalTableConfiguration",
-    "UpdateJobPriority",
-    "UpdateJobStatus",
-    "UpdateObjectEncryption",
-    "UpdateStorageLensGroup",
-];
+/// S3 actions that a policy may name although no request to this server uses them. A name that is in no list of this
+/// module is rejected as a typo.
+const UNUSED_ACTIONS: &str = "\
+    AllowVendedLogDeliveryForResource AssociateAccessGrantsIdentityCenter CreateAccessGrant \
+    CreateAccessGrantsInstance CreateAccessGrantsLocation CreateAccessPoint CreateAccessPointForObjectLambda \
+    CreateBucketMetadataTableConfiguration CreateJob CreateMultiRegionAccessPoint CreateStorageLensGroup \
+    DeleteAccessGrant DeleteAccessGrantsInstance DeleteAccessGrantsInstanceResourcePolicy DeleteAccessGrantsLocation \
+    DeleteAccessPoint DeleteAccessPointForObjectLambda DeleteAccessPointPolicy \
+    DeleteAccessPointPolicyForObjectLambda DeleteBucketMetadataTableConfiguration DeleteJobTagging \
+    DeleteMultiRegionAccessPoint DeleteObjectAnnotation DeleteObjectVersionAnnotation DeleteStorageLensConfiguration \
+    DeleteStorageLensConfigurationTagging DeleteStorageLensGroup DescribeJob DescribeMultiRegionAccessPointOperation \
+    DissociateAccessGrantsIdentityCenter GetAccessGrant GetAccessGrantsInstance GetAccessGrantsInstanceForPrefix \
+    GetAccessGrantsInstanceResourcePolicy GetAccessGrantsLocation GetAccessPoint \
+    GetAccessPointConfigurationForObjectLambda GetAccessPointForObjectLambda GetAccessPointPolicy \
+    GetAccessPointPolicyForObjectLambda GetAccessPointPolicyStatus GetAccessPointPolicyStatusForObjectLambda \
+    GetAccountPublicAccessBlock GetBucketAbac GetBucketMetadataTableConfiguration GetDataAccess GetJobTagging \
+    GetMultiRegionAccessPoint GetMultiRegionAccessPointPolicy GetMultiRegionAccessPointPolicyStatus \
+    GetMultiRegionAccessPointRoutes GetObjectAnnotation GetObjectVersionAnnotation \
+    GetObjectVersionAnnotationForReplication GetStorageLensConfiguration GetStorageLensConfigurationTagging \
+    GetStorageLensDashboard GetStorageLensGroup ListAccessGrants ListAccessGrantsInstances ListAccessGrantsLocations \
+    ListAccessPoints ListAccessPointsForObjectLambda ListCallerAccessGrants ListJobs ListMultiRegionAccessPoints \
+    ListObjectAnnotations ListObjectVersionAnnotations ListStorageLensConfigurations ListStorageLensGroups \
+    ListTagsForResource PauseReplication PutAccessGrantsInstanceResourcePolicy \
+    PutAccessPointConfigurationForObjectLambda PutAccessPointPolicy PutAccessPointPolicyForObjectLambda \
+    PutAccessPointPublicAccessBlock PutAccountPublicAccessBlock PutBucketAbac PutJobTagging \
+    PutMultiRegionAccessPointPolicy PutObjectAnnotation PutObjectVersionAnnotation PutStorageLensConfiguration \
+    PutStorageLensConfigurationTagging ReplicateObjectAnnotation SubmitMultiRegionAccessPointRoutes UntagResource \
+    UpdateAccessGrantsLocation UpdateBucketMetadataAnnotationTableConfiguration \
+    UpdateBucketMetadataInventoryTableConfiguration UpdateBucketMetadataJournalTableConfiguration UpdateJobPriority \
+    UpdateJobStatus UpdateObjectEncryption UpdateStorageLensGroup";
+
+/// Names of API operations that published policies list as actions. IAM accepts them, and they match no request.
+const OPERATION_NAMES: &str = "\
+    CompleteMultipartUpload CopyObject CreateMultipartUpload DeleteBucketCors DeleteBucketEncryption \
+    DeleteBucketLifecycle DeleteBucketOwnershipControls DeleteBucketPublicAccessBlock DeleteBucketTagging \
+    DeleteObjects DeletePublicAccessBlock GetBucketEncryption GetBucketLifecycle GetBucketLifecycleConfiguration \
+    GetBucketNotificationConfiguration GetBucketReplication GetObjectLockConfiguration GetPublicAccessBlock \
+    HeadBucket HeadObject ListBuckets ListenBucketNotification ListenNotification ListMultipartUploads ListObjects \
+    ListObjectsV2 ListObjectVersions ListParts PostObject PutBucketEncryption PutBucketLifecycle \
+    PutBucketLifecycleConfiguration PutBucketNotificationConfiguration PutBucketReplication \
+    PutObjectLockConfiguration PutPublicAccessBlock RenameObject SelectObjectContent UploadPart UploadPartCopy";
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,26 +109,40 @@ impl ActionSet {
         Self(!self.0)
     }
 
-    /// Adds the actions that match a case-insensitive pattern such as `s3:Get*`. Returns whether the pattern is valid,
-    /// which means that it matches an S3 action or belongs to another service.
-    pub fn add(&mut self, pattern: &str) -> bool {
+    /// Adds the actions that match a case-insensitive pattern such as `s3:Get*`. Returns what the pattern names, or
+    /// `None` if it is invalid.
+    pub fn add<'a>(&mut self, pattern: &'a str) -> Option<Named<'a>> {
         let names = match pattern.split_once(':') {
             None if pattern == "*" => "*",
-            None => return false,
+            None => return None,
             Some((service, names)) if service.eq_ignore_ascii_case("s3") => names,
-            // An identity policy may also name actions of other services.
-            Some((service, _)) => {
-                return !service.is_empty() && service.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-            }
+            Some((service, _)) => return is_service_name(service).then_some(Named::OtherService(service)),
         };
         let is_match = |name: &str| glob::matches(names.as_bytes(), name.as_bytes(), Case::Insensitive);
-        let mut found = UNUSED_ACTIONS.iter().any(|name| is_match(name));
-        for action in Action::ALL.iter().filter(|action| is_match(action.name())) {
-            self.0 |= 1 << *action as u8;
-            found = true;
+        let matched = Action::ALL.iter().filter(|action| is_match(action.name()));
+        let matched = matched.fold(0u128, |set, action| set | 1 << *action as u8);
+        self.0 |= matched;
+        if matched != 0 || UNUSED_ACTIONS.split(' ').any(is_match) {
+            return Some(Named::Actions);
         }
-        found
+        OPERATION_NAMES.split(' ').any(is_match).then_some(Named::Operation)
     }
+}
+
+/// What an entry of `Action` or `NotAction` names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Named<'a> {
+    /// At least one S3 action.
+    Actions,
+    /// An S3 operation whose action has another name, such as `s3:HeadBucket`.
+    Operation,
+    /// Actions of this service, which is not S3.
+    OtherService(&'a str),
+}
+
+/// Returns whether `name` has the form of a service's prefix, such as `kms` or `s3-object-lambda`.
+pub(crate) fn is_service_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
 #[cfg(test)]
@@ -186,7 +153,7 @@ mod tests {
     fn patterns_select_actions() {
         let count_matches = |pattern: &str| {
             let mut actions = ActionSet::default();
-            actions.add(pattern).then(|| Action::ALL.iter().filter(|action| actions.contains(**action)).count())
+            actions.add(pattern).map(|_| Action::ALL.iter().filter(|action| actions.contains(**action)).count())
         };
         assert_eq!(count_matches("*"), Some(Action::ALL.len()));
         assert_eq!(count_matches("s3:*"), Some(Action::ALL.len()));
@@ -194,6 +161,7 @@ mod tests {
         assert_eq!(count_matches("s3:GetObject?cl"), Some(1));
         assert_eq!(count_matches("s3:*Bucket"), Some(3));
         assert_eq!(count_matches("s3:CreateJob"), Some(0));
+        assert_eq!(count_matches("s3:HeadBucket"), Some(0));
         assert_eq!(count_matches("ec2:RunInstances"), Some(0));
         for bad in ["", "s3:DeleteObjct", "s3:", "GetObject", ":x", "s 3:x"] {
             assert_eq!(count_matches(bad), None, "{bad}");

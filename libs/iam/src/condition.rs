@@ -1,168 +1,12 @@
 //! The conditions of policy statements (IAM User Guide, "Condition operators" and "Multivalued context keys").
-//!
-//! Condition keys are typed and never share a map with the request's headers, so a header cannot spoof a value such as
-//! the source address. A policy with a key that this server cannot evaluate is rejected when it is set, because
-//! ignoring a condition would grant the access that the condition restricts.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
 
+use crate::condition_key::ConditionKey;
 use crate::date::{self, parse_date};
 use crate::glob::{Case, Pattern, Syntax};
 use crate::policy::PolicyError;
-
-/// A property of a request that conditions and policy variables can refer to.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum ConditionKey {
-    /// `aws:SourceIp`: the remote address of the connection.
-    SourceIp,
-    /// `aws:SecureTransport`: `true` if the connection uses TLS.
-    SecureTransport,
-    /// `s3:TlsVersion`: the TLS version, such as `1.3`.
-    TlsVersion,
-    /// `aws:CurrentTime` and `aws:EpochTime`: the time in seconds since the Unix epoch.
-    Time,
-    /// `aws:UserAgent`.
-    UserAgent,
-    /// `aws:Referer`.
-    Referer,
-    /// `aws:username`, `aws:userid` and `aws:PrincipalAccount`: the user's name.
-    UserName,
-    /// `aws:PrincipalArn`.
-    PrincipalArn,
-    /// `aws:PrincipalType`: `Account` or `Anonymous`.
-    PrincipalType,
-    /// `aws:ResourceAccount` and `s3:ResourceAccount`: the bucket owner.
-    ResourceAccount,
-    /// `s3:prefix`: the prefix of a listing. In a lookup of an object that does not exist, this is the object's key.
-    Prefix,
-    /// `s3:delimiter`.
-    Delimiter,
-    /// `s3:max-keys`.
-    MaxKeys,
-    /// `s3:VersionId`.
-    VersionId,
-    /// `s3:authType`: `REST-HEADER`, `REST-QUERY-STRING` or `POST`.
-    AuthType,
-    /// `s3:signatureversion`: `AWS4-HMAC-SHA256` or `AWS`.
-    SignatureVersion,
-    /// `s3:signatureAge`: the age of the signature in milliseconds.
-    SignatureAge,
-    /// `s3:locationconstraint`.
-    LocationConstraint,
-    /// `s3:x-amz-…` and `s3:object-lock-…`: the value of the named request header.
-    Header(&'static str),
-    /// `s3:ExistingObjectTag/NAME`: the value of a tag on the existing object.
-    ExistingTag(String),
-    /// `s3:RequestObjectTag/NAME`: the value of a tag that the request sets.
-    RequestTag(String),
-    /// `s3:RequestObjectTagKeys`: the names of all tags that the request sets.
-    RequestTagNames,
-    /// A key that no request to this server has, such as those for VPCs, organizations, MFA and calls by AWS services.
-    AlwaysAbsent(&'static str),
-    /// `aws:ViaAWSService` and `aws:PrincipalIsAWSService`: always `false`.
-    AlwaysFalse,
-}
-
-/// The condition keys that refer to headers. Each pair is the key without its `s3:` prefix, and the header's name.
-const HEADER_KEYS: &[(&str, &str)] = &[
-    ("x-amz-acl", "x-amz-acl"),
-    ("x-amz-content-sha256", "x-amz-content-sha256"),
-    ("x-amz-copy-source", "x-amz-copy-source"),
-    ("x-amz-grant-full-control", "x-amz-grant-full-control"),
-    ("x-amz-grant-read", "x-amz-grant-read"),
-    ("x-amz-grant-read-acp", "x-amz-grant-read-acp"),
-    ("x-amz-grant-write", "x-amz-grant-write"),
-    ("x-amz-grant-write-acp", "x-amz-grant-write-acp"),
-    ("x-amz-metadata-directive", "x-amz-metadata-directive"),
-    ("x-amz-object-ownership", "x-amz-object-ownership"),
-    ("x-amz-server-side-encryption", "x-amz-server-side-encryption"),
-    ("x-amz-server-side-encryption-aws-kms-key-id", "x-amz-server-side-encryption-aws-kms-key-id"),
-    ("x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-algorithm"),
-    ("x-amz-storage-class", "x-amz-storage-class"),
-    ("x-amz-website-redirect-location", "x-amz-website-redirect-location"),
-    ("object-lock-legal-hold", "x-amz-object-lock-legal-hold"),
-    ("object-lock-mode", "x-amz-object-lock-mode"),
-    ("object-lock-retain-until-date", "x-amz-object-lock-retain-until-date"),
-    ("if-match", "if-match"),
-    ("if-none-match", "if-none-match"),
-];
-
-const ALWAYS_ABSENT_KEYS: &[&str] = &[
-    "aws:calledvia",
-    "aws:calledviafirst",
-    "aws:calledvialast",
-    "aws:federatedprovider",
-    "aws:multifactorauthage",
-    "aws:multifactorauthpresent",
-    "aws:principalorgid",
-    "aws:principalorgpaths",
-    "aws:principalservicename",
-    "aws:principalservicenameslist",
-    "aws:resourceorgid",
-    "aws:resourceorgpaths",
-    "aws:sourceaccount",
-    "aws:sourcearn",
-    "aws:sourceorgid",
-    "aws:sourceorgpaths",
-    "aws:sourceowner",
-    "aws:sourcevpc",
-    "aws:sourcevpcarn",
-    "aws:sourcevpce",
-    "aws:vpcsourceip",
-    "s3:accessgrantsinstancearn",
-    "s3:accesspointnetworkorigin",
-    "s3:dataaccesspointaccount",
-    "s3:dataaccesspointarn",
-];
-
-impl ConditionKey {
-    /// Parses the name of a condition key. The name is case-insensitive, except for tag names.
-    ///
-    /// # Errors
-    /// Fails if this server cannot evaluate the key.
-    pub(crate) fn parse(name: &str) -> Result<Self, PolicyError> {
-        if let Some((key, tag)) = name.split_once('/') {
-            match &*key.to_ascii_lowercase() {
-                "s3:existingobjecttag" => return Ok(Self::ExistingTag(tag.to_owned())),
-                "s3:requestobjecttag" => return Ok(Self::RequestTag(tag.to_owned())),
-                "aws:principaltag" => return Ok(Self::AlwaysAbsent("aws:principaltag")),
-                _ => {}
-            }
-        }
-        let lower = name.to_ascii_lowercase();
-        let header = lower.strip_prefix("s3:").and_then(|key| HEADER_KEYS.iter().find(|(name, _)| *name == key));
-        if let Some((_, header)) = header {
-            return Ok(Self::Header(header));
-        }
-        if let Some(absent_key) = ALWAYS_ABSENT_KEYS.iter().find(|absent_key| **absent_key == lower) {
-            return Ok(Self::AlwaysAbsent(absent_key));
-        }
-        Ok(match &*lower {
-            "aws:sourceip" => Self::SourceIp,
-            "aws:securetransport" => Self::SecureTransport,
-            "s3:tlsversion" => Self::TlsVersion,
-            "aws:currenttime" | "aws:epochtime" => Self::Time,
-            "aws:useragent" => Self::UserAgent,
-            "aws:referer" => Self::Referer,
-            "aws:username" | "aws:userid" | "aws:principalaccount" => Self::UserName,
-            "aws:principalarn" => Self::PrincipalArn,
-            "aws:principaltype" => Self::PrincipalType,
-            "aws:resourceaccount" | "s3:resourceaccount" => Self::ResourceAccount,
-            "s3:prefix" => Self::Prefix,
-            "s3:delimiter" => Self::Delimiter,
-            "s3:max-keys" => Self::MaxKeys,
-            "s3:versionid" => Self::VersionId,
-            "s3:authtype" => Self::AuthType,
-            "s3:signatureversion" => Self::SignatureVersion,
-            "s3:signatureage" => Self::SignatureAge,
-            "s3:locationconstraint" => Self::LocationConstraint,
-            "s3:requestobjecttagkeys" => Self::RequestTagNames,
-            "aws:viaawsservice" | "aws:principalisawsservice" => Self::AlwaysFalse,
-            _ => return Err(PolicyError::new(format!("unknown condition key `{name}`"))),
-        })
-    }
-}
 
 /// Supplies the values of condition keys for one request. It is queried only if a policy has a condition or a variable.
 pub trait RequestContext {
@@ -364,9 +208,13 @@ impl Condition {
     /// Parses a condition. `allow_variables` is set if the policy's version supports variables.
     ///
     /// # Errors
-    /// Fails if the operator, the key or a value is invalid.
-    pub fn parse(operator: &str, key: &str, values: &[String], allow_variables: bool) -> Result<Self, PolicyError> {
-        let key = ConditionKey::parse(key)?;
+    /// Fails if the operator or a value is invalid.
+    pub fn parse(
+        operator: &str,
+        key: ConditionKey,
+        values: &[String],
+        allow_variables: bool,
+    ) -> Result<Self, PolicyError> {
         if values.is_empty() {
             return Err(PolicyError::new(format!("condition operator `{operator}` requires a value")));
         }
@@ -418,6 +266,23 @@ impl Condition {
         }
     }
 
+    /// Returns the name of an [unavailable](ConditionKey::Unavailable) key whose absence gives the condition this
+    /// `result`.
+    pub fn unavailable_key(&self, result: bool) -> Option<&str> {
+        match (&self.key, &self.kind) {
+            (ConditionKey::Unavailable(name), _) if self.evaluate(&EmptyContext) == result => Some(name),
+            (_, ConditionKind::Match { matcher: Matcher::Text(patterns, _), negated, .. }) if *negated == result => {
+                patterns.iter().find_map(Pattern::unavailable_key)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether the condition refers to a property of the object that a request creates.
+    pub fn describes_new_object(&self) -> bool {
+        self.key.describes_new_object()
+    }
+
     /// Returns whether the condition refers to the object's existing tags.
     pub fn uses_existing_tags(&self) -> bool {
         matches!(self.key, ConditionKey::ExistingTag(_))
@@ -438,7 +303,11 @@ impl Condition {
         match (&self.key, matcher) {
             (ConditionKey::SourceIp, Matcher::Address(nets)) => nets.iter().all(|net| net.is_narrow()),
             (
-                ConditionKey::UserName | ConditionKey::PrincipalArn | ConditionKey::AlwaysAbsent(_),
+                ConditionKey::UserName
+                | ConditionKey::PrincipalAccount
+                | ConditionKey::PrincipalArn
+                | ConditionKey::AlwaysAbsent(_)
+                | ConditionKey::Unavailable(_),
                 Matcher::Text(patterns, _),
             ) => patterns.iter().all(Pattern::is_literal),
             _ => false,
@@ -459,7 +328,7 @@ mod tests {
 
     fn check(operator: &str, key: &str, operands: &[&str], request_values: &[&'static str], expected: bool) {
         let operands: Vec<String> = operands.iter().map(|value| (*value).to_owned()).collect();
-        let condition = Condition::parse(operator, key, &operands, true).unwrap();
+        let condition = Condition::parse(operator, ConditionKey::parse(key).unwrap(), &operands, true).unwrap();
         assert_eq!(
             condition.evaluate(&FixedValues(request_values.to_vec())),
             expected,
@@ -553,7 +422,7 @@ mod tests {
             ("NullIfExists", "s3:prefix", "true"),
             ("StringEquals", "s3:prefixes", "a"),
             ("StringEquals", "x-amz-acl", "a"),
-            ("StringEquals", "s3:object-lock-remaining-retention-days", "a"),
+            ("StringEquals", "jwt:preferred_username", "a"),
             ("NumericEquals", "s3:max-keys", "NaN"),
             ("NumericEquals", "s3:max-keys", "x"),
             ("DateEquals", "aws:CurrentTime", "tomorrow"),
@@ -561,8 +430,10 @@ mod tests {
             ("IpAddress", "aws:SourceIp", "10.0.0.0/33"),
             ("IpAddress", "aws:SourceIp", "10.0.0"),
         ] {
-            assert!(Condition::parse(operator, key, &[value.to_owned()], true).is_err(), "{operator} {key} {value}");
+            let parsed =
+                ConditionKey::parse(key).and_then(|key| Condition::parse(operator, key, &[value.into()], true));
+            assert!(parsed.is_err(), "{operator} {key} {value}");
         }
-        assert!(Condition::parse("StringEquals", "s3:prefix", &[], true).is_err());
+        assert!(Condition::parse("StringEquals", ConditionKey::Prefix, &[], true).is_err());
     }
 }

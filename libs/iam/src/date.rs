@@ -31,7 +31,7 @@ pub(crate) fn parse_date(text: &str) -> Option<f64> {
 }
 
 /// Parses `Z`, `UTC`, `+05:30`, `+0530` or `+05` into seconds east of UTC.
-fn parse_zone(zone: &str) -> Option<i32> {
+pub fn parse_zone(zone: &str) -> Option<i32> {
     if ["Z", "UTC", "GMT"].iter().any(|name| zone.eq_ignore_ascii_case(name)) {
         return Some(0);
     }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn spellings_of_one_time_give_the_same_policy() {
-        let expected = policy("1898812800").and_then(Policy::reject_ambiguous).unwrap();
+        let expected = policy("1898812800").and_then(Policy::validate_new).unwrap();
         for time in [
             "2030-03-04",
             "2030-3-4",
@@ -89,7 +89,7 @@ mod tests {
             "2030-03-03 19:00:00 -05",
             " 2030-03-04 00:00:00 UTC ",
         ] {
-            assert_eq!(policy(time).and_then(Policy::reject_ambiguous).as_ref(), Ok(&expected), "{time}");
+            assert_eq!(policy(time).and_then(Policy::validate_new).as_ref(), Ok(&expected), "{time}");
         }
         assert_eq!(parse_date("1970-01-01T00:00:01.5Z"), Some(1.5));
     }
@@ -112,7 +112,7 @@ mod tests {
         for (time, meaning) in [("2030", "a year"), ("20300304", "without hyphens"), ("1898812800000", "milliseconds")]
         {
             let stored = policy(time).expect("a stored policy must stay valid");
-            assert!(stored.reject_ambiguous().unwrap_err().to_string().contains(meaning), "{time}");
+            assert!(stored.validate_new().unwrap_err().to_string().contains(meaning), "{time}");
         }
     }
 

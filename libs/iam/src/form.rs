@@ -18,8 +18,45 @@ struct Document {
 #[serde(untagged)]
 enum Condition {
     Equals(Entries<String>),
-    Range(String, u64, u64),
-    Operator(String, String, String),
+    Operator(String, Operand, Operand),
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Operand {
+    Number(u64),
+    Text(String),
+}
+
+impl Operand {
+    /// Returns a bound of `content-length-range`, which SDKs write with or without quotes.
+    fn length(&self) -> Result<u64, PolicyError> {
+        match self {
+            Self::Number(length) => Ok(*length),
+            Self::Text(text) => text.parse().map_err(|_| PolicyError::new(format!("`{text}` is not a length"))),
+        }
+    }
+}
+
+/// Removes the two extensions of JSON that POST policies have: a comma before a closing bracket, as in the examples of
+/// the API Reference, and the escapes `\$` and `\v`.
+fn to_strict_json(text: &str) -> String {
+    let (mut json, mut characters, mut in_string) = (String::with_capacity(text.len()), text.chars(), false);
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' if in_string => match characters.next() {
+                Some('$') => json.push('$'),
+                Some('v') => json.push_str("\\u000b"),
+                escaped => json.extend([character].into_iter().chain(escaped)),
+            },
+            ',' if !in_string && characters.as_str().trim_start().starts_with([']', '}']) => {}
+            _ => {
+                in_string ^= character == '"';
+                json.push(character);
+            }
+        }
+    }
+    json
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,8 +92,8 @@ impl FormPolicy {
         if text.len() > POLICY_LENGTH_MAX {
             return Err(PolicyError::new("the POST policy exceeds the maximum length"));
         }
-        let document: Document =
-            serde_json::from_str(text).map_err(|error| PolicyError::new(format!("invalid POST policy: {error}")))?;
+        let document: Document = serde_json::from_str(&to_strict_json(text))
+            .map_err(|error| PolicyError::new(format!("invalid POST policy: {error}")))?;
         let expires_at_secs = date::parse_date(&document.expiration).filter(|_| document.expiration.contains('T'));
         let expires_at_secs = expires_at_secs
             .ok_or_else(|| PolicyError::new("the expiration must be a time such as 2026-01-31T12:00:00.000Z"))?;
@@ -71,12 +108,12 @@ impl FormPolicy {
                     value,
                     is_prefix: false,
                 })),
-                Condition::Range(name, min, max) if name.eq_ignore_ascii_case("content-length-range") => {
+                Condition::Operator(name, min, max) if name.eq_ignore_ascii_case("content-length-range") => {
                     // If there are several ranges, their intersection applies.
                     let (previous_min, previous_max) = length_range.unwrap_or((0, u64::MAX));
-                    length_range = Some((min.max(previous_min), max.min(previous_max)));
+                    length_range = Some((min.length()?.max(previous_min), max.length()?.min(previous_max)));
                 }
-                Condition::Operator(operator, field, value) => {
+                Condition::Operator(operator, Operand::Text(field), Operand::Text(value)) => {
                     let is_prefix = match operator.to_lowercase().as_str() {
                         "eq" => false,
                         "starts-with" => true,
@@ -86,7 +123,7 @@ impl FormPolicy {
                         field.strip_prefix('$').ok_or_else(|| PolicyError::new("a field name must start with `$`"))?;
                     rules.push(Rule { field: field.to_lowercase(), value, is_prefix });
                 }
-                Condition::Range(name, ..) => {
+                Condition::Operator(name, ..) => {
                     return Err(PolicyError::new(format!("the condition `{name}` does not accept a numeric range")));
                 }
             }
@@ -105,7 +142,14 @@ impl FormPolicy {
         }
         for Rule { field, value, is_prefix } in &self.rules {
             let actual = fields.iter().find(|(name, _)| name == field).map_or("", |(_, actual)| actual);
-            let is_match = if *is_prefix { actual.starts_with(value.as_str()) } else { actual == value };
+            let is_match = match is_prefix {
+                // A browser uses the last member of a list of content types, so each member must match.
+                true if field == "content-type" => {
+                    actual.split(',').all(|member| member.trim_start().starts_with(value.as_str()))
+                }
+                true => actual.starts_with(value.as_str()),
+                false => actual == value,
+            };
             let is_present = fields.iter().any(|(name, _)| name == field);
             // `starts-with ""` allows any value, and also allows the field to be omitted.
             if !is_match || !is_present && !value.is_empty() {
@@ -161,6 +205,21 @@ mod tests {
     }
 
     #[test]
+    fn accepts_the_spellings_of_the_reference_and_of_sdks() {
+        let strict = policy(r#"["content-length-range", 1, 10], {"key": "$\u000b\\,]\",}"}"#).unwrap();
+        assert_eq!(policy(r#"["content-length-range", "1", "10",], {"key": "\$\v\\,]\",}", }, "#), Ok(strict));
+    }
+
+    #[test]
+    fn every_content_type_of_a_list_must_match() {
+        let policy = policy(r#"["starts-with", "$Content-Type", "image/"]"#).unwrap();
+        for (types, expected) in [("image/png, image/gif", true), ("image/png,text/html", false), ("image/png,", false)]
+        {
+            assert_eq!(policy.check(&fields(&[("content-type", types)]), NOW_MS).is_ok(), expected, "{types}");
+        }
+    }
+
+    #[test]
     fn rejects_invalid_documents() {
         for conditions in [
             "{}",
@@ -170,6 +229,7 @@ mod tests {
             r#"["eq", "key", "x"]"#,
             r#"["content-length-range", 0]"#,
             r#"["content-length-range", -1, 0]"#,
+            r#"["content-length-range", "0", "1 MB"]"#,
             r#"["content-length", 0, 1]"#,
         ] {
             assert!(policy(conditions).is_err(), "{conditions}");

@@ -2,7 +2,8 @@
 //! byte. A variable such as `${aws:username}` is replaced by a value from the request (IAM User Guide, "Policy
 //! variables").
 
-use crate::condition::{ConditionKey, RequestContext};
+use crate::condition::RequestContext;
+use crate::condition_key::ConditionKey;
 use crate::policy::PolicyError;
 
 // LIMIT: Maximum length of a pattern in bytes. Matching takes at most this many steps per byte of input.
@@ -153,6 +154,15 @@ impl Pattern {
             Self::Tokens(tokens) => Some(tokens.clone()),
             Self::Template(parts) => expand_template(parts, context),
         }
+    }
+
+    /// Returns the name of a variable whose key is [unavailable](ConditionKey::Unavailable).
+    pub fn unavailable_key(&self) -> Option<&str> {
+        let Self::Template(parts) = self else { return None };
+        parts.iter().find_map(|part| match part {
+            TemplatePart::Variable(ConditionKey::Unavailable(name), _) => Some(name.as_str()),
+            _ => None,
+        })
     }
 
     /// Returns whether the pattern has no wildcards or variables, and so matches a single fixed string.

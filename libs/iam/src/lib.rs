@@ -20,6 +20,7 @@ mod action;
 mod alias;
 mod authorize;
 mod condition;
+mod condition_key;
 mod date;
 mod document;
 mod explain;
@@ -29,6 +30,8 @@ mod glob;
 mod matrix_test;
 mod policy;
 mod principal;
+#[cfg(test)]
+mod published_test;
 pub mod session;
 mod stored;
 
@@ -39,9 +42,11 @@ pub use authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
     explicit_deny,
 };
-pub use condition::{ConditionKey, EmptyContext, RequestContext};
+pub use condition::{EmptyContext, RequestContext};
+pub use condition_key::{ConditionKey, remaining_retention_days};
+pub use date::parse_zone;
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
-pub use principal::{federated_prefix, is_federated_name};
+pub use principal::{account_of, federated_prefix, is_federated_name};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};

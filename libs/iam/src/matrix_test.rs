@@ -10,7 +10,8 @@ use crate::action::Action;
 use crate::authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
 };
-use crate::condition::{ConditionKey, RequestContext};
+use crate::condition::RequestContext;
+use crate::condition_key::ConditionKey;
 use crate::policy::Policy;
 
 /// Alice owns the bucket `b`. Bob owns the object `b/k` if the ownership setting allows it. Root is an admin.

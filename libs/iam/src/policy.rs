@@ -1,11 +1,12 @@
 //! Validates policy documents and compiles them into statements that are fast to evaluate.
 
-use crate::action::{Action, ActionSet};
+use crate::action::{Action, ActionSet, Named, is_service_name};
 use crate::authorize::AccessRequest;
 use crate::condition::{Condition, RequestContext};
-use crate::document::{self, Document, Effect, OneOrMany, Scalar};
+use crate::condition_key::ConditionKey;
+use crate::document::{self, Document, Effect, Entries, OneOrMany, Scalar};
 use crate::glob::{Case, Pattern, Syntax, matches};
-use crate::principal::Principals;
+use crate::principal::{Principals, is_role_arn, plain_user};
 
 /// LIMIT: Maximum size of a policy document in bytes. S3 allows 20 KB.
 pub const POLICY_LENGTH_MAX: usize = 20 << 10;
@@ -37,6 +38,8 @@ struct Statement {
     actions: ActionSet,
     resources: Resources,
     conditions: Vec<Condition>,
+    /// The name of an element that is meant to restrict access, but matches no request to this server.
+    unenforceable: Option<String>,
 }
 
 /// The result of evaluating one policy for a request.
@@ -113,8 +116,13 @@ impl Policy {
     /// keep their meaning.
     ///
     /// # Errors
-    /// Fails if a time such as `20300304` could be either a date or a number of seconds.
-    pub fn reject_ambiguous(self) -> Result<Self, PolicyError> {
+    /// Fails if the policy has a restriction that this server cannot enforce, or if a time such as `20300304` could be
+    /// either a date or a number of seconds.
+    pub fn validate_new(self) -> Result<Self, PolicyError> {
+        if let Some(name) = self.statements.iter().find_map(Statement::unenforceable) {
+            let message = format!("the restriction on `{name}` cannot be enforced, because no request matches it");
+            return Err(PolicyError::new(message));
+        }
         self.statements.iter().flat_map(|statement| &statement.conditions).try_for_each(Condition::reject_ambiguous)?;
         Ok(self)
     }
@@ -127,6 +135,11 @@ impl Policy {
     /// Returns whether a decision can depend on the object's existing tags.
     pub const fn needs_existing_tags(&self) -> bool {
         self.needs_existing_tags
+    }
+
+    /// Returns whether a decision can depend on the encryption, ACL, storage class, lock or tags of a new object.
+    pub fn needs_new_object(&self) -> bool {
+        self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::describes_new_object)
     }
 
     /// Returns whether the selected statements treat all resources below `request.resource` alike, so that one of these
@@ -199,7 +212,7 @@ fn exactly_one_of<T>(plain: Option<T>, negated: Option<T>, name: &str) -> Result
 fn parse_resource(text: &str, bucket: Option<&str>, allow_variables: bool) -> Result<Pattern, PolicyError> {
     let malformed = || PolicyError::new(format!("the resource `{text}` is not an S3 ARN"));
     let name = match text.splitn(6, ':').collect::<Vec<_>>()[..] {
-        ["*"] => "*",
+        ["*"] | ["arn", _, "s3" | "*", "*"] | ["arn", _, "s3" | "*", "" | "*", "*"] => "*",
         ["arn", _, "s3" | "*", "" | "*", "" | "*", name] if !name.is_empty() => name,
         _ => return Err(malformed()),
     };
@@ -212,63 +225,140 @@ fn parse_resource(text: &str, bucket: Option<&str>, allow_variables: bool) -> Re
     Pattern::parse(name, Syntax { wildcards: true, variables: allow_variables })
 }
 
-fn parse_principals(element: document::Principal) -> Result<Principals, PolicyError> {
-    let mut parsed = Principals::default();
-    match element {
-        document::Principal::Wildcard => parsed.everyone = true,
-        document::Principal::Named(kinds) => {
-            for (kind, OneOrMany(names)) in kinds.0 {
-                names.iter().try_for_each(|name| parsed.add(&kind, name))?;
-            }
-        }
-    }
-    Ok(parsed)
+/// Returns whether `text` is the ARN of an S3 resource that O3 does not have, such as an access point.
+fn is_s3_control_arn(text: &str) -> bool {
+    let kinds = ["accesspoint/", "access-grants/", "async-request/", "job/", "storage-lens/", "storage-lens-group/"];
+    matches!(text.splitn(6, ':').collect::<Vec<_>>()[..], ["arn", _, "s3", region, account, name]
+        if !matches!((region, account), ("" | "*", "" | "*")) && kinds.iter().any(|kind| name.starts_with(kind)))
+}
+
+/// Returns whether `text` is the ARN of a resource of another service than S3.
+fn is_other_service_arn(text: &str) -> bool {
+    let service = text.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(1));
+    service.is_some_and(|service| is_service_name(service) && !service.eq_ignore_ascii_case("s3"))
 }
 
 impl Statement {
     /// Validates a statement. `bucket` is set if the statement belongs to that bucket's policy.
     fn parse(source: document::Statement, bucket: Option<&str>, allow_variables: bool) -> Result<Self, PolicyError> {
-        let (principals, not_principal) = match (bucket, source.principal, source.not_principal) {
-            (None, None, None) => (None, false),
-            (None, ..) => return Err(PolicyError::new("an identity policy must not contain a Principal")),
-            (Some(_), plain, negated) => {
-                let (element, is_negated) = exactly_one_of(plain, negated, "Principal")?;
-                (Some(parse_principals(element)?), is_negated)
-            }
+        let mut statement = Self {
+            effect: source.effect,
+            principals: None,
+            not_principal: false,
+            actions: ActionSet::default(),
+            resources: Resources::Include(Vec::new()),
+            conditions: Vec::new(),
+            unenforceable: None,
         };
-        if not_principal && source.effect == Effect::Allow {
+        match (bucket, source.principal, source.not_principal) {
+            (None, None, None) => {}
+            (None, ..) => return Err(PolicyError::new("an identity policy must not contain a Principal")),
+            (Some(_), plain, negated) => statement.set_principals(exactly_one_of(plain, negated, "Principal")?)?,
+        }
+        let (OneOrMany(names), not_action) = exactly_one_of(source.action, source.not_action, "Action")?;
+        let services = statement.set_actions(&names, not_action)?;
+        let (OneOrMany(arns), not_resource) = exactly_one_of(source.resource, source.not_resource, "Resource")?;
+        if names.is_empty() || arns.is_empty() {
+            return Err(PolicyError::new("a statement has an empty list of actions or resources"));
+        }
+        if !not_action && services.len() == names.len() {
+            // The statement is for other services alone. It applies to no request, and keeps its place for `explain`.
+            return Ok(Self { principals: None, unenforceable: None, ..statement });
+        }
+        let spans_services =
+            !services.is_empty() || bucket.is_none() && (not_action || names.iter().any(|name| name == "*"));
+        let is_foreign =
+            |arn: &str| spans_services && is_other_service_arn(arn) || bucket.is_none() && is_s3_control_arn(arn);
+        let patterns = arns.iter().filter(|arn| !is_foreign(arn));
+        let patterns = patterns.map(|arn| parse_resource(arn, bucket, allow_variables)).collect::<Result<_, _>>()?;
+        statement.resources = if not_resource { Resources::Exclude(patterns) } else { Resources::Include(patterns) };
+        statement.set_conditions(source.condition, &services, allow_variables)?;
+        Ok(statement)
+    }
+
+    /// Returns whether a match of an element, which may be negated as `NotAction` is, takes access away.
+    fn restricts(&self, is_negated: bool) -> bool {
+        (self.effect == Effect::Deny) != is_negated
+    }
+
+    fn set_principals(&mut self, (element, is_negated): (document::Principal, bool)) -> Result<(), PolicyError> {
+        if is_negated && self.effect == Effect::Allow {
             return Err(PolicyError::new(
                 "Allow cannot be used with NotPrincipal: it would grant access to everyone else",
             ));
         }
-        let (names, not_action) = exactly_one_of(source.action, source.not_action, "Action")?;
-        let mut actions = ActionSet::default();
-        for name in &names.0 {
-            if !actions.add(name) {
-                return Err(PolicyError::new(format!("unknown action `{name}`")));
+        let (mut principals, restricts) = (Principals::default(), self.restricts(is_negated));
+        match element {
+            document::Principal::Wildcard => principals.everyone = true,
+            document::Principal::Named(kinds) => {
+                for (kind, OneOrMany(names)) in kinds.0 {
+                    for name in names {
+                        principals.add(&kind, &name)?;
+                        if kind == "AWS" {
+                            principals.users.extend(plain_user(&name, restricts).map(str::to_owned));
+                        }
+                        if restricts && (kind == "Federated" || is_role_arn(&name)) {
+                            self.unenforceable = Some(name);
+                        }
+                    }
+                }
             }
         }
-        let (arns, not_resource) = exactly_one_of(source.resource, source.not_resource, "Resource")?;
-        let patterns =
-            arns.0.iter().map(|text| parse_resource(text, bucket, allow_variables)).collect::<Result<Vec<_>, _>>()?;
-        if names.0.is_empty() || patterns.is_empty() {
-            return Err(PolicyError::new("a statement has an empty list of actions or resources"));
-        }
-        let mut conditions = Vec::new();
-        for (operator, keys) in source.condition.0 {
-            for (key, values) in keys.0 {
-                let values: Vec<String> = values.0.into_iter().map(|Scalar(value)| value).collect();
-                conditions.push(Condition::parse(&operator, &key, &values, allow_variables)?);
+        (self.principals, self.not_principal) = (Some(principals), is_negated);
+        Ok(())
+    }
+
+    /// Sets the actions, and returns the service of each name that does not belong to S3.
+    fn set_actions<'a>(&mut self, names: &'a [String], is_negated: bool) -> Result<Vec<&'a str>, PolicyError> {
+        let mut services = Vec::new();
+        for name in names {
+            match self.actions.add(name) {
+                None => return Err(PolicyError::new(format!("unknown action `{name}`"))),
+                Some(Named::Operation) if self.restricts(is_negated) => {
+                    let message =
+                        format!("`{name}` is an operation and restricts nothing; name the action that it needs");
+                    return Err(PolicyError::new(message));
+                }
+                Some(Named::OtherService(service)) => services.push(service),
+                Some(Named::Actions | Named::Operation) => {}
             }
         }
-        Ok(Self {
-            effect: source.effect,
-            principals,
-            not_principal,
-            actions: if not_action { actions.complement() } else { actions },
-            resources: if not_resource { Resources::Exclude(patterns) } else { Resources::Include(patterns) },
-            conditions,
-        })
+        if is_negated {
+            self.actions = self.actions.complement();
+        }
+        Ok(services)
+    }
+
+    /// Sets the conditions. They may use the keys of `services`, which are absent in S3's requests.
+    fn set_conditions(
+        &mut self,
+        element: Entries<Entries<OneOrMany<Scalar>>>,
+        services: &[&str],
+        allow_variables: bool,
+    ) -> Result<(), PolicyError> {
+        for (operator, keys) in element.0 {
+            for (name, values) in keys.0 {
+                let mut values: Vec<String> = values.0.into_iter().map(|Scalar(value)| value).collect();
+                let prefix = name.split(':').next().unwrap_or_default();
+                let key = match ConditionKey::parse(&name) {
+                    Err(_) if services.iter().any(|service| service.eq_ignore_ascii_case(prefix)) => {
+                        ConditionKey::AlwaysAbsent(name)
+                    }
+                    key => key?,
+                };
+                if key == ConditionKey::PrincipalArn {
+                    let restricts = self.restricts(operator.contains("Not"));
+                    if let Some(role) = values.iter().find(|arn| restricts && is_role_arn(arn)) {
+                        self.unenforceable = Some(role.clone());
+                    }
+                    let users = values.iter().filter_map(|arn| plain_user(arn, restricts));
+                    let arns: Vec<String> = users.map(|user| format!("arn:aws:iam::{user}:root")).collect();
+                    values.extend(arns);
+                }
+                self.conditions.push(Condition::parse(&operator, key, &values, allow_variables)?);
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether the statement's principal includes `user`.
@@ -291,6 +381,16 @@ impl Statement {
                 Resources::Exclude(patterns) => !matches_any(patterns),
             }
             && self.conditions.iter().all(|condition| condition.evaluate(context))
+    }
+
+    /// Returns the name of an element that O3 cannot evaluate as AWS does, if the statement grants more as a result.
+    fn unenforceable(&self) -> Option<&str> {
+        let is_allow = self.effect == Effect::Allow;
+        let restricts = self.restricts(matches!(self.resources, Resources::Exclude(_)));
+        self.unenforceable
+            .as_deref()
+            .or_else(|| self.patterns().iter().filter(|_| restricts).find_map(Pattern::unavailable_key))
+            .or_else(|| self.conditions.iter().find_map(|condition| condition.unavailable_key(is_allow)))
     }
 
     fn is_public(&self) -> bool {

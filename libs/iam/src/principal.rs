@@ -13,13 +13,38 @@ pub fn is_federated_name(name: &str) -> bool {
     name.split_once(':').is_some_and(|(prefix, _)| prefix == "oidc" || prefix.starts_with("oidc."))
 }
 
+/// Returns the account of a user: the tenant of `acme$bob`, and the name itself of any other user.
+pub fn account_of(user: &str) -> &str {
+    let tenant = user.split_once('$').filter(|(tenant, name)| !tenant.is_empty() && !name.is_empty());
+    tenant.filter(|_| !is_federated_name(user)).map_or(user, |(tenant, _)| tenant)
+}
+
+/// Returns whether `arn` names a role, a role's session or a user of `GetFederationToken`. O3 has none of them.
+pub(crate) fn is_role_arn(arn: &str) -> bool {
+    let name = arn.splitn(6, ':').nth(5).unwrap_or_default();
+    ["role/", "assumed-role/", "federated-user/"].iter().any(|kind| name.starts_with(kind))
+}
+
+/// Returns the user outside any tenant that `arn:aws:iam:::user/NAME` names.
+///
+/// An AWS account number in the ARN is read as a tenant's name, but its author may have meant this cluster. The ARN
+/// therefore names `NAME` too if a match `restricts` access.
+pub(crate) fn plain_user(arn: &str, restricts: bool) -> Option<&str> {
+    let (account, path) = arn.strip_prefix("arn:aws:iam::")?.split_once(":user/")?;
+    let is_number = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
+    let name = if is_federated_name(path) { path } else { path.rsplit('/').next()? };
+    // O3's users have no IAM path, so `user/dev/*` must not become a pattern for all of them.
+    let is_path_pattern = name != path && path.contains(['*', '?', '$']);
+    ((account.is_empty() || is_number && restricts) && !name.is_empty() && !is_path_pattern).then_some(name)
+}
+
 /// A set of users, or everyone. A policy may also name services, roles and identity providers, but these match no
 /// requester.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Principals {
     /// Whether the set contains all requesters, including anonymous ones.
     pub everyone: bool,
-    users: Vec<String>,
+    pub users: Vec<String>,
 }
 
 impl Principals {

@@ -24,7 +24,7 @@ const SALT_LEN: usize = 16;
 const TOKEN_KEY_INFO: &[u8] = b"ozone session token v1";
 const BASE32_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// The contents of a session token. Tags 1–8 are in use. The format must stay compatible with servers of adjacent
+/// The contents of a session token. Tags 1–9 are in use. The format must stay compatible with servers of adjacent
 /// versions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionClaims {
@@ -53,6 +53,9 @@ pub struct SessionClaims {
     /// federated user, and in tokens from release 0.1.0.
     #[prost(string, tag = "8")]
     pub user: String,
+    /// The start of the session, in milliseconds since the Unix epoch. 0 in tokens from release 0.1.
+    #[prost(uint64, tag = "9")]
+    pub issued_ms: u64,
 }
 
 /// The temporary credentials of a session. The type does not implement `Debug`, which keeps them out of logs.

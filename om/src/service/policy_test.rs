@@ -323,14 +323,14 @@ async fn conditions_see_the_preconditions_and_the_retention_of_a_write() {
     let lake = Lake::new(false).await;
     let deny = |condition: Value| {
         let mut deny = statement("Deny", "PutObject", "lake/*");
-        deny["Condition"] = condition;
+        (deny["Principal"], deny["Condition"]) = (json!("*"), condition);
         deny
     };
-    lake.bucket_policy(vec![
+    let policy = document(&[
         deny(json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}})),
         deny(json!({"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": 10}})),
-    ])
-    .await;
+    ]);
+    lake.run("alice", setting(SettingKind::Policy, policy.into_bytes())).await.unwrap();
     let create = |lock| {
         let conditions = Some(om::Conditions { if_absent: true, ..Default::default() });
         let meta = Some(om::ObjectMeta { lock, ..Default::default() });
@@ -343,11 +343,8 @@ async fn conditions_see_the_preconditions_and_the_retention_of_a_write() {
         })
     };
     let forever = om::Lock { mode: 2, until_ms: 200_000_000_000_000, held: None };
-    for (op, expected) in
-        [(put("new"), false), (create(Some(forever)), false), (create(None), true), (rename("new", "moved"), true)]
-    {
-        assert_eq!(is_allowed(lake.run("alice", op.clone()).await), expected, "{op:?}");
-    }
+    lake.expect("alice", [(put("new"), false), (create(Some(forever)), false), (create(None), true)]).await;
+    lake.expect("alice", [(rename("new", "moved"), true)]).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::Policy;
+use ozone_iam::{GRANTS_MAX, Policy, acl_from_om};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
@@ -11,7 +11,7 @@ use super::{Context, Om, reply};
 use crate::background::notify;
 use crate::config::Config;
 use crate::core::CoreError;
-use crate::core::buckets::{link, setting};
+use crate::core::buckets::{controls, link, setting};
 use crate::core::command::{Address, Command, SettingKind};
 use crate::core::queries::read;
 use crate::log::Log;
@@ -43,9 +43,9 @@ fn check_document(config: &Config, address: &Address, kind: SettingKind, documen
         SettingKind::Policy => check_policy(address.bucket.as_str(), document),
         SettingKind::Cors => decode::<om::Cors>(kind, document).map(drop),
         SettingKind::PublicAccessBlock => decode::<om::PublicAccessBlock>(kind, document).map(drop),
-        SettingKind::OwnershipControls => decode::<om::OwnershipControls>(kind, document).map(drop),
-        SettingKind::Acl => decode::<om::S3Acl>(kind, document).map(drop),
-        SettingKind::Encryption => decode::<om::DefaultEncryption>(kind, document).map(drop),
+        SettingKind::OwnershipControls => check_ownership(&decode(kind, document)?),
+        SettingKind::Acl => check_acl(&decode(kind, document)?),
+        SettingKind::Encryption => check_encryption(&decode(kind, document)?),
         SettingKind::Website => decode::<om::Website>(kind, document).map(drop),
         SettingKind::Logging => decode::<om::Logging>(kind, document).map(drop),
         SettingKind::MfaDeleteDisabled | SettingKind::Unspecified => decode::<om::Empty>(kind, document).map(drop),
@@ -62,6 +62,33 @@ fn check_policy(bucket: &str, document: &[u8]) -> Result<(), Error> {
     let malformed = |text: String| Error::new(ErrorCode::MalformedPolicy, text);
     let text = std::str::from_utf8(document).map_err(|error| malformed(format!("invalid policy: {error}")))?;
     Policy::parse_bucket_policy(text, bucket).map(drop).map_err(|error| malformed(error.to_string()))
+}
+
+fn check_ownership(controls: &om::OwnershipControls) -> Result<(), Error> {
+    let unknown = |_| Error::invalid(format!("unknown object ownership {}", controls.ownership));
+    om::ObjectOwnership::try_from(controls.ownership).map(drop).map_err(unknown)
+}
+
+fn check_acl(acl: &om::S3Acl) -> Result<(), Error> {
+    match acl.grants.len() {
+        count if count > GRANTS_MAX => {
+            Err(Error::invalid(format!("{count} grants exceed the maximum of {GRANTS_MAX}")))
+        }
+        count if count != acl_from_om(acl).grants.len() => {
+            Err(Error::invalid("each grant of an ACL needs a known grantee and a known permission"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_encryption(default: &om::DefaultEncryption) -> Result<(), Error> {
+    if let Some(name) = default.blocked_types.iter().find(|name| !matches!(name.as_str(), "SSE-C" | "NONE")) {
+        return Err(Error::invalid(format!("cannot block encryption type `{name}`: expected SSE-C or NONE")));
+    }
+    match (default.algorithm.as_str(), default.key.as_str()) {
+        ("" | "AES256", "") | ("aws:kms", _) => Ok(()),
+        _ => Err(Error::invalid("the default encryption must be AES256 without a key, or aws:kms")),
+    }
 }
 
 fn check_lifecycle(document: Bytes) -> Result<(), Error> {
@@ -114,12 +141,13 @@ impl<L: Log> Om<L> {
         let mut info = read::info_bucket(&view, &address, self.inline_max_setting(), self.member_count())?;
         self.inline_limit.apply(&mut info);
         // Policies name the bucket at the end of a chain of links.
-        match link::follow(&view, &address) {
-            Ok((Some(Address { volume, bucket }), _)) => {
-                info.source = Some(om::BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() });
-            }
-            Ok((None, _)) | Err(CoreError::Rejected(_)) => {}
+        let (source, is_shared, has_public_native_acl) = match link::follow(&view, &address) {
+            Ok((source, row)) => (source, row.is_shared(), controls::has_public_acl(&view, &row)?),
+            Err(CoreError::Rejected(_)) => (None, false, false),
             Err(error) => return Err(error.into()),
+        };
+        if let Some(Address { volume, bucket }) = source {
+            info.source = Some(om::BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() });
         }
         let settings = match info.settings {
             0 => Vec::new(),
@@ -127,9 +155,14 @@ impl<L: Log> Om<L> {
             _ => setting::all(&view, BucketId(info.id))?,
         };
         let owner = setting::owner(&view, &address)?;
-        let is_shared = info.posix_permissions && crate::core::find_bucket(&view, &address)?.is_shared();
         let has_lists = self.config.enforces_acls() || is_shared;
-        Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists })))
+        Ok(reply(Op::BucketFound(om::BucketFound {
+            info: Some(info),
+            settings,
+            owner,
+            has_lists,
+            has_public_native_acl,
+        })))
     }
 }
 
@@ -204,7 +237,27 @@ mod tests {
         let kinds = (1..).map_while(|number: i32| SettingKind::try_from(number).ok());
         let policies = ["not JSON".to_owned(), "{}".to_owned(), policy("foreign")];
         let policies = policies.map(|text| (SettingKind::Policy, Bytes::from(text)));
-        for (kind, document) in kinds.map(|kind| (kind, Bytes::from_static(&[0xff]))).chain(policies) {
+        let acl = |grantee, permission, count| {
+            let grants = vec![om::S3Grant { grantee, user: String::new(), permission }; count];
+            (SettingKind::Acl, om::S3Acl { grants }.encode_to_vec().into())
+        };
+        let encryption = |algorithm: &str, key: &str, blocked: &str| {
+            let (algorithm, key, blocked_types) = (algorithm.into(), key.into(), vec![blocked.into()]);
+            let default = om::DefaultEncryption { algorithm, key, bucket_key: None, blocked_types };
+            (SettingKind::Encryption, default.encode_to_vec().into())
+        };
+        let meaningless: [(SettingKind, Bytes); 8] = [
+            (SettingKind::OwnershipControls, om::OwnershipControls { ownership: 9 }.encode_to_vec().into()),
+            acl(9, 1, 1),
+            acl(1, 1, 1),
+            acl(2, 9, 1),
+            acl(2, 1, GRANTS_MAX + 1),
+            encryption("DES", "", "NONE"),
+            encryption("AES256", "key", "NONE"),
+            encryption("AES256", "", "sse-c"),
+        ];
+        let undecodable = kinds.map(|kind| (kind, Bytes::from_static(&[0xff])));
+        for (kind, document) in undecodable.chain(policies).chain(meaningless) {
             let code =
                 if kind == SettingKind::Policy { ErrorCode::MalformedPolicy } else { ErrorCode::InvalidArgument };
             let (kind, document) = (kind as i32, Some(document));
@@ -228,7 +281,7 @@ mod tests {
         let bucket = address().unwrap().bucket;
         let condition = r#""Condition": {"DateGreaterThan": {"aws:CurrentTime": "20300101"}}, "Effect""#;
         let text = policy(&bucket).replace(r#""Effect""#, condition);
-        assert!(Policy::parse_bucket_policy(&text, &bucket).unwrap().reject_ambiguous().is_err());
+        assert!(Policy::parse_bucket_policy(&text, &bucket).unwrap().validate_new().is_err());
         let (kind, document) = (SettingKind::Policy as i32, Some(Bytes::from(text)));
         let put = om::PutSetting { address: address(), kind, document: document.clone() };
         setup.call(RequestOp::PutSetting(put)).await.unwrap();

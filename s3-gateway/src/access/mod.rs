@@ -4,6 +4,7 @@
 mod acl;
 mod action;
 mod request_context;
+mod upload;
 
 use ozone_client::proto::om::v1::{self as om, SettingKind};
 use ozone_iam::{Acl, Ownership, PublicAccessBlock};
@@ -12,7 +13,8 @@ use prost::Message;
 
 pub(crate) use self::acl::{RequestedAcl, acl_from_document, acl_from_headers, acl_to_om, write_acl};
 pub(crate) use self::action::{action, is_authorized_after_body, reads_object};
-pub(crate) use self::request_context::S3RequestContext;
+pub(crate) use self::request_context::{Extras, NewBucket, S3RequestContext};
+pub(crate) use self::upload::initial_headers;
 
 /// Encodes a public access block as an OM bucket setting. `None` records that the block was deleted.
 pub(crate) fn public_access_block_setting(block: Option<PublicAccessBlock>) -> om::Setting {

@@ -17,7 +17,7 @@ use super::backend::Backend;
 use super::list::write_owner;
 use super::object::strict_text;
 use super::{Request, page, tagging};
-use crate::access::{acl_from_headers, acl_setting, ownership_setting, public_access_block_setting};
+use crate::access::{NewBucket, acl_from_headers, acl_setting, ownership_setting, public_access_block_setting};
 use crate::config::ObjectOwnership;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -105,8 +105,7 @@ impl<B: Backend> Gateway<B> {
     /// Creates a bucket.
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
         let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
-        let mut tags = HashMap::new();
+        let (mut constraint, mut tags) = (String::new(), HashMap::new());
         if !document.is_empty() {
             let root = parse(&document, "CreateBucketConfiguration")?;
             for name in ["Location", "Bucket"] {
@@ -122,11 +121,17 @@ impl<B: Backend> Gateway<B> {
                 )
                 .detail("LocationConstraint", location));
             }
-            if let Some(set) = root.child("Tags")?.filter(|set| set.count() > 0) {
-                self.authorize_without_bucket(&request, Action::TagResource)?;
+            location.clone_into(&mut constraint);
+            if let Some(set) = root.child("Tags")? {
                 tags = tagging::parse_tag_set(set, BUCKET_TAGS_MAX)?;
             }
         }
+        request.extras.new_bucket = Some(Box::new(NewBucket { location: constraint, tags: tags.clone() }));
+        self.authorize(&mut request).await?;
+        if !tags.is_empty() {
+            self.authorize_without_bucket(&request, Action::TagResource)?;
+        }
+        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         let object_lock = request.headers.get("x-amz-bucket-object-lock-enabled");
         let object_lock = object_lock.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
         let create = om::CreateBucket {

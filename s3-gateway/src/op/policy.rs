@@ -40,7 +40,7 @@ impl<B: Backend> Gateway<B> {
         let malformed = |message: String| S3Error::new(S3Code::MalformedPolicy, message);
         let text = ozone_common::text::decode(&bytes).map_err(|error| malformed(format!("invalid policy: {error}")))?;
         let bucket = self.fresh_bucket(&request).await?;
-        let policy = Policy::parse_bucket_policy(&text, &bucket.name).and_then(Policy::reject_ambiguous);
+        let policy = Policy::parse_bucket_policy(&text, &bucket.name).and_then(Policy::validate_new);
         let policy = policy.map_err(|error| malformed(error.to_string()))?;
         if policy.is_public() && bucket.rules().public_access_block.block_policy {
             return Err(S3Error::new(
@@ -67,7 +67,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns whether a bucket is public.
     pub(super) async fn get_bucket_policy_status(&self, request: Request) -> S3Result<Response> {
-        let is_public = self.fresh_bucket(&request).await?.rules().is_public();
+        let bucket = self.fresh_bucket(&request).await?;
+        let is_public = bucket.rules().is_public() || bucket.has_public_native_acl;
         Ok(Response::xml(document("PolicyStatus", |out| out.value("IsPublic", is_public))))
     }
 

@@ -74,7 +74,7 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn put_object_tagging(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.read_document(&mut request, TAGGING_MAX).await?;
         let tags = parse_tagging(&bytes, OBJECT_TAGS_MAX)?;
-        request.tags = Some(tags.clone());
+        request.extras.tags = Some(tags.clone());
         self.authorize_after_body(&mut request).await?;
         self.tag_object(&request, tags, Response::ok()).await
     }

@@ -58,7 +58,9 @@ pub(crate) fn read_forwarded(trusted: &[AddressRange], peer: Peer, headers: &Hea
     let own_host = headers.get(HOST).and_then(|value| parse_host(value.to_str().ok()?));
     let hosts = possible_hosts(host.transpose()?, own_host, port.transpose()?, secure);
     let to_header = |host: &String| HeaderValue::from_str(host).expect("a URI authority is a valid header value");
-    Ok(Forwarded { peer: Peer { client, secure }, hosts: hosts.iter().map(to_header).collect() })
+    // If a proxy forwarded the request, this connection's TLS version is not the client's.
+    let tls_version = peer.tls_version.filter(|_| secure && proxy_count == 0);
+    Ok(Forwarded { peer: Peer { client, secure, tls_version }, hosts: hosts.iter().map(to_header).collect() })
 }
 
 /// Returns the elements of a comma-separated header, which may span several lines, from last to first.
@@ -143,7 +145,7 @@ mod tests {
         for (name, value) in lines {
             headers.append(*name, HeaderValue::from_bytes(value).unwrap());
         }
-        let peer = Peer { client: peer.parse().unwrap(), secure: false };
+        let peer = Peer { client: peer.parse().unwrap(), secure: false, tls_version: None };
         read_forwarded(&ranges(&["10.0.0.0/8", "fd00::/8"]), peer, &headers)
     }
 

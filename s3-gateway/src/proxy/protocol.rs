@@ -48,7 +48,11 @@ fn parse(bytes: &[u8], proxy: Peer) -> Result<Option<(Peer, usize)>, Error> {
     let client = header.proxied_address().map_or(proxy.client, |address| address.source.ip());
     // A proxy that terminates TLS can report that in version 2.
     let secure = header.ssl().map_or(proxy.secure, |ssl| ssl.client_ssl());
-    Ok(Some((Peer { client, secure }, length)))
+    let tls_version = header.ssl().and_then(|ssl| match ssl.version()? {
+        "TLSv1" => Some("1.0"),
+        name => ["1.0", "1.1", "1.2", "1.3"].into_iter().find(|version| name.strip_prefix("TLSv") == Some(version)),
+    });
+    Ok(Some((Peer { client, secure, tls_version }, length)))
 }
 
 fn reject(proxy: Peer, reason: &str) -> io::Error {
@@ -69,7 +73,7 @@ mod tests {
     proptest! {
         #[test]
         fn damaged_headers_never_panic_and_partial_ones_wait(is_v2: bool, index in 0..30_usize, byte: u8) {
-            let proxy = Peer { client: [10, 0, 0, 1].into(), secure: false };
+            let proxy = Peer { client: [10, 0, 0, 1].into(), secure: false, tls_version: None };
             let v1 = b"PROXY TCP6 2001:db8::1 ::1 4711 443\r\n".to_vec();
             let mut header = if is_v2 { header_v2([192, 0, 2, 1], TLS_FIELD) } else { v1 };
             prop_assert!(parse(&header[..index], proxy).unwrap().is_none());

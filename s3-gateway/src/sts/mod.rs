@@ -75,11 +75,14 @@ impl Form {
         self.get(name)?.ok_or_else(|| invalid(format!("{name} is required")))
     }
 
-    /// Rejects parameters other than `names`. Ignoring a parameter is unsafe, because it may be meant to restrict
-    /// permissions.
+    /// Rejects parameters other than `names` and the members of lists with these names. Ignoring a parameter is unsafe,
+    /// because it may be meant to restrict permissions.
     fn allow_only(&self, names: &[&str]) -> S3Result<()> {
-        let is_allowed =
-            |name: &[u8]| names.iter().chain(&["Action", "Version"]).any(|allowed| allowed.as_bytes() == name);
+        let is_allowed = |name: &[u8]| {
+            let mut suffixes =
+                names.iter().chain(&["Action", "Version"]).filter_map(|allowed| name.strip_prefix(allowed.as_bytes()));
+            suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with(b".member."))
+        };
         match self.0.names().find(|name| !is_allowed(name)) {
             Some(name) => Err(invalid(format!("{} is not supported", String::from_utf8_lossy(name)))),
             None => Ok(()),
@@ -122,12 +125,17 @@ impl SessionRequest {
         }
         if !policy.is_empty() {
             Policy::parse_identity_policy(policy)
-                .and_then(Policy::reject_ambiguous)
+                .and_then(Policy::validate_new)
                 .map_err(|error| S3Error::new(S3Code::MalformedPolicyDocument, error.to_string()))?;
         }
         let expires_ms = now_ms + seconds * 1000;
-        let claims =
-            SessionClaims { expires_ms, name: name.to_owned(), policy: policy.to_owned(), ..SessionClaims::default() };
+        let claims = SessionClaims {
+            issued_ms: now_ms,
+            expires_ms,
+            name: name.to_owned(),
+            policy: policy.to_owned(),
+            ..SessionClaims::default()
+        };
         Ok(Self { role: role.to_owned(), claims })
     }
 }
@@ -236,8 +244,9 @@ pub(crate) async fn serve<B: Backend>(
             out.text("Account", account);
         }));
     }
-    // `ExternalId` is accepted and ignored. Only a role's trust policy would check it, and O3 has no roles.
-    form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"])?;
+    // Only a role's trust policy could check these claims of the caller, so they must not affect its permissions.
+    let ignored = ["ExternalId", "SourceIdentity", "Tags", "TransitiveTagKeys"];
+    form.allow_only(&[["RoleArn", "RoleSessionName", "DurationSeconds", "Policy"], ignored].concat())?;
     let request = SessionRequest::from_form(&form, now_ms)?;
     let credentials = gateway.authenticator.create_session(&caller, request.claims.clone(), &*gateway.env.rng).await?;
     audit_session(caller.identity.user(), "AssumeRole", &credentials, id, client);
@@ -309,6 +318,7 @@ mod tests {
             assert!(SessionRequest::from_form(&Form::parse(form.as_bytes()).unwrap(), 0).is_err(), "{form}");
         }
         assert!(Form::parse(b"PolicyArns.member.1.arn=x").unwrap().allow_only(&["Policy"]).is_err());
+        assert!(Form::parse(b"Tags.member.1.Key=a&Tags.member.1.Value=b").unwrap().allow_only(&["Tags"]).is_ok());
     }
 
     #[test]

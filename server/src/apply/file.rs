@@ -283,7 +283,7 @@ impl BucketEntry {
 }
 
 fn parse_bucket_policy(text: &str, bucket: &str) -> Result<Policy> {
-    let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::reject_ambiguous);
+    let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::validate_new);
     policy.map_err(|error| Error::invalid(format!("policy: {error}")))
 }
 

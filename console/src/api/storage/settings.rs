@@ -112,7 +112,7 @@ async fn set_bucket_policy(
 ) -> Result<StatusCode, ApiError> {
     let text = policy.document.strip_prefix('\u{feff}').unwrap_or(&policy.document);
     Policy::parse_bucket_policy(text, &path.bucket)
-        .and_then(Policy::reject_ambiguous)
+        .and_then(Policy::validate_new)
         .map_err(|error| Error::new(ErrorCode::MalformedPolicy, error.to_string()))?;
     Setting::new(&state, &caller, &path, SettingKind::Policy).put(Some(text.as_bytes().to_vec())).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -1,11 +1,13 @@
 //! The caller as policies see it, and the values of the condition keys.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ozone_iam::{ConditionKey, Policy, RequestContext};
+use ozone_common::time::Utc;
+use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, account_of, acl_from_om, remaining_retention_days};
+use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use crate::prepare::principal::Principal;
 use crate::tables::key::Pair;
@@ -19,6 +21,8 @@ pub(crate) struct Subject {
     pub is_admin: bool,
     /// The policy that restricts the caller's session.
     pub session: Option<Arc<Policy>>,
+    /// Whether the caller's credential is an STS session.
+    pub is_session: bool,
     /// The client's address.
     pub address: Option<IpAddr>,
     /// Whether the client's connection is encrypted.
@@ -27,11 +31,84 @@ pub(crate) struct Subject {
     pub now_ms: u64,
 }
 
-/// The values of the condition keys for one decision. Keys that describe an HTTP request to S3 are absent.
+/// The properties of a change that an S3 request has in its headers or its body.
+#[derive(Default, Debug)]
+pub struct Change {
+    /// Whether a write creates an object, or only continues or prepares one. `None` for other operations.
+    creates: Option<bool>,
+    /// Whether the change fails if the key exists.
+    if_absent: bool,
+    /// Whether the change requires the key to exist, or to have certain contents.
+    if_match: bool,
+    lock: om::Lock,
+    acl: Option<om::S3Acl>,
+    /// The storage class and the website redirect.
+    headers: Vec<(&'static str, String)>,
+    /// The tags of a new bucket.
+    bucket_tags: BTreeMap<String, String>,
+}
+
+impl Change {
+    /// Returns the properties of `op`.
+    pub fn of(op: &Op) -> Self {
+        let write = |creates| Self { creates: Some(creates), ..Self::default() };
+        match op {
+            Op::CommitKey(r) => write(true).with_meta(r.meta.as_ref()).with_conditions(r.conditions.as_ref()),
+            Op::CompleteUpload(r) => write(true).with_conditions(r.conditions.as_ref()),
+            Op::OpenFile(r) => {
+                Self { if_absent: r.mode() == om::OpenMode::Create, ..write(true) }.with_meta(r.meta.as_ref())
+            }
+            Op::CreateDirectory(_) => Self { if_absent: true, ..write(true) },
+            Op::RenameKey(r) => {
+                Self { if_absent: !r.replace || r.if_to.as_ref().is_some_and(|to| to.if_absent), ..write(true) }
+            }
+            Op::InitiateUpload(r) => write(false).with_meta(r.meta.as_ref()),
+            Op::CommitPart(_) | Op::SyncFile(_) | Op::SetWriteStream(_) | Op::ResumeFile(_) => write(false),
+            Op::DeleteKey(r) => Self::default().with_conditions(r.conditions.as_ref()),
+            Op::SetLock(r) => Self { lock: r.lock.unwrap_or_default(), ..Self::default() },
+            Op::SetS3Acl(r) => Self { acl: r.acl.clone(), ..Self::default() },
+            Op::CreateBucket(r) => Self { bucket_tags: r.tags.clone().into_iter().collect(), ..Self::default() },
+            _ => Self::default(),
+        }
+    }
+
+    fn with_meta(self, meta: Option<&om::ObjectMeta>) -> Self {
+        let Some(meta) = meta else { return self };
+        let names = ["x-amz-storage-class", "x-amz-website-redirect-location"].into_iter();
+        let headers = names.filter_map(|name| Some((name, meta.headers.get(name)?.clone()))).collect();
+        Self { lock: meta.lock.unwrap_or_default(), acl: meta.acl.clone(), headers, ..self }
+    }
+
+    fn with_conditions(self, conditions: Option<&om::Conditions>) -> Self {
+        let Some(conditions) = conditions else { return self };
+        let if_match = conditions.if_present || conditions.if_generation != 0 || !conditions.if_match_md5.is_empty();
+        Self { if_absent: conditions.if_absent, if_match, ..self }
+    }
+
+    /// Returns the value that a header would have if `user` made the change through S3.
+    fn header(&self, name: &str, user: &str, bucket_owner: &str) -> Option<Cow<'_, str>> {
+        let om::Lock { mode, until_ms, held } = self.lock;
+        match name {
+            "if-none-match" => self.if_absent.then_some("*".into()),
+            "if-match" => self.if_match.then_some("*".into()),
+            "x-amz-object-lock-mode" => (mode != 0).then(|| if mode == 1 { "GOVERNANCE" } else { "COMPLIANCE" }.into()),
+            "x-amz-object-lock-retain-until-date" => (mode != 0).then(|| Utc::from_ms(until_ms).to_string().into()),
+            "x-amz-object-lock-legal-hold" => held.map(|held| if held { "ON" } else { "OFF" }.into()),
+            "x-amz-acl" => {
+                let names = CannedAcl::names_of(&acl_from_om(self.acl.as_ref()?), user, bucket_owner);
+                names.first().map(|name| Cow::Borrowed(*name))
+            }
+            _ => self.headers.iter().find(|(header, _)| *header == name).map(|(_, value)| value.into()),
+        }
+    }
+}
+
+/// The values of the condition keys for one decision. Keys that have a meaning only in S3's protocol are absent.
 #[derive(Clone, Copy)]
 pub(super) struct Conditions<'a> {
     pub subject: &'a Subject,
     pub bucket_owner: &'a str,
+    pub change: &'a Change,
     pub request_tags: &'a HashMap<String, String>,
     pub existing_tags: &'a [Pair],
     /// The prefix and the delimiter of a listing.
@@ -42,17 +119,25 @@ pub(super) struct Conditions<'a> {
 
 impl RequestContext for Conditions<'_> {
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
-        let Subject { principal, address, is_encrypted, now_ms, .. } = self.subject;
+        let Subject { principal, address, is_encrypted, is_session, now_ms, .. } = self.subject;
         let value: Option<Cow<'_, str>> = match key {
             ConditionKey::SourceIp => address.map(|address| address.to_canonical().to_string().into()),
             ConditionKey::SecureTransport => Some(is_encrypted.to_string().into()),
             ConditionKey::Time => Some(format!("{}.{:03}", now_ms / 1000, now_ms % 1000).into()),
-            ConditionKey::UserName | ConditionKey::PrincipalArn if principal.user.is_empty() => None,
+            // The OM knows neither value exactly. With the lowest possible one, a required minimum is never bypassed.
+            ConditionKey::TlsVersion => is_encrypted.then_some("1.2".into()),
+            ConditionKey::TokenIssueTime => is_session.then_some("0".into()),
+            ConditionKey::UserName | ConditionKey::PrincipalAccount | ConditionKey::PrincipalArn
+                if principal.user.is_empty() =>
+            {
+                None
+            }
             ConditionKey::PrincipalType if principal.user.is_empty() => Some("Anonymous".into()),
             ConditionKey::UserName => Some(principal.short_name().into()),
+            ConditionKey::PrincipalAccount => Some(account_of(&principal.user).into()),
             ConditionKey::PrincipalArn => Some(principal.arn().into()),
             ConditionKey::PrincipalType => Some("Account".into()),
-            ConditionKey::ResourceAccount => Some(self.bucket_owner.into()),
+            ConditionKey::ResourceAccount => Some(account_of(self.bucket_owner).into()),
             ConditionKey::Prefix => self.listing.map(|(prefix, _)| String::from_utf8_lossy(prefix)),
             ConditionKey::Delimiter => self
                 .listing
@@ -67,7 +152,15 @@ impl RequestContext for Conditions<'_> {
                 return self.request_tags.keys().map(|name| name.as_str().into()).collect();
             }
             ConditionKey::AlwaysFalse => Some("false".into()),
-            ConditionKey::TlsVersion
+            ConditionKey::Header(name) => self.change.header(name, &principal.user, self.bucket_owner),
+            ConditionKey::ObjectCreation => self.change.creates.map(|creates| creates.to_string().into()),
+            ConditionKey::RetentionDays => {
+                let om::Lock { mode, until_ms, .. } = self.change.lock;
+                (mode != 0).then(|| remaining_retention_days(until_ms, *now_ms).to_string().into())
+            }
+            ConditionKey::NewBucketTag(name) => self.change.bucket_tags.get(name).map(Cow::from),
+            ConditionKey::NewBucketTagNames => return self.change.bucket_tags.keys().map(Cow::from).collect(),
+            ConditionKey::Region
             | ConditionKey::UserAgent
             | ConditionKey::Referer
             | ConditionKey::MaxKeys
@@ -75,7 +168,7 @@ impl RequestContext for Conditions<'_> {
             | ConditionKey::SignatureVersion
             | ConditionKey::SignatureAge
             | ConditionKey::LocationConstraint
-            | ConditionKey::Header(_)
+            | ConditionKey::Unavailable(_)
             | ConditionKey::AlwaysAbsent(_) => None,
         };
         value.into_iter().collect()
