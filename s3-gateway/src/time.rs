@@ -1,7 +1,7 @@
 //! Parsing and formatting of S3's timestamps: HTTP dates in headers, ISO 8601 in XML documents, and the ISO 8601 basic
 //! format in signatures.
 //!
-//! All timestamps are in UTC. Internally they are milliseconds since the Unix epoch.
+//! Responses are in UTC. Internally, timestamps are milliseconds since the Unix epoch.
 //!
 //! This module does not use `httpdate` or `chrono`, because they accept and produce different dates:
 //!
@@ -37,11 +37,12 @@ pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
     Utc { year: parse_digits(&text[0..4])?, month, day, hour, minute, second, millisecond: 0 }.to_ms()
 }
 
-/// Parses a timestamp from an XML document, such as `2013-05-24T00:00:00.000Z`. The fraction is optional, and a date
-/// without a time means midnight. Returns `None` if the text is malformed.
+/// Parses a timestamp from an XML document, such as `2013-05-24T00:00:00.000Z`. The fraction is optional, the zone
+/// can be an offset, and a date without a time means midnight UTC. Returns `None` if the text is malformed.
 pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
     let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00Z"));
-    let time = time.strip_suffix('Z').or_else(|| time.strip_suffix("+00:00"))?;
+    let (time, zone) = time.split_at(time.find(['Z', '+', '-'])?);
+    let offset_ms = i64::from(ozone_iam::parse_zone(zone)?) * 1000;
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
     let fields = |text: &str, separator: char| -> Option<[u64; 3]> {
         let fields: Option<Vec<u64>> = text.split(separator).map(|field| parse_digits(field.as_bytes())).collect();
@@ -53,7 +54,8 @@ pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
     let millisecond = parse_digits(format!("{fraction:0<3}").get(..3).filter(|_| is_number)?.as_bytes())? as u16;
     let to_u8 = |field: u64| u8::try_from(field).ok();
     let (month, day, hour) = (to_u8(month)?, to_u8(day)?, to_u8(hour)?);
-    Utc { year, month, day, hour, minute: to_u8(minute)?, second: to_u8(second)?, millisecond }.to_ms()
+    let local = Utc { year, month, day, hour, minute: to_u8(minute)?, second: to_u8(second)?, millisecond };
+    local.to_ms()?.checked_add_signed(-offset_ms)
 }
 
 /// Parses an HTTP date in the preferred format or either obsolete format (RFC 9110 §5.6.7). Returns `None` if it is
@@ -117,6 +119,9 @@ mod tests {
             ("1994-11-06T08:49:37.1239999Z", Some(784_111_777_123)),
             ("1994-11-06T08:49:37Z", Some(784_111_777_000)),
             ("1994-11-06T08:49:37.5+00:00", Some(784_111_777_500)),
+            ("1994-11-06T14:19:37+05:30", Some(784_111_777_000)),
+            ("1994-11-06T03:49:37.000-0500", Some(784_111_777_000)),
+            ("1970-01-01T00:00:00+01:00", None),
             ("1994-11-06", Some(784_080_000_000)),
             ("1994-11-06T08:49:37", None),
             ("1994-11-06T08:49Z", None),

@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ozone_iam::FormPolicy;
+use ozone_rpc::login_throttle::Client;
 use ring::hmac;
 
 use super::{AuthMethod, Authenticator, VerifiedIdentity};
@@ -27,7 +28,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// The error code that S3 returns for the failed check.
-    pub async fn authenticate_form(&self, fields: &[(String, String)], now_ms: u64) -> S3Result<AuthenticatedForm> {
+    pub async fn authenticate_form(
+        &self,
+        fields: &[(String, String)],
+        client: Client<'_>,
+        now_ms: u64,
+    ) -> S3Result<AuthenticatedForm> {
         let field = |name: &str| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str());
         let required_field = |name: &'static str| {
             let missing = || S3Error::invalid_argument(name, b"", "a form with a policy must have this field");
@@ -61,7 +67,8 @@ impl Authenticator {
                 }
                 let signature = hex::decode(signature).map_err(|_| invalid("x-amz-signature", signature))?;
                 let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
-                verify_policy_signature(&key_owner.secret.signing_key(day, region), policy, &signature)?;
+                let key = key_owner.secret.signing_key(day, region);
+                self.throttled(client, access_key, || verify_policy_signature(&key, policy, &signature)).await?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV4, Some(date_ms))
             }
             (Some(other), None) => {
@@ -76,13 +83,14 @@ impl Authenticator {
                 let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
                 let signature = STANDARD.decode(signature).map_err(|_| S3Code::SignatureDoesNotMatch)?;
                 let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret.bytes());
-                verify_policy_signature(&key, policy, &signature)?;
+                self.throttled(client, access_key, || verify_policy_signature(&key, policy, &signature)).await?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV2, None)
             }
         };
         let malformed = |reason: String| S3Error::new(S3Code::InvalidPolicyDocument, reason);
+        // Some base64 encoders break their lines.
         let text = STANDARD
-            .decode(policy.trim())
+            .decode(policy.replace(['\r', '\n', ' ', '\t'], ""))
             .map_err(|error| malformed(format!("the policy is not valid base64: {error}")))?;
         let text = String::from_utf8(text).map_err(|_| malformed("the policy is not valid UTF-8".to_owned()))?;
         let policy = FormPolicy::parse(&text).map_err(|error| malformed(error.to_string()))?;

@@ -4,7 +4,7 @@
 //! This module does not use `multer`. That crate copies from the body into its buffer for as long as data is ready, so
 //! only the size of the whole upload bounds its memory use. It also cannot limit the bytes before the file as S3 does.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -88,7 +88,8 @@ fn header_parameter(line: &str, parameter_name: &str) -> Option<String> {
                 loop {
                     match characters.next()? {
                         (index, '"') => break &quoted[index + 1..],
-                        (_, '\\') => text.push(characters.next()?.1),
+                        // Browsers do not escape the backslashes of a Windows path.
+                        (_, '\\') if characters.as_str().starts_with(['"', '\\']) => text.push(characters.next()?.1),
                         (_, character) => text.push(character),
                     }
                 }
@@ -127,6 +128,13 @@ impl Form {
         let mut buffer = BytesMut::from(&b"\r\n"[..]);
         let mut fields: Vec<(String, String)> = Vec::new();
         let mut consumed = 0;
+        while buffer.len() < 4 {
+            read_more(&mut body, &mut buffer, consumed).await?;
+        }
+        // Some clients do send one.
+        if buffer.starts_with(b"\r\n\r\n") {
+            buffer.advance(2);
+        }
         loop {
             // At the start of a part, `buffer` starts with the delimiter.
             let head = match find(&buffer, b"\r\n\r\n").filter(|index| *index >= delimiter.len()) {
@@ -161,11 +169,30 @@ impl Form {
             let value = buffer.split_to(end);
             consumed += value.len();
             let value = String::from_utf8(value.to_vec()).map_err(|_| malformed("a form field is not valid UTF-8"))?;
-            if fields.iter().any(|(name, _)| *name == head.name) {
-                return Err(S3Error::invalid_argument(&head.name, value.as_bytes(), "duplicate form field"));
+            match fields.iter_mut().find(|(name, _)| *name == head.name) {
+                None => fields.push((head.name, value)),
+                // As with headers, repeated metadata becomes a list.
+                Some((name, list)) if name.starts_with("x-amz-meta-") => list.extend([",", value.as_str()]),
+                Some(_) => return Err(S3Error::invalid_argument(&head.name, value.as_bytes(), "duplicate form field")),
             }
-            fields.push((head.name, value));
         }
+    }
+
+    /// Replaces `${filename}` in all fields.
+    ///
+    /// # Errors
+    /// `MaxPostPreDataLengthExceededError` if the replacements are longer than the fields may be.
+    pub fn expand_filename(&mut self) -> S3Result<()> {
+        const VARIABLE: &str = "${filename}";
+        let count: usize = self.fields.iter().map(|(_, value)| value.matches(VARIABLE).count()).sum();
+        if count * self.filename.len() > FIELDS_MAX {
+            let message = "the form fields exceed the maximum size once the file's name is inserted";
+            return Err(S3Error::new(S3Code::MaxPostPreDataLengthExceededError, message));
+        }
+        for (_, value) in &mut self.fields {
+            *value = value.replace(VARIABLE, &self.filename);
+        }
+        Ok(())
     }
 
     /// Returns the value of a field.
@@ -263,6 +290,18 @@ mod tests {
             let (fields, filename, file) = read(&text, fragment_size).await.unwrap();
             assert_eq!(fields, [("key".to_owned(), "a\r\nb".to_owned()), ("acl".to_owned(), String::new())]);
             assert_eq!((filename.as_str(), &file[..]), ("x;\"\".txt", &body[..]));
+        }
+    }
+
+    #[tokio::test]
+    async fn accepts_a_leading_line_break_repeated_metadata_and_windows_paths() {
+        let meta =
+            |value: &str| format!("\r\n--XX\r\nContent-Disposition: form-data; name=x-amz-meta-a\r\n\r\n{value}");
+        let file = r#"Content-Disposition: form-data; name="file"; filename="C:\dir\x.txt""#;
+        let text = format!("{}{}\r\n--XX\r\n{file}\r\n\r\nx\r\n--XX--", meta("1"), meta("2"));
+        for fragment_size in [1, 1000] {
+            let (fields, filename, _) = read(text.as_bytes(), fragment_size).await.unwrap();
+            assert_eq!((fields, &*filename), (vec![("x-amz-meta-a".to_owned(), "1,2".to_owned())], "x.txt"));
         }
     }
 

@@ -1,15 +1,19 @@
 //! PostObject: uploads from HTML forms (S3 API, "POST Object"). The form's fields become the headers of a PutObject
 //! request, which is then authorized and served like any other.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ozone_common::tag::OBJECT_TAGS_MAX;
+use ozone_rpc::login_throttle::Client;
 
 use super::backend::Backend;
 use super::object::{Origin, text};
 use super::{Admission, Request, tagging};
-use crate::auth::AuthMethod;
+use crate::access::Extras;
+use crate::auth::{AuthMethod, ClaimedKey};
 use crate::body::{Body, BodyClaims, ContentHash, Form, HashHeader, boundary};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -47,8 +51,8 @@ impl SuccessAction {
     }
 }
 
-/// Converts a form's fields to request headers.
-fn headers_from_form(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
+/// Converts a form's fields to request headers, and adds the headers of the POST itself that describe the client.
+fn headers_from_form(form: &Form, post: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in &form.fields {
         let header = match name.as_str() {
@@ -74,8 +78,10 @@ fn headers_from_form(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderM
         let text = HeaderValue::from_bytes(text.get(1..).unwrap_or_default());
         headers.insert("x-amz-tagging", text.map_err(|_| S3Code::InvalidTag)?);
     }
-    if let Some(host) = host {
-        headers.insert(header::HOST, host);
+    for name in [header::HOST, header::REFERER, header::USER_AGENT] {
+        for value in post.get_all(&name) {
+            headers.append(&name, value.clone());
+        }
     }
     check_headers(&headers)?;
     Ok(headers)
@@ -83,7 +89,7 @@ fn headers_from_form(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderM
 
 impl<B: Backend> Gateway<B> {
     /// Creates an object from an HTML form upload.
-    pub(super) async fn post_object(&self, request: Request) -> S3Result<Response> {
+    pub(super) async fn post_object(&self, request: Request, volume: &mut Option<Arc<str>>) -> S3Result<Response> {
         if request.identity.auth_method() != AuthMethod::Anonymous {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
@@ -95,17 +101,17 @@ impl<B: Backend> Gateway<B> {
             S3Error::new(S3Code::PreconditionFailed, "a POST upload must be multipart/form-data with a boundary")
         })?;
         let boundary = boundary.to_owned();
-        let Request { id, target, query, headers, body, peer, .. } = request;
+        let Request { id, target, query, headers, body, peer, connection, .. } = request;
         let Target::Bucket(bucket) = target else { return Err(S3Code::MethodNotAllowed.into()) };
         let mut form = Form::read(body, &boundary).await?;
+        let claimed = ClaimedKey::find(form.fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        *volume = self.authenticator.claimed_volume(claimed).await;
         let missing = || S3Error::invalid_argument("key", b"", "the form has no `key` field");
+        // The policy is checked against the expanded fields and the actual bucket.
+        form.expand_filename()?;
         let key = form.field("key").filter(|key| !key.is_empty()).ok_or_else(missing)?;
-        let key = key.replace("${filename}", &form.filename);
-        let key_bytes = Bytes::from(key.clone().into_bytes());
+        let key_bytes = Bytes::copy_from_slice(key.as_bytes());
         let name = key_name(key_bytes.clone())?;
-        // Check the policy against the actual bucket and the final key, not against the values in the form.
-        form.fields.retain(|(name, _)| name != "key");
-        form.fields.push(("key".to_owned(), key));
         match form.field("bucket") {
             Some(form_bucket) if form_bucket != bucket.as_str() => {
                 return Err(S3Error::new(S3Code::AccessDenied, "the form's `bucket` field does not match the URL"));
@@ -113,9 +119,12 @@ impl<B: Backend> Gateway<B> {
             Some(_) => {}
             None => form.fields.push(("bucket".to_owned(), bucket.as_str().to_owned())),
         }
-        let authenticated = self.authenticator.authenticate_form(&form.fields, self.env.clock.now_ms()).await?;
+        let client = Client { address: Some(peer.client), connection: Some(&connection) };
+        let authenticated = self.authenticator.authenticate_form(&form.fields, client, self.env.clock.now_ms()).await?;
+        // Other fields may claim another credential than the one that signed.
+        *volume = Some(authenticated.identity.account().volume.clone());
         let success = SuccessAction::from_form(&form);
-        let headers = headers_from_form(&form, headers.get(header::HOST).cloned())?;
+        let headers = headers_from_form(&form, &headers)?;
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
         let mut claims = BodyClaims::from_headers(&headers, hash, None, true)?;
         claims.length_range = authenticated.length_range;
@@ -129,11 +138,13 @@ impl<B: Backend> Gateway<B> {
             headers,
             body: Body::from_form(form.file, claims, body_timeout, self.md5.clone()),
             peer,
-            tags: None,
+            connection,
+            extras: Extras::default(),
             admission: Admission::None,
         };
         self.admit_request(&put).await?;
         self.require_tls_for_customer_keys(&put)?;
+        self.check_expected_owners(&put).await?;
         self.authorize(&mut put).await?;
         let location = self.object_url(&put)?;
         let put_response = self.put_object(put, Origin::Form).await?;
@@ -144,9 +155,10 @@ impl<B: Backend> Gateway<B> {
             String::from_utf8_lossy(&out).into_owned()
         };
         if let Some(url) = success.redirect {
+            let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
             let separator = if url.contains('?') { '&' } else { '?' };
             let (key, etag) = (encoded(&key_bytes), encoded(etag.as_bytes()));
-            let location = format!("{url}{separator}bucket={bucket}&key={key}&etag={etag}");
+            let location = format!("{url}{separator}bucket={bucket}&key={key}&etag={etag}{fragment}");
             return Response { status: StatusCode::SEE_OTHER, ..put_response }.text(header::LOCATION, &location);
         }
         let mut response = match success.status {

@@ -40,7 +40,7 @@ async fn post(fixture: &Fixture, fields: &[(&str, &str)], file: &str) -> TestRes
     }
     let form = form + "--X--\r\n";
     let post = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X").header("host", "h");
-    fixture.send(post.body(form).user("")).await
+    fixture.send(post.header("referer", "https://app.example/").body(form).user("")).await
 }
 
 #[tokio::test]
@@ -85,6 +85,10 @@ async fn signed_form_uploads_as_its_signer() {
         post(&fixture, &fields, file).await.assert_status(status, code);
     }
     assert_eq!(fixture.key_count(), before, "rejected uploads must not create objects");
+    for _ in 1..20 {
+        post(&fixture, &with("signature", "AAAA"), "x").await.assert_status(403, "SignatureDoesNotMatch");
+    }
+    post(&fixture, &fields, "x").await.assert_status(429, "TooManyRequests");
 }
 
 #[tokio::test]
@@ -105,6 +109,22 @@ async fn form_without_policy_is_anonymous() {
     // A form upload must not also authenticate through headers.
     let form = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X");
     fixture.send(form).await.assert_status(400, "InvalidRequest");
+}
+
+#[tokio::test]
+async fn form_has_the_browsers_referer_and_its_filename_in_every_field() {
+    let fixture = fixture().await;
+    let fields = [("key", "k"), ("x-amz-meta-name", "${filename}"), ("referer", "https://other.example/")];
+    for (referer, status, code) in [("other", 403, "AccessDenied"), ("app", 204, "")] {
+        let statement = serde_json::json!({
+            "Effect": "Allow", "Principal": "*", "Action": "s3:PutObject", "Resource": "*",
+            "Condition": {"StringEquals": {"aws:Referer": format!("https://{referer}.example/")}},
+        });
+        let policy = serde_json::json!({"Statement": statement}).to_string();
+        fixture.send(call("PUT", "/bucket?policy").body(policy)).await.assert_status(204, "");
+        post(&fixture, &fields, "x").await.assert_status(status, code);
+    }
+    assert_eq!(fixture.get("k").await.ok().header("x-amz-meta-name"), Some("cat.txt"));
 }
 
 #[tokio::test]

@@ -8,9 +8,11 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 use ozone_client::proto::om::v1::website::{Redirect, Rule};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
+use ozone_common::name::S3_VOLUME;
 
 use super::backend::Backend;
 use super::{Admission, Request, serve};
+use crate::access::Extras;
 use crate::auth::RequestHead;
 use crate::body::Body;
 use crate::connection::Peer;
@@ -207,8 +209,8 @@ impl<B: Backend> Gateway<B> {
     }
 }
 
-/// Applies the first routing rule that matches, and returns the redirect's status, destination and key. `error` is the
-/// error status of the object's lookup, or `None` before the lookup.
+/// Applies the first routing rule that matches, and returns the redirect's status, destination and encoded path.
+/// `error` is the error status of the object's lookup, or `None` before the lookup.
 fn find_redirect(
     website: &om::Website,
     key: &str,
@@ -220,21 +222,33 @@ fn find_redirect(
     let to = rule.redirect.clone().unwrap_or_default();
     let rest = key.get(rule.prefix.len()..).unwrap_or_default();
     let key = match (&to.key, &to.prefix) {
-        (Some(key), _) => key.clone(),
-        (None, Some(prefix)) => format!("{prefix}{rest}"),
-        (None, None) => key.to_owned(),
+        (Some(key), _) => encode_replacement(key),
+        (None, Some(prefix)) => encode_replacement(prefix) + &encode_path(rest),
+        (None, None) => encode_path(key),
     };
     let code = StatusCode::from_u16(to.code as u16).ok().filter(|_| to.code != 0);
     Some((code.unwrap_or(StatusCode::MOVED_PERMANENTLY), to, key))
 }
 
-/// Builds a redirect response.
-fn redirect_response(code: StatusCode, to: &Redirect, key: &str, request: &PageRequest<'_>) -> S3Result<Response> {
-    let host = if to.host.is_empty() { request.host } else { &to.host };
-    let protocol = if to.protocol.is_empty() { request.scheme } else { &to.protocol };
+fn encode_path(key: &str) -> String {
     let mut path = Vec::new();
     percent_encode(key.as_bytes(), true, &mut path);
-    let path = String::from_utf8_lossy(&path);
+    String::from_utf8_lossy(&path).into_owned()
+}
+
+/// Encodes the replacement in a routing rule. It can start a query or a fragment, as `#!/` does for a single-page app.
+fn encode_replacement(text: &str) -> String {
+    let (key, rest) = text.split_at(text.find(['?', '#']).unwrap_or(text.len()));
+    let encode = |c: char| if c.is_ascii_graphic() { c.to_string() } else { encode_path(&c.to_string()) };
+    encode_path(key) + &rest.chars().map(encode).collect::<String>()
+}
+
+/// Builds a redirect to an encoded path. The request's query follows it, unless the path has a query or a fragment.
+fn redirect_response(code: StatusCode, to: &Redirect, path: &str, request: &PageRequest<'_>) -> S3Result<Response> {
+    let host = if to.host.is_empty() { request.host } else { &to.host };
+    let protocol = if to.protocol.is_empty() { request.scheme } else { &to.protocol };
+    let keeps_query = !request.query.is_empty() && !path.contains(['?', '#']);
+    let path = if keeps_query { format!("{path}?{}", request.query) } else { path.to_owned() };
     // A browser would interpret the relative URL `//name/…` as a different host.
     let is_relative = to.host.is_empty() && to.protocol.is_empty() && !path.starts_with('/');
     let url = if is_relative { format!("/{path}") } else { format!("{protocol}://{host}/{path}") };
@@ -255,6 +269,8 @@ pub(crate) struct PageRequest<'a> {
     pub host: &'a str,
     /// The decoded path, without its leading slash.
     pub path: &'a str,
+    /// The query as the browser sent it, without the `?`.
+    pub query: &'a str,
     /// Whether the request is a HEAD, whose response has no body.
     pub is_head: bool,
 }
@@ -273,7 +289,7 @@ where
     F: Future<Output = S3Result<Response>>,
 {
     if let Some(all) = &site.all {
-        return redirect_response(StatusCode::MOVED_PERMANENTLY, all, request.path, request);
+        return redirect_response(StatusCode::MOVED_PERMANENTLY, all, &encode_path(request.path), request);
     }
     if let Some((code, to, key)) = find_redirect(site, request.path, None) {
         return redirect_response(code, &to, &key, request);
@@ -295,7 +311,7 @@ where
         return redirect_response(code, &to, &key, request);
     }
     if !is_directory && fetch(format!("{}/{}", request.path, site.index), false).await.is_ok() {
-        let (path, same_host) = (format!("{}/", request.path), Redirect::default());
+        let (path, same_host) = (encode_path(request.path) + "/", Redirect::default());
         return redirect_response(StatusCode::FOUND, &same_host, &path, request);
     }
     if !site.error.is_empty()
@@ -313,11 +329,12 @@ pub(crate) async fn serve_website<B: Backend>(
     method: &Method,
     peer: Peer,
     site: (&str, &str),
-    path: &str,
+    path_and_query: &str,
     headers: &HeaderMap,
 ) -> Response {
     let is_head = *method == Method::HEAD;
     let (bucket, host) = site;
+    let (path, query) = path_and_query.split_once('?').unwrap_or((path_and_query, ""));
     let result = async {
         if !is_head && *method != Method::GET {
             return Err(S3Error::new(S3Code::MethodNotAllowed, "a website endpoint supports only GET and HEAD")
@@ -325,16 +342,14 @@ pub(crate) async fn serve_website<B: Backend>(
         }
         let target = Target::parse(path, Some(bucket))?;
         let (Target::Bucket(name) | Target::Object(name, _)) = &target else { return Err(S3Code::NoSuchBucket.into()) };
-        let cached_bucket = gateway.bucket_for_browser(id, name).await?;
+        let cached_bucket = gateway.bucket_for_browser(id, S3_VOLUME, name).await?;
         let website = cached_bucket.settings.website.as_ref().ok_or(S3Code::NoSuchWebsiteConfiguration)?;
         let key = match &target {
             Target::Object(_, key) => String::from_utf8_lossy(key.as_bytes()).into_owned(),
             _ => String::new(),
         };
         let fetch = |key: String, is_requested_page: bool| async move {
-            let mut path = b"/".to_vec();
-            percent_encode(key.as_bytes(), true, &mut path);
-            let path = String::from_utf8(path).unwrap_or_default();
+            let path = format!("/{}", encode_path(&key));
             let (query, no_headers) = (Query::default(), HeaderMap::new());
             let head = RequestHead {
                 method,
@@ -343,6 +358,7 @@ pub(crate) async fn serve_website<B: Backend>(
                 headers: &no_headers,
                 host_bucket: Some(bucket),
                 other_hosts: &[],
+                client: Default::default(),
             };
             let authenticated = gateway.authenticator.authenticate(head, gateway.env.clock.now_ms()).await?;
             // Forward only the range, the preconditions, and the headers that policy conditions can test.
@@ -358,12 +374,13 @@ pub(crate) async fn serve_website<B: Backend>(
                 headers: forwarded.collect(),
                 body: Body::empty(gateway.md5.clone())?,
                 peer,
-                tags: None,
+                connection: Default::default(),
+                extras: Extras { is_website: true, ..Extras::default() },
                 admission: Admission::None,
             };
-            serve(gateway, request).await
+            serve(gateway, request, &mut None).await
         };
-        serve_page(website, &PageRequest { scheme: peer.scheme(), host, path: &key, is_head }, fetch).await
+        serve_page(website, &PageRequest { scheme: peer.scheme(), host, path: &key, query, is_head }, fetch).await
     };
     let result = result.await;
     result.unwrap_or_else(|error| {
@@ -471,7 +488,7 @@ mod tests {
         fixture.send(copy("/bucket/old", "/bucket/copy")).await.ok();
         fixture.put("away", "x").await;
         fixture.send(copy("/bucket/away", "/bucket/away").header(REDIRECT, "https://example.com/")).await.ok();
-        let peer = Peer { client: std::net::Ipv4Addr::LOCALHOST.into(), secure: false };
+        let peer = Peer { client: std::net::Ipv4Addr::LOCALHOST.into(), secure: false, tls_version: None };
         let (id, headers) = (Arc::<str>::from("ID"), HeaderMap::new());
         for (key, status, to) in
             [("old", 301, Some("/new")), ("copy", 200, None), ("away", 301, Some("https://example.com/"))]
@@ -483,6 +500,22 @@ mod tests {
             let location = page.headers.get(header::LOCATION).map(|url| url.to_str().unwrap());
             assert_eq!((page.status.as_u16(), location), (status, to), "{key}");
         }
+    }
+
+    #[tokio::test]
+    async fn missing_page_is_404_only_where_the_visitor_may_read() {
+        let fixture = Fixture::with_config(|config| config.block_public_access = false).await;
+        let public = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/open/*"}}"#;
+        fixture.send(call("PUT", "/bucket?policy").body(public)).await.assert_status(204, "");
+        fixture.send(call("PUT", "/bucket?website").body(site(INDEX))).await.ok();
+        let peer = Peer { client: std::net::Ipv4Addr::LOCALHOST.into(), secure: false, tls_version: None };
+        let (id, headers) = (Arc::<str>::from("ID"), HeaderMap::new());
+        for (path, status) in [("/open/absent", 404), ("/absent", 403)] {
+            let page =
+                serve_website(&fixture.gateway, &id, &Method::GET, peer, ("bucket", "site"), path, &headers).await;
+            assert_eq!(page.status, status, "{path}");
+        }
+        fixture.send(call("GET", "/bucket/open/absent").user("")).await.assert_status(403, "AccessDenied");
     }
 
     #[tokio::test]
@@ -514,6 +547,7 @@ mod tests {
                 rule("old/", 0, Redirect { prefix: Some("new/".into()), ..to() }),
                 rule("gone", 0, Redirect { prefix: Some(String::new()), ..to() }),
                 rule("away/", 0, Redirect { host: "example.com".into(), protocol: "https".into(), code: 307, ..to() }),
+                rule("app/", 404, Redirect { prefix: Some("#!/".into()), ..to() }),
                 rule("lost/", 404, Redirect { key: Some("a page".into()), ..to() }),
             ],
             ..om::Website::default()
@@ -526,12 +560,15 @@ mod tests {
             ("old/x y", 301, "/new/x%20y"),
             ("gone/other.example/", 301, "http://site//other.example/"),
             ("away/x", 307, "https://example.com/away/x"),
+            ("old/x?a=%20", 301, "/new/x?a=%20"),
+            ("app/x#y?a", 301, "/#!/x%23y"),
             ("lost/x", 301, "/a%20page"),
             ("absent", 404, "sorry"),
             ("absent/", 404, "sorry"),
             ("secret", 403, "sorry"),
         ] {
-            let request = PageRequest { scheme: "http", host: "site", path, is_head: false };
+            let (path, query) = path.split_once('?').unwrap_or((path, ""));
+            let request = PageRequest { scheme: "http", host: "site", path, query, is_head: false };
             let Response { status: found, headers, body } = serve_page(&site, &request, fetch).await.unwrap();
             assert_eq!(found.as_u16(), status, "{path}");
             match headers.get(header::LOCATION) {
@@ -539,7 +576,7 @@ mod tests {
                 None => assert!(matches!(body, Payload::Full(text) if text == expected), "{path}"),
             }
         }
-        let request = |path| PageRequest { scheme: "https", host: "site", path, is_head: false };
+        let request = |path| PageRequest { scheme: "https", host: "site", path, query: "", is_head: false };
         assert_eq!(serve_page(&site, &request("busy"), fetch).await.err().unwrap().code, S3Code::SlowDown);
         let plain = om::Website { index: "index.html".into(), ..om::Website::default() };
         let page = serve_page(&plain, &request("absent"), fetch).await.unwrap();

@@ -1,8 +1,11 @@
 //! Matches events against the rules of a bucket's notification configuration.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use ozone_proto::om::v1::Notification;
 use ozone_proto::om::v1::notification::Rule;
+use percent_encoding::percent_decode_str;
 
 use crate::core::CoreError;
 use crate::tables::event::{EventRow, EventType};
@@ -33,13 +36,23 @@ pub(crate) fn matches_type(pattern: &str, kind: EventType) -> bool {
     pattern.strip_suffix('*').map_or(pattern == name, |group| group.ends_with(':') && name.starts_with(group))
 }
 
+/// Returns whether `test` accepts a filter's value. S3 requires the value in URL encoding, with `+` for a space. MinIO
+/// and release 0.1 take it literally, so both readings count.
+fn matches_filter(value: &str, test: impl Fn(&[u8]) -> bool) -> bool {
+    test(value.as_bytes())
+        || value.contains(['+', '%']) && test(&Cow::from(percent_decode_str(&value.replace('+', " "))))
+}
+
 /// Returns whether a rule selects an event. An event that stands for the contents of a directory matches every rule
 /// that a key in the directory could match.
 pub(crate) fn matches(rule: &Rule, event: &EventRow) -> bool {
-    let (key, prefix) = (&event.key[..], rule.prefix.as_bytes());
+    let key = &event.key[..];
     let matches_key = match event.contents_omitted {
-        true => key.starts_with(prefix) || prefix.starts_with(key),
-        false => key.starts_with(prefix) && key.ends_with(rule.suffix.as_bytes()),
+        true => matches_filter(&rule.prefix, |prefix| key.starts_with(prefix) || prefix.starts_with(key)),
+        false => {
+            matches_filter(&rule.prefix, |prefix| key.starts_with(prefix))
+                && matches_filter(&rule.suffix, |suffix| key.ends_with(suffix))
+        }
     };
     let kind = EventType::from_number(event.event_type);
     matches_key && kind.is_some_and(|kind| rule.events.iter().any(|pattern| matches_type(pattern, kind)))
@@ -60,6 +73,24 @@ mod tests {
             ("ObjectCreated:*", EventType::Put, false),
         ] {
             assert_eq!(matches_type(pattern, kind), expected, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn filters_match_in_url_encoding_and_literally() {
+        for (value, key, expected) in [
+            ("year%3D2026", "year=2026", true),
+            ("year=2026", "year=2026", true),
+            ("a+%C3%A9", "a é", true),
+            ("c++", "c++", true),
+            ("c%2B", "c+", true),
+            ("c%2B", "c ", false),
+            ("100%", "100%", true),
+        ] {
+            let rule = Rule { events: vec!["s3:ObjectCreated:*".into()], ..Rule::default() };
+            let event = EventRow { event_type: EventType::Put as u32, key: key.into(), ..EventRow::default() };
+            assert_eq!(matches(&Rule { prefix: value.into(), ..rule.clone() }, &event), expected, "{value}");
+            assert_eq!(matches(&Rule { suffix: value.into(), ..rule }, &event), expected, "{value}");
         }
     }
 
