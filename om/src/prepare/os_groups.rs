@@ -1,6 +1,7 @@
 //! The groups that the operating system knows for a user, which includes LDAP through SSSD.
 
 use std::collections::HashMap;
+use std::ffi::CString;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use tokio::sync::Semaphore;
 const TTL: Duration = Duration::from_secs(300);
 /// LIMIT: number of cached users. A full cache drops its expired entries, or all entries if none has expired.
 const USERS_MAX: usize = 16_384;
+/// LIMIT: groups of one user.
+const GROUPS_MAX: usize = 1024;
 /// LIMIT: concurrent lookups, each of which blocks a thread.
 const LOOKUPS_MAX: usize = 8;
 
@@ -73,18 +76,54 @@ impl OsGroups {
     }
 }
 
-/// Looks up a user's groups with `getpwnam_r` and `getgrouplist`.
+/// Returns whether the operating system may know `user`. The users of tenants (`TENANT$USER`) and of identity providers
+/// have no account there, but Active Directory's computers and services (`NAME$`, `NAME$@DOMAIN`) do.
+pub(crate) fn may_have_account(user: &str) -> bool {
+    !user.contains(':') && user.split_once('$').is_none_or(|(_, rest)| rest.is_empty() || rest.starts_with('@'))
+}
+
+/// Looks up a user's groups with `getpwnam_r`, `getgrouplist` and `getgrgid_r`.
 pub(crate) fn from_system(user: &str) -> io::Result<Vec<String>> {
-    // The library returns `None` both for an unknown user and for a failure, so only `errno` tells them apart.
+    let Some(entry) = find_entry(|| uzers::get_user_by_name(user))? else { return Ok(Vec::new()) };
+    let mut names = Vec::new();
+    for id in group_ids(user, entry.primary_group_id())? {
+        let group = find_entry(|| uzers::get_group_by_gid(id))?;
+        names.extend(group.map(|group| group.name().to_string_lossy().into_owned()));
+    }
+    Ok(names)
+}
+
+/// Runs a lookup of `uzers`, which returns `None` both for an unknown entry and for a failure. Only `errno` tells them
+/// apart.
+fn find_entry<T>(lookup: impl FnOnce() -> Option<T>) -> io::Result<Option<T>> {
     errno::set_errno(errno::Errno(0));
-    let Some(entry) = uzers::get_user_by_name(user) else {
-        let error = io::Error::last_os_error();
-        let is_unknown = error.raw_os_error() == Some(0) || error.kind() == io::ErrorKind::NotFound;
-        return if is_unknown { Ok(Vec::new()) } else { Err(error) };
-    };
-    let groups = uzers::get_user_groups(user, entry.primary_group_id())
-        .ok_or_else(|| io::Error::other("the user is in more than 1024 groups"))?;
-    Ok(groups.iter().map(|group| group.name().to_string_lossy().into_owned()).collect())
+    match (lookup(), errno::errno().0) {
+        (Some(entry), _) => Ok(Some(entry)),
+        (None, 0 | libc::ENOENT) => Ok(None),
+        (None, code) => Err(io::Error::from_raw_os_error(code)),
+    }
+}
+
+/// Returns the IDs of a user's groups. `uzers::get_user_groups` would omit every group whose lookup fails.
+#[expect(unsafe_code, reason = "calls getgrouplist")]
+fn group_ids(user: &str, primary: libc::gid_t) -> io::Result<Vec<libc::gid_t>> {
+    let (user, mut ids) = (CString::new(user)?, vec![0; GROUPS_MAX]);
+    let mut count = GROUPS_MAX as libc::c_int;
+    errno::set_errno(errno::Errno(0));
+    // SAFETY: `user` ends with a NUL, and the function writes at most `count` IDs, for which `ids` has room.
+    let result = unsafe { libc::getgrouplist(user.as_ptr(), primary, ids.as_mut_ptr(), &raw mut count) };
+    // If a name service fails, glibc returns a shorter list, and only `errno` may show it. A successful lookup can
+    // leave other codes there, such as that of a missing cache daemon.
+    let code = errno::errno().0;
+    if matches!(code, libc::EIO | libc::ETIMEDOUT | libc::ENOMEM | libc::EMFILE | libc::ENFILE) {
+        return Err(io::Error::from_raw_os_error(code));
+    }
+    if result < 0 {
+        return Err(io::Error::other(format!("the user is in more than {GROUPS_MAX} groups")));
+    }
+    ids.truncate(count as usize);
+    ids.dedup();
+    Ok(ids)
 }
 
 #[cfg(test)]
@@ -101,6 +140,23 @@ mod tests {
         for unknown in ["no-such-user-of-o3", "", "a\0b"] {
             assert_eq!(from_system(unknown).unwrap(), Vec::<String>::new());
         }
+    }
+
+    #[test]
+    fn tells_a_failure_from_an_unknown_entry() {
+        for (code, is_failure) in [(0, false), (libc::ENOENT, false), (libc::EIO, true), (libc::EAGAIN, true)] {
+            let lookup = || {
+                errno::set_errno(errno::Errno(code));
+                None::<()>
+            };
+            assert_eq!(find_entry(lookup).is_err(), is_failure, "{code}");
+        }
+    }
+
+    #[test]
+    fn service_accounts_are_no_users_of_tenants() {
+        assert!(["ann", "etl$", "etl$@corp.example"].into_iter().all(may_have_account));
+        assert!(!["acme$ann", "acme$ann$", "oidc:ann"].into_iter().any(may_have_account));
     }
 
     #[tokio::test]
