@@ -84,12 +84,29 @@ pub(super) fn identify(claims: &Claims, config: &Oidc, prefix: &str, now_ms: u64
         let claim = &config.user_claim;
         invalid(format!("the claim `{claim}` must be a string of 1 to {USER_MAX} bytes without control characters"))
     })?;
+    check_verified(claims, &config.user_claim, user)?;
     let subject = claims.get("sub").and_then(Value::as_str).unwrap_or(user).to_owned();
     Ok(FederatedIdentity {
         user: [prefix, user].concat(),
         groups: groups(claims, &config.groups_claim, prefix)?,
         subject,
     })
+}
+
+/// Refuses a user name that the provider marks as unverified, because anybody may have entered it (OpenID Connect Core
+/// 1.0 §5.7). Some providers also copy the e-mail address to another claim, such as `preferred_username`.
+fn check_verified(claims: &Claims, user_claim: &str, user: &str) -> S3Result<()> {
+    let email = claims.get("email").and_then(Value::as_str);
+    let is_email = user_claim != "sub" && email.is_some_and(|email| email.eq_ignore_ascii_case(user));
+    let own_flag = format!("{user_claim}_verified");
+    // `xms_edov` is Entra ID's flag.
+    let email_flags = ["email_verified", "xms_edov"].into_iter().filter(|_| is_email);
+    // Amazon Cognito sends a string.
+    let is_true = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
+    match email_flags.chain([own_flag.as_str()]).find(|flag| find(claims, flag).is_some_and(|value| !is_true(value))) {
+        Some(flag) => Err(invalid(format!("the provider has not verified `{user_claim}`: `{flag}` is not true"))),
+        None => Ok(()),
+    }
 }
 
 fn groups(claims: &Claims, name: &str, prefix: &str) -> S3Result<Vec<String>> {

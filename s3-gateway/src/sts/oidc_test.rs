@@ -106,6 +106,29 @@ async fn only_google_may_omit_the_scheme_of_its_issuer() {
 }
 
 #[tokio::test]
+async fn an_unverified_address_is_no_user_name() {
+    let (signer, oidc, _directory) = signer_with_file();
+    for (user_claim, mut claims, is_accepted) in [
+        ("email", json!({}), true),
+        ("email", json!({"email_verified": true}), true),
+        ("email", json!({"email_verified": "true"}), true),
+        ("email", json!({"email_verified": false}), false),
+        ("email", json!({"email_verified": "false"}), false),
+        ("email", json!({"email_verified": null}), false),
+        ("email", json!({"xms_edov": false}), false),
+        ("sub", json!({"email_verified": false}), true),
+        ("name", json!({"name": "ann", "email_verified": false}), true),
+        ("name", json!({"name": "Ann@example.org", "email_verified": false}), false),
+        ("user.email", json!({"user": {"email": "bob@example.org", "email_verified": false}}), false),
+    ] {
+        claims["email"] = "ann@example.org".into();
+        let fixture = Fixture::new(Oidc { user_claim: user_claim.into(), ..oidc.clone() }, &[]);
+        let error = fixture.verify(&signer.token(claims.clone())).await.err();
+        assert_eq!(error, (!is_accepted).then_some(InvalidIdentityToken), "{user_claim} {claims}");
+    }
+}
+
+#[tokio::test]
 async fn accepts_only_valid_tokens_from_the_provider() {
     let (signer, oidc, _directory) = signer_with_file();
     let fixture = Fixture::new(oidc, &[]);
