@@ -48,7 +48,7 @@ pub struct Config {
     pub session_idle_timeout: TimeSpan,
     /// How long a browser session lasts at most.
     pub session_lifetime: TimeSpan,
-    /// Maximum number of concurrent connections. Further connections wait to be accepted.
+    /// Maximum number of concurrent connections. Further connections replace idle ones, or else wait.
     pub connections_max: usize,
     /// How long a connection may be idle, or may take to complete the TLS handshake or to send a request's headers.
     pub head_timeout: TimeSpan,

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 
 use axum::Router;
+use futures::TryFutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -39,35 +41,41 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Serves a connection until the client or the console closes it.
-    pub async fn serve(self: Arc<Self>, stream: TcpStream) {
-        let connections = metrics::gauge!("ozone_console_connections");
-        connections.increment(1);
-        if let Err(error) = self.negotiate(stream).await {
+    pub async fn serve(self: Arc<Self>, stream: TcpStream, handle: ConnectionHandle) {
+        handle.count_in(metrics::gauge!("ozone_console_connections"));
+        if let Err(error) = self.negotiate(stream, handle).await {
             tracing::debug!(error, "connection closed with an error");
         }
-        connections.decrement(1);
     }
 
-    async fn negotiate(&self, stream: TcpStream) -> Result<(), BoxError> {
+    async fn negotiate(&self, stream: TcpStream, handle: ConnectionHandle) -> Result<(), BoxError> {
         ozone_rpc::socket::tune(&stream)?;
         let address = stream.peer_addr()?.ip();
         let peer = Peer { address, has_tls: self.certificate.is_some(), is_loopback_listener: self.is_loopback };
         let ((read, write), pacing) = (stream.into_split(), Pacing::new());
         let stream = join(read, StallLimit::for_socket(write, self.config.body_timeout.duration(), pacing.clone()));
-        let Some(certificate) = &self.certificate else { return self.serve_http(stream, peer, pacing).await };
+        let Some(certificate) = &self.certificate else { return self.serve_http(stream, peer, handle, pacing).await };
         let handshake = timeout(self.config.head_timeout.duration(), certificate.acceptor().accept(stream));
         let Some(stream) = self.closing.run_until_cancelled(handshake).await else { return Ok(()) };
-        self.serve_http(stream??, peer, pacing).await
+        self.serve_http(stream??, peer, handle, pacing).await
     }
 
-    async fn serve_http<S>(&self, stream: S, peer: Peer, pacing: Arc<Pacing>) -> Result<(), BoxError>
+    async fn serve_http<S>(
+        &self,
+        stream: S,
+        peer: Peer,
+        handle: ConnectionHandle,
+        pacing: Arc<Pacing>,
+    ) -> Result<(), BoxError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(peer);
-            router.call(request)
+            request.extensions_mut().insert(handle.clone());
+            let open = handle.open_request();
+            router.call(request).map_ok(|response| response.map(|body| open.until_sent(body)))
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())

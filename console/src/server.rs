@@ -95,11 +95,6 @@ async fn start_services(
     let service = listener::bind(&config.bind, config.security_enabled).await?;
     let http = listener::bind(&config.http_bind, config.security_enabled).await?;
     let (address, http_address) = (listener::local_address(&service)?, listener::local_address(&http)?);
-    if certificate.is_none() && !address.ip().is_loopback() && !config.url.starts_with("https:") {
-        tracing::warn!(
-            "the console accepts secret keys over plain HTTP; set console.tls_certificate and console.tls_key"
-        );
-    }
     let client = ozone_client::Config {
         // Small buffers keep the memory of a transfer low.
         tuning: Tuning {
@@ -132,7 +127,7 @@ async fn start_services(
     let (connections_max, is_loopback) = (config.connections_max, address.ip().is_loopback());
     let endpoint =
         Arc::new(Endpoint { router: router::build(state.clone()), config, certificate, is_loopback, closing });
-    let serve = move |stream| endpoint.clone().serve(stream);
+    let serve = move |stream, handle| endpoint.clone().serve(stream, handle);
     drain.servers.spawn(listener::accept(service, connections_max, "console", drain.closing.clone(), serve));
     tasks.spawn(drain.run(shutdown.clone(), Duration::ZERO));
     tracing::info!(%address, %http_address, "console started");

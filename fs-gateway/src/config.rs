@@ -61,7 +61,7 @@ pub struct Config {
     /// Addresses of the SCMs, which report the cluster's capacity and free space.
     #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
     pub scm_addresses: Vec<String>,
-    /// Maximum number of concurrent connections per port. Further connections wait to be accepted.
+    /// Maximum number of concurrent connections per port. Further connections replace idle ones, or else wait.
     pub connections_max: usize,
     /// Memory for the buffers of fast transfers. One open transfer is allowed per 96 KiB of it. Large RPC requests and
     /// responses may use half as much again.

@@ -15,6 +15,7 @@ use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_gssapi::Acceptor;
 use ozone_rpc::address::{advertised_host, with_port};
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::{Certificate, HTTP_1};
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
@@ -148,8 +149,8 @@ async fn start_services(
     let router = webhdfs::router(gateway.clone());
     let listen_web = |listener: TcpListener, certificate: Option<Arc<Certificate>>| {
         let router = router.clone();
-        listen(web_context, listener, "WebHDFS", move |stream, gateway, shutdown| {
-            webhdfs::serve(stream, certificate.clone(), router.clone(), gateway, shutdown)
+        listen(web_context, listener, "WebHDFS", move |stream, handle, gateway, shutdown| {
+            webhdfs::serve(stream, handle, certificate.clone(), router.clone(), gateway, shutdown)
         });
     };
     if let Some(web) = web {
@@ -201,18 +202,18 @@ fn listen<F>(
     (gateway, shutdown, expired): (&Arc<Gateway>, &CancellationToken, &CancellationToken),
     listener: TcpListener,
     name: &'static str,
-    serve: impl Fn(TcpStream, Arc<Gateway>, CancellationToken) -> F + Send + Sync + 'static,
+    serve: impl Fn(TcpStream, ConnectionHandle, Arc<Gateway>, CancellationToken) -> F + Send + Sync + 'static,
 ) where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    // LIMIT: further connections wait in the listener's backlog.
+    // LIMIT: further connections replace idle ones, or else wait in the listener's backlog.
     let connections_max = gateway.config.connections_max;
     let (servers, expired) = (gateway.drain.servers.clone(), expired.clone());
     let (gateway, connection_shutdown) = (gateway.clone(), shutdown.clone());
     let accept_shutdown = shutdown.clone();
     servers.spawn(async move {
-        let serve_connection = move |stream| {
-            let serving = serve(stream, gateway.clone(), connection_shutdown.clone());
+        let serve_connection = move |stream, handle| {
+            let serving = serve(stream, handle, gateway.clone(), connection_shutdown.clone());
             let serving = expired.clone().run_until_cancelled_owned(Box::pin(serving));
             async move {
                 if let Some(Err(error)) = serving.await {

@@ -68,7 +68,8 @@ pub struct Config {
     /// Addresses of the SCMs, from which the gateway gets its certificate and keys. Unused without certificates.
     #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
     pub scm_addresses: Vec<String>,
-    /// Maximum number of concurrent connections per endpoint (HTTP and HTTPS). Further connections wait to be accepted.
+    /// Maximum number of concurrent connections per endpoint (HTTP and HTTPS). Further connections replace idle ones,
+    /// or else wait.
     pub connections_max: usize,
     /// Maximum number of concurrent requests, not counting requests that are only sending their response body. Further
     /// requests fail with `SlowDown`.
@@ -77,6 +78,9 @@ pub struct Config {
     pub memory_max: ByteSize,
     /// How long a request waits for buffer memory before it fails with `SlowDown`.
     pub memory_wait: TimeSpan,
+    /// Maximum bytes of one user's unfinished uploads, including those that failed in the last 5 to 10 minutes. Beyond
+    /// it, the user's uploads fail with `SlowDown`.
+    pub uncommitted_max: ByteSize,
     /// How long a connection may be idle, or may take to complete the TLS handshake or to send a request's headers.
     pub head_timeout: TimeSpan,
     /// How long a client may make no progress while it sends a request body or receives a response.
@@ -177,6 +181,7 @@ impl Default for Config {
             requests_max: 8192,
             memory_max: ByteSize::mib(512),
             memory_wait: TimeSpan::secs(10),
+            uncommitted_max: ozone_client::upload::UNCOMMITTED_MAX,
             head_timeout: TimeSpan::secs(60),
             body_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),

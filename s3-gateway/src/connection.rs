@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ozone_common::telemetry::RateLimit;
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::{Certificate, HTTP_2};
 use ozone_rpc::listener;
 use ozone_rpc::pacing::{Paced, Pacing};
@@ -39,6 +40,8 @@ use crate::proxy::{is_trusted, read_proxy_header};
 
 /// Maximum size in bytes of a request's headers, and of a single read of a body.
 const BUFFER_MAX: usize = 256 << 10;
+/// The number of TLS 1.3 on the wire. The only other version that the gateway accepts is 1.2.
+const TLS_1_3: u16 = 0x0304;
 
 /// Accepts connections until `shutdown` is cancelled, then waits for the open ones to close. Uses TLS if `certificate`
 /// is given.
@@ -48,19 +51,17 @@ pub(crate) async fn accept<B: Backend>(
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) {
-    // LIMIT: further connections wait in the listener's backlog.
+    // LIMIT: further connections replace idle ones, or else wait in the listener's backlog.
     let connections_max = gateway.config.connections_max;
     let accept_shutdown = shutdown.clone();
-    let serve_connection = move |stream| {
+    let serve_connection = move |stream, handle: ConnectionHandle| {
         let (certificate, gateway, shutdown) = (certificate.clone(), gateway.clone(), shutdown.clone());
-        // Unboxed, the future would be stored twice in the task that captures and awaits it.
-        Box::pin(async move {
-            gateway.metrics.connections.increment(1);
-            if let Err(error) = serve(stream, certificate, gateway.clone(), shutdown).await {
+        handle.count_in(gateway.metrics.connections.clone());
+        async move {
+            if let Err(error) = serve(stream, handle, certificate, gateway, shutdown).await {
                 tracing::debug!(error, "connection closed with an error");
             }
-            gateway.metrics.connections.decrement(1);
-        })
+        }
     };
     listener::accept(listener, connections_max, "S3", accept_shutdown, serve_connection).await;
 }
@@ -74,6 +75,8 @@ pub(crate) struct Peer {
     pub client: IpAddr,
     /// Whether the connection uses TLS.
     pub secure: bool,
+    /// The TLS version, such as `1.3`. It is unknown if a proxy terminates TLS and does not report it.
+    pub tls_version: Option<&'static str>,
 }
 
 impl Peer {
@@ -98,6 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 /// Serves one connection until the client or the gateway closes it.
 async fn serve<B: Backend>(
     stream: TcpStream,
+    handle: ConnectionHandle,
     certificate: Option<Arc<Certificate>>,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
@@ -109,8 +113,8 @@ async fn serve<B: Backend>(
     let Some(negotiated) = shutdown.run_until_cancelled(negotiation).await else { return Ok(()) };
     let transport = negotiated??;
     match transport.is_http2 {
-        true => Box::pin(serve_http2(transport, gateway, shutdown)).await,
-        false => transport.pacing.clone().scope(Box::pin(serve_http1(transport, gateway, shutdown))).await,
+        true => Box::pin(serve_http2(transport, handle, gateway, shutdown)).await,
+        false => transport.pacing.clone().scope(Box::pin(serve_http1(transport, handle, gateway, shutdown))).await,
     }
 }
 
@@ -121,7 +125,7 @@ async fn negotiate<B: Backend>(
     certificate: Option<Arc<Certificate>>,
     gateway: &Gateway<B>,
 ) -> io::Result<Transport> {
-    let mut peer = Peer { client: stream.peer_addr()?.ip(), secure: certificate.is_some() };
+    let mut peer = Peer { client: stream.peer_addr()?.ip(), secure: certificate.is_some(), tls_version: None };
     if gateway.config.proxy_protocol && is_trusted(&gateway.config.trusted_proxies, peer.client) {
         peer = read_proxy_header(&mut stream, peer).await?;
     }
@@ -132,6 +136,8 @@ async fn negotiate<B: Backend>(
         Some(certificate) => {
             let stream = certificate.acceptor().accept(join(read, write)).await?;
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP_2);
+            let is_latest = stream.get_ref().1.protocol_version().map(u16::from) == Some(TLS_1_3);
+            peer.tls_version.get_or_insert(if is_latest { "1.3" } else { "1.2" });
             (Box::new(Paced::new(stream, pacing.clone())), is_http2)
         }
         None => {
@@ -163,6 +169,7 @@ async fn read_preface(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
 
 async fn serve_http1<B: Backend>(
     transport: Transport,
+    handle: ConnectionHandle,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
@@ -172,8 +179,8 @@ async fn serve_http1<B: Backend>(
     let (stream, continue_sender) = ContinueStream::new(transport.stream);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let continue_sender = expects_continue_without_body(&request).then(|| continue_sender.clone());
-        let response = Box::pin(exchange::handle_request(gateway.clone(), request, peer));
-        let gateway = gateway.clone();
+        let response = Box::pin(exchange::handle_request(gateway.clone(), request, peer, handle.clone()));
+        let (gateway, open) = (gateway.clone(), handle.open_request());
         async move {
             let mut response = response.await;
             // A rejected request gets no `100 Continue`. Its response closes the connection instead.
@@ -184,7 +191,7 @@ async fn serve_http1<B: Backend>(
             if gateway.shutdown.requested.is_cancelled() {
                 response.headers_mut().insert(header::CONNECTION, http::HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(response.map(|payload| open.until_sent(payload)))
         }
     });
     let connection = http1::Builder::new()
@@ -197,6 +204,7 @@ async fn serve_http1<B: Backend>(
 
 async fn serve_http2<B: Backend>(
     transport: Transport,
+    handle: ConnectionHandle,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
@@ -210,9 +218,10 @@ async fn serve_http2<B: Backend>(
     let service_streams = streams.clone();
     let service = service_fn(move |request| {
         let (gateway, stream) = (gateway.clone(), service_streams.open());
+        let (handle, open) = (handle.clone(), handle.open_request());
         async move {
-            let response = exchange::handle_request(gateway, request, peer).await;
-            Ok::<_, Infallible>(response.map(|payload| TrackedBody::new(payload, stream)))
+            let response = exchange::handle_request(gateway, request, peer, handle).await;
+            Ok::<_, Infallible>(response.map(|payload| open.until_sent(TrackedBody::new(payload, stream))))
         }
     });
     let connection = Box::pin(builder.serve_connection(TokioIo::new(transport.stream), service));

@@ -17,7 +17,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::test_signer::{DATE, NOW_MS, SCOPE, authorization, lookup, sha256, sign, signature};
+use crate::auth::test_signer::{
+    ACCESS_KEY, DATE, NOW_MS, SCOPE, SECRET, authorization, lookup, sha256, sign, signature,
+};
 use crate::config::Config;
 use crate::connection::{self, AsyncStream};
 use crate::encryption::Keyring;
@@ -31,6 +33,7 @@ pub(crate) struct Server {
     pub backend: FakeBackend,
     pub gateway: Arc<Gateway<FakeBackend>>,
     pub shutdown: CancellationToken,
+    pub clock: Arc<ManualClock>,
     accept_task: JoinHandle<()>,
 }
 
@@ -42,7 +45,7 @@ impl Server {
         let backend = FakeBackend::default();
         backend.state.lock().now_ms = NOW_MS;
         let clock = Arc::new(ManualClock::at(NOW_MS));
-        let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
+        let env = Env { clock: clock.clone(), rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
         let keyring = Keyring::for_test(None, env.rng.clone());
         let gateway =
             Gateway::new(backend.clone(), env, config, lookup(), [7; 32], crate::auth::test_keys(6), keyring).unwrap();
@@ -50,7 +53,7 @@ impl Server {
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
         let accept_task = tokio::spawn(connection::accept(listener, None, gateway.clone(), shutdown.clone()));
-        let server = Self { address, backend, gateway, shutdown, accept_task };
+        let server = Self { address, backend, gateway, shutdown, clock, accept_task };
         let created = server.connect().await.round_trip(&call("PUT", "/bucket").bytes()).await;
         assert_eq!(created.status, 200, "{created:?}");
         server
@@ -299,6 +302,63 @@ async fn applies_bucket_cors_rules() {
         client.round_trip(format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{origin}\r\n").as_bytes()).await;
     unsigned.assert_error(403, "AccessDenied");
     assert_eq!(allowed_origin(&unsigned), expected_origin);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn applies_the_cors_rules_of_the_tenant_that_a_credential_names() {
+    let server = Server::start(|_| ()).await;
+    let rule = "<AllowedOrigin>*</AllowedOrigin><AllowedMethod>PUT</AllowedMethod><AllowedMethod>POST</AllowedMethod>";
+    let rules = format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>");
+    let as_tenant = |request: Vec<u8>| String::from_utf8(request).unwrap().replace(ACCESS_KEY, "acme$bob");
+    let send = async |request: String| server.connect().await.round_trip(request.as_bytes()).await;
+    for call in [call("PUT", "/bucket"), call("PUT", "/bucket?cors").body(rules), call("PUT", "/plain")] {
+        assert_eq!(send(as_tenant(call.bytes())).await.status, 200);
+    }
+    let head = "HTTP/1.1\r\nhost: localhost\r\norigin: https://a.example\r\n";
+    let preflight = |uri: &str| format!("OPTIONS {uri} {head}access-control-request-method: PUT\r\n\r\n");
+    let form = |signature: &str| {
+        let policy = STANDARD
+            .encode(r#"{"expiration": "2099-01-01T00:00:00Z", "conditions": [{"key": "k"}, {"bucket": "bucket"}]}"#);
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET.as_bytes());
+        let valid = STANDARD.encode(ring::hmac::sign(&key, policy.as_bytes()));
+        let signature = if signature.is_empty() { &valid } else { signature };
+        let fields = [
+            ("key", "k"),
+            ("AWSAccessKeyId", "acme$bob"),
+            ("policy", &policy),
+            ("signature", signature),
+            ("file", "x"),
+        ];
+        let parts = fields
+            .map(|(name, value)| format!("--X\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n"));
+        let body = parts.concat() + "--X--\r\n";
+        let content_type = "content-type: multipart/form-data; boundary=X";
+        format!("POST /bucket {head}{content_type}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    };
+    let (v2, v4) =
+        ("AWSAccessKeyId=acme%24bob&Expires=1&Signature=AAAA", "X-Amz-Credential=acme%24bob%2F20130524%2Fs3");
+    let put = call("PUT", "/bucket/k").header("origin", "https://a.example").body("");
+    for (request, status, is_allowed) in [
+        (preflight(&format!("/bucket/k?{v2}")), 200, true),
+        (preflight(&format!("/bucket/k?{v4}")), 200, true),
+        (preflight("/bucket/k"), 403, false),
+        (preflight("/bucket/k?AWSAccessKeyId=acme%24nobody"), 403, false),
+        (preflight(&format!("/bucket/k?AWSAccessKeyId={ACCESS_KEY}")), 403, false),
+        (format!("PUT /bucket/k?{v2} {head}content-length: 0\r\n\r\n"), 403, true),
+        (as_tenant(put.bytes()), 200, true),
+        (as_tenant(put.head_with_bad_signature()), 403, true),
+        (form(""), 204, true),
+        (form("AAAA"), 403, true),
+    ] {
+        let response = send(request.clone()).await;
+        let actual = (response.status, response.header("access-control-allow-origin").is_some());
+        assert_eq!(actual, (status, is_allowed), "{request}: {response:?}");
+    }
+    for bucket in ["plain", "absent"] {
+        let response = send(preflight(&format!("/{bucket}?{v2}"))).await;
+        assert!(response.text().contains("does not exist, or none of its CORS rules"), "{response:?}");
+    }
     server.stop().await;
 }
 
@@ -626,18 +686,22 @@ async fn request_timeout_excludes_body_transfer() {
 }
 
 #[tokio::test]
-async fn limits_concurrent_connections() {
+async fn a_connection_beyond_the_limit_waits_for_a_request_and_replaces_an_idle_connection() {
     let server = Server::start(|config| config.connections_max = 1).await;
+    let mut silent = server.connect().await;
     let mut first = server.connect().await;
-    assert_eq!(first.round_trip(&call("HEAD", "/bucket").bytes()).await.status, 200);
+    first.send(&call("PUT", "/bucket/k").body("hello").header("expect", "100-continue").head()).await;
+    assert!(first.read_head().await.unwrap().starts_with("HTTP/1.1 100"));
+    assert!(silent.wait_until_closed().await);
     let mut second = server.connect().await;
     second.send(&call("HEAD", "/bucket").bytes()).await;
     assert!(
         timeout(Duration::from_millis(200), second.read_more()).await.is_err(),
         "the second connection should wait"
     );
-    drop(first);
+    assert_eq!(first.round_trip(b"hello").await.status, 200);
     assert_eq!(second.try_read_response(true).await.unwrap().status, 200);
+    assert!(first.wait_until_closed().await);
     drop(second);
     server.stop().await;
 }

@@ -115,6 +115,7 @@ s3_codes! {
     SignatureDoesNotMatch 403;
     SlowDown 503;
     TooManyBuckets 400;
+    TooManyRequests 429;
     ValidationError 400;
     XAmzContentSHA256Mismatch 400;
 }

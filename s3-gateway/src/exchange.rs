@@ -13,9 +13,12 @@ use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from};
+use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::login_throttle::Client;
 
+use crate::access::Extras;
 use crate::access_log::{LogEntry, LoggedHeaders, redacted_uri};
-use crate::auth::{AuthMethod, RequestHead, VerifiedIdentity};
+use crate::auth::{AuthMethod, ClaimedKey, RequestHead, VerifiedIdentity};
 use crate::body::{Algorithm, Body, BodyClaims, NetworkBody, is_checksum_of_empty_body};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -68,6 +71,8 @@ impl RequestIds {
 struct RequestInfo {
     op: Option<Op>,
     identity: Option<VerifiedIdentity>,
+    /// The volume of the credential that a preflight, a POST form or a request with a rejected signature names.
+    claimed_volume: Option<Arc<str>>,
     /// The CORS headers, if this is a cross-origin request.
     cross_origin: Option<CrossOrigin>,
     /// The bucket that the request targets.
@@ -78,11 +83,20 @@ struct RequestInfo {
     is_sts: bool,
 }
 
+impl RequestInfo {
+    /// Returns the volume of the request's bucket. A request without a known credential targets the default S3 volume.
+    fn volume(&self) -> &str {
+        let verified = self.identity.as_ref().map(|identity| &*identity.account().volume);
+        self.claimed_volume.as_deref().or(verified).unwrap_or(S3_VOLUME)
+    }
+}
+
 /// Handles one request and returns its response. Errors are converted to error responses.
 pub(crate) async fn handle_request<B: Backend>(
     gateway: Arc<Gateway<B>>,
     request: http::Request<Incoming>,
     peer: Peer,
+    connection: ConnectionHandle,
 ) -> http::Response<Payload> {
     let started = gateway.env.clock.boot();
     let mut span = Span::root("s3g", || request.headers().get("traceparent").map(HeaderValue::as_bytes));
@@ -96,7 +110,7 @@ pub(crate) async fn handle_request<B: Backend>(
         (parts.method.clone(), parts.version, LoggedHeaders::from_headers(&parts.headers));
     let cross_origin = CrossOrigin::from_request(&parts.method, &parts.headers);
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
-    let outcome = serve(&gateway, parts, incoming, forwarded, &id, &mut info).await;
+    let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
     audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.config.audit_reads);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
@@ -113,13 +127,15 @@ pub(crate) async fn handle_request<B: Backend>(
         // §10.1.1).
         response.headers.insert(header::CONNECTION, CLOSE);
     }
-    // An unauthenticated request targets a bucket in the default S3 volume.
-    let volume = info.identity.as_ref().map_or(S3_VOLUME, |identity| &identity.account().volume);
+    let volume = info.volume();
     if let (Some(cors_request), Some(bucket)) = (&info.cross_origin, &info.bucket) {
         gateway.add_cors_headers(&id, cors_request, (volume, bucket), &mut response.headers).await;
     }
     if let Some(bucket) = &info.bucket {
-        gateway.add_vary_header((volume, bucket), &mut response.headers);
+        // The header would tell a client without a valid signature that a tenant has this bucket.
+        if volume == S3_VOLUME || info.claimed_volume.is_none() {
+            gateway.add_vary_header((volume, bucket), &mut response.headers);
+        }
         gateway.add_region_header(info.op, error_code, &mut response.headers);
     }
     let elapsed = gateway.env.clock.boot().saturating_sub(started);
@@ -168,6 +184,7 @@ async fn serve<B: Backend>(
     parts: Parts,
     incoming: Incoming,
     forwarded: S3Result<Forwarded>,
+    connection: &ConnectionHandle,
     id: &Arc<str>,
     info: &mut RequestInfo,
 ) -> S3Result<Response> {
@@ -185,27 +202,48 @@ async fn serve<B: Backend>(
     if let Some(site) = route::bucket_of_host(host, &gateway.config.website_domains) {
         (info.bucket, info.is_virtual_hosted) = (BucketName::new(site.as_str()).ok(), true);
         if method == Method::OPTIONS {
-            return gateway.preflight(id, &headers, info.cross_origin.as_ref(), info.bucket.as_ref()).await;
+            return gateway
+                .preflight(id, &headers, info.cross_origin.as_ref(), (S3_VOLUME, info.bucket.as_ref()))
+                .await;
         }
         let host = String::from_utf8_lossy(host);
-        return Ok(op::serve_website(gateway, id, &method, peer, (&site, &host), uri.path(), &headers).await);
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        return Ok(op::serve_website(gateway, id, &method, peer, (&site, &host), path, &headers).await);
     }
     let host_bucket = route::bucket_of_host(host, &gateway.config.domains);
     let host_bucket = host_bucket.as_deref();
     info.is_virtual_hosted = host_bucket.is_some();
     let other_hosts = hosts.get(1..).unwrap_or_default();
-    let head =
-        RequestHead { method: &method, path: uri.path(), query: &query, headers: &headers, host_bucket, other_hosts };
+    let client = Client { address: Some(peer.client), connection: Some(connection) };
+    let head = RequestHead {
+        method: &method,
+        path: uri.path(),
+        query: &query,
+        headers: &headers,
+        host_bucket,
+        other_hosts,
+        client,
+    };
     let target = Target::parse(uri.path(), host_bucket);
     info.bucket = target.as_ref().ok().and_then(Target::bucket).cloned();
     if method == Method::OPTIONS {
-        return gateway.preflight(id, &headers, info.cross_origin.as_ref(), info.bucket.as_ref()).await;
+        info.claimed_volume = gateway.authenticator.claimed_volume(claimed_key(head)).await;
+        return gateway
+            .preflight(id, &headers, info.cross_origin.as_ref(), (info.volume(), info.bucket.as_ref()))
+            .await;
     }
     if sts::is_sts_request(&head) {
         info.is_sts = true;
         return sts::serve(gateway, head, network_body, id, peer.client, &mut info.identity).await;
     }
-    let authenticated = gateway.authenticator.authenticate(head, now_ms).await?;
+    let authenticated = match gateway.authenticator.authenticate(head, now_ms).await {
+        Ok(authenticated) => authenticated,
+        Err(error) if error.code == S3Code::InvalidAccessKeyId => return Err(error),
+        Err(error) => {
+            info.claimed_volume = gateway.authenticator.claimed_volume(claimed_key(head)).await;
+            return Err(error);
+        }
+    };
     info.identity = Some(authenticated.identity.clone());
     let target = target?;
     if let Some(host) = authenticated.signed_host {
@@ -229,10 +267,17 @@ async fn serve<B: Backend>(
         headers,
         body,
         peer,
-        tags: None,
+        connection: connection.clone(),
+        extras: Extras::default(),
         admission: Admission::None,
     };
-    op::serve(gateway, request).await
+    op::serve(gateway, request, &mut info.claimed_volume).await
+}
+
+/// Returns the credential that a request names in its URL or its headers.
+fn claimed_key(head: RequestHead<'_>) -> ClaimedKey<'_> {
+    let headers = head.headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
+    ClaimedKey::find(head.query.pairs().chain(headers))
 }
 
 /// Identifies the request's client, and sets `Host` to the host that the client addressed.

@@ -6,7 +6,6 @@
 mod caller;
 pub(crate) mod oidc;
 pub(crate) mod sessions;
-mod throttle;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +23,12 @@ use ozone_client::proto::om::v1::{Login, VerifyLogin};
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::login_throttle::{Client, LoginThrottle, Throttled};
 
 pub(crate) use self::caller::{Admin, Caller, Credential};
 use self::oidc::Provider;
 use self::sessions::{Sessions, TokenCheck};
-use self::throttle::{Attempt, Throttle};
 use crate::error::ApiError;
 use crate::exchange::request_id;
 use crate::memory;
@@ -50,13 +50,14 @@ const TOKEN_BYTES_MAX: usize = 24 << 10;
 pub(crate) struct Authenticator {
     pub sessions: Sessions,
     pub provider: Option<Provider>,
-    throttle: Throttle,
+    throttle: LoginThrottle,
 }
 
 impl Authenticator {
     pub fn new(config: &crate::Config, env: &ozone_common::env::Env) -> Result<Self, Error> {
         let provider = Provider::load(&config.oidc, env)?;
-        Ok(Self { sessions: Sessions::new(config, env.clone()), provider, throttle: Throttle::default() })
+        let throttle = LoginThrottle::new("console", env.clock.clone()).with_low_address_limit();
+        Ok(Self { sessions: Sessions::new(config, env.clone()), provider, throttle })
     }
 }
 
@@ -64,6 +65,7 @@ impl Authenticator {
 pub(crate) async fn authenticate(
     state: State,
     Extension(origin): Extension<Origin>,
+    Extension(connection): Extension<ConnectionHandle>,
     path: MatchedPath,
     mut request: Request,
     next: Next,
@@ -83,6 +85,7 @@ pub(crate) async fn authenticate(
             resume(&state, &origin, &headers, check, survives_outage).await?
         }
     };
+    connection.set_authenticated();
     request.extensions_mut().insert(caller);
     match survives_outage {
         // These must not wait behind requests that wait for the cluster.
@@ -110,22 +113,18 @@ pub(crate) async fn throttled<T>(
     key: &str,
     authenticate: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
-    let (throttle, attempt) = (&state.auth.throttle, Attempt::new(origin.address, key));
-    throttle.admit(attempt, state.env.clock.boot()).map_err(too_many_failures)?;
-    let outcome = authenticate.await;
-    let has_failed = outcome.as_ref().is_err_and(|error| error.status == StatusCode::UNAUTHORIZED);
-    if has_failed {
-        metrics::counter!("ozone_console_login_failures_total").increment(1);
-    }
-    if has_failed || outcome.is_ok() {
-        throttle.settle(attempt, has_failed, state.env.clock.boot()).map_err(too_many_failures)?;
-    }
-    outcome
+    let is_wrong = |error: &ApiError| {
+        let is_wrong = error.status == StatusCode::UNAUTHORIZED;
+        metrics::counter!("ozone_console_login_failures_total").increment(is_wrong.into());
+        is_wrong
+    };
+    let client = Client { address: Some(origin.address), connection: None };
+    state.auth.throttle.attempt(client, key.as_bytes(), authenticate, is_wrong).await.map_err(too_many_failures)?
 }
 
-fn too_many_failures(wait: Duration) -> ApiError {
+fn too_many_failures(throttled: Throttled) -> ApiError {
     metrics::counter!("ozone_console_logins_throttled_total").increment(1);
-    let seconds = wait.as_millis().div_ceil(1000) as u64;
+    let seconds = throttled.seconds();
     let text = format!("too many logins have failed; try again in {seconds} s");
     ApiError { retry_after: Some(seconds), ..ApiError::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_FAILURES", text) }
 }
@@ -165,7 +164,7 @@ async fn verify(
     credential: &Credential,
     timeout: Duration,
 ) -> Result<Arc<Login>, ApiError> {
-    let refused = || ApiError::unauthenticated("the access key or its secret is wrong, revoked or expired");
+    let refused = || ApiError::unauthenticated("the access key or its secret is wrong, revoked, expired or suspended");
     let Credential { access_key, secret_key, session_token } = credential.clone();
     let session_token = session_token.unwrap_or_default();
     if access_key.len() > USER_LENGTH_MAX

@@ -19,6 +19,7 @@ use ozone_common::limits::USER_LENGTH_MAX;
 pub(crate) use ozone_common::telemetry::Protocol;
 use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::login_throttle::Client;
 
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -126,12 +127,25 @@ pub(crate) fn short_name(principal: &str) -> &str {
 /// A delegation token that the OM reports as valid. The client must still prove that it knows the password.
 pub(crate) struct ValidToken {
     pub identifier: Bytes,
-    pub password: Bytes,
+    password: Bytes,
     owner: Arc<str>,
     real_user: Option<Arc<str>>,
 }
 
 impl ValidToken {
+    /// Runs `verify` with the token's password, unless too many proofs were wrong.
+    pub async fn verify<T>(
+        &self,
+        gateway: &Gateway,
+        client: Client<'_>,
+        verify: impl FnOnce(&[u8]) -> Result<T, Error>,
+    ) -> HdfsResult<T> {
+        let is_wrong = |error: &Error| error.code == ErrorCode::InvalidToken;
+        let attempt =
+            gateway.login_throttle.attempt(client, &self.identifier, async { verify(&self.password) }, is_wrong);
+        Ok(attempt.await.map_err(Error::from)??)
+    }
+
     /// Returns the caller for a client that has proved that it holds this token.
     pub fn caller(&self, origin: Origin) -> Caller {
         Caller { user: self.owner.clone(), real_user: self.real_user.clone(), method: AuthMethod::Token, origin }

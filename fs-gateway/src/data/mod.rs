@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
 use ozone_rpc::tls;
@@ -80,6 +81,8 @@ struct Connection {
     /// The level that a handshake negotiated, if there was one.
     protection: Option<Protection>,
     pacing: Arc<Pacing>,
+    /// Counts as authenticated from the first valid block token.
+    handle: ConnectionHandle,
     /// Time within which the peer must finish sending or receiving a message.
     stall_timeout: Duration,
 }
@@ -94,7 +97,13 @@ enum ConnectionAction {
 }
 
 /// Serves one connection until the client closes it or the gateway shuts down.
-pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
+pub(crate) async fn serve(
+    stream: TcpStream,
+    handle: ConnectionHandle,
+    gateway: Arc<Gateway>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let _open = handle.open_request();
     let stall_timeout = gateway.config.stall_timeout.duration();
     if let Some(tls) = &gateway.tls {
         let mut first = [0];
@@ -103,13 +112,13 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
         if first == [TLS_HANDSHAKE] {
             let serving = async {
                 let (connection, operation) = peer::accept_tls(stream, tls, stall_timeout).await?;
-                serve_peer(connection, &gateway, operation).await
+                serve_peer(Connection { handle, ..connection }, &gateway, operation).await
             };
             // The future is boxed, so that the connections of clients do not pay for its state.
             return shutdown.run_until_cancelled(Box::pin(serving)).await.unwrap_or(Ok(()));
         }
     }
-    let connection = Connection::new(stream, stall_timeout)?;
+    let connection = Connection { handle, ..Connection::new(stream, stall_timeout)? };
     connection.pacing.clone().scope(Box::pin(serve_operations(connection, &gateway, &shutdown))).await
 }
 
@@ -221,12 +230,13 @@ impl Gateway {
     }
 
     /// Verifies the block token in a request header and returns its claims.
-    fn verify_block_token(&self, header: &BaseHeader) -> Result<BlockClaims, Error> {
+    fn verify_block_token(&self, header: &BaseHeader, client: &ConnectionHandle) -> Result<BlockClaims, Error> {
         BlockClaims::verify(header.token.as_ref(), &self.keys, self.env.clock.now_ms())
+            .inspect(|_| client.set_authenticated())
     }
 
-    fn verify_write_token(&self, header: &BaseHeader) -> Result<BlockClaims, Error> {
-        match self.verify_block_token(header)? {
+    fn verify_write_token(&self, header: &BaseHeader, client: &ConnectionHandle) -> Result<BlockClaims, Error> {
+        match self.verify_block_token(header, client)? {
             BlockClaims { lease: 0, .. } => Err(Error::new(ErrorCode::InvalidToken, "the block token is read-only")),
             claims => Ok(claims),
         }
@@ -242,7 +252,16 @@ impl Connection {
         let write = Paced::new(StallLimit::for_socket(write, stall_timeout, pacing.clone()), pacing.clone());
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
         let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
-        Ok(Self { read, write, local, peer, protection: None, pacing, stall_timeout })
+        Ok(Self {
+            read,
+            write,
+            local,
+            peer,
+            protection: None,
+            pacing,
+            handle: ConnectionHandle::default(),
+            stall_timeout,
+        })
     }
 
     /// Creates a connection between two gateways. Its writes have no timeout of their own.
@@ -250,7 +269,16 @@ impl Connection {
         let (read, write) = tokio::io::split(stream);
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
         let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
-        Self { read, write, local, peer, protection: Some(Protection::Privacy), pacing: Pacing::new(), stall_timeout }
+        Self {
+            read,
+            write,
+            local,
+            peer,
+            protection: Some(Protection::Privacy),
+            pacing: Pacing::new(),
+            handle: ConnectionHandle::default(),
+            stall_timeout,
+        }
     }
 
     /// Audits that the peer failed to authenticate.

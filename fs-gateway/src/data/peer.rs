@@ -96,7 +96,8 @@ pub(super) async fn accept_tls(socket: TcpStream, tls: &Tls, stall_timeout: Dura
 impl Connection {
     /// Reads the block of another gateway's request, and returns the claims of its write token.
     pub(super) async fn receive_peer_claims(&mut self, gateway: &Gateway) -> io::Result<BlockClaims> {
-        let claims = gateway.verify_write_token(&self.receive().await?);
+        let header = self.receive().await?;
+        let claims = gateway.verify_write_token(&header, &self.handle);
         claims.inspect_err(|error| self.audit_refusal(error)).map_err(io::Error::other)
     }
 }

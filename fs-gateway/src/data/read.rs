@@ -17,6 +17,7 @@ use ozone_client::{CallContext, KeyReader};
 use ozone_common::name::split_snapshot;
 use ozone_common::telemetry::{Span, traffic};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::connections::ConnectionHandle;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -46,9 +47,10 @@ async fn open(
     gateway: &Gateway,
     header: &BaseHeader,
     range: Option<Range<u64>>,
+    client: &ConnectionHandle,
     span: &Span,
 ) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
-    let claims = gateway.verify_block_token(header)?;
+    let claims = gateway.verify_block_token(header, client)?;
     let range = range.unwrap_or(0..claims.length);
     if claims.lease != 0 || range.start > range.end || range.end > claims.length {
         return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", claims.length)));
@@ -157,10 +159,13 @@ pub(super) async fn read_block(
     let opening = async {
         let mut flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
         if gateway.limiter.is_enabled() {
-            let claims = gateway.verify_block_token(&block)?;
+            let claims = gateway.verify_block_token(&block, &connection.handle)?;
             flow.set_throttle(gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket));
         }
-        Ok::<_, Error>((flow, open(gateway, &block, Some(offset..offset.saturating_add(len)), &span).await?))
+        Ok::<_, Error>((
+            flow,
+            open(gateway, &block, Some(offset..offset.saturating_add(len)), &connection.handle, &span).await?,
+        ))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
@@ -191,8 +196,9 @@ pub(super) async fn read_block(
             Ok(None) => break,
             // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
             Err(error) if error.code == ErrorCode::KeyChanged && position > opened_at => {
-                (reader, download) =
-                    open(gateway, &block, Some(position..offset + len), &span).await.map_err(io::Error::other)?;
+                (reader, download) = open(gateway, &block, Some(position..offset + len), &connection.handle, &span)
+                    .await
+                    .map_err(io::Error::other)?;
                 opened_at = position;
                 continue;
             }
@@ -244,7 +250,8 @@ pub(super) async fn checksum(
         let length = header.block.num_bytes();
         let _memory =
             gateway.memory.reserve(if length > 0 { STREAM_MEMORY.min(length) } else { STREAM_MEMORY }).await?;
-        let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length), &Span::default()).await?;
+        let (mut reader, _) =
+            open(gateway, &header, (length > 0).then_some(0..length), &connection.handle, &Span::default()).await?;
         let mut sum = BlockChecksum::default();
         while let Some(bytes) = reader.next().await? {
             sum.update(&bytes);

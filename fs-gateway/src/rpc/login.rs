@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_gssapi::{Acceptor, Mechanism};
+use ozone_rpc::login_throttle::Client;
 
 use super::frame;
 use crate::auth::{self, Caller, Origin, Protocol, ValidToken};
@@ -208,7 +209,9 @@ impl Login {
         let response = Response::parse(response)?;
         let token = auth::lookup_token(&self.gateway, response.identifier()?).await?;
         self.name = token.caller(self.origin).user.to_string();
-        let (proof, negotiated) = challenge.verify(&response, &token.password)?;
+        let client = Client { address: Some(self.origin.address), connection: None };
+        let verify = |password: &[u8]| challenge.verify(&response, password);
+        let (proof, negotiated) = token.verify(&self.gateway, client, verify).await?;
         let state = State::Token { token, checked: self.gateway.env.clock.boot() };
         Ok(self.succeed(state, Some(proof.into()), negotiated))
     }

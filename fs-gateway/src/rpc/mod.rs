@@ -26,6 +26,7 @@ use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
+use ozone_rpc::connections::ConnectionHandle;
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -49,23 +50,30 @@ struct Session {
 }
 
 /// Serves one `hdfs://` connection, on which `/` is `fs.root`, until the client closes it or the gateway shuts down.
-pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
+pub(crate) async fn serve(
+    stream: TcpStream,
+    handle: ConnectionHandle,
+    gateway: Arc<Gateway>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
     let fs = gateway.fs.clone();
-    serve_connection(stream, gateway, fs, shutdown).await
+    serve_connection(stream, handle, gateway, fs, shutdown).await
 }
 
 /// Serves one `ofs://` connection, on which `/` contains all volumes.
 pub(crate) async fn serve_volumes(
     stream: TcpStream,
+    handle: ConnectionHandle,
     gateway: Arc<Gateway>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let fs = gateway.fs.with_root(Root::Volumes);
-    serve_connection(stream, gateway, fs, shutdown).await
+    serve_connection(stream, handle, gateway, fs, shutdown).await
 }
 
 async fn serve_connection(
     stream: TcpStream,
+    handle: ConnectionHandle,
     gateway: Arc<Gateway>,
     fs: FileSystem,
     shutdown: CancellationToken,
@@ -80,6 +88,8 @@ async fn serve_connection(
         Some(Err(Closing::With(response))) => return sender.send(response).await,
         Some(Err(Closing::Silently)) | None => return Ok(()),
     };
+    handle.set_authenticated();
+    let _open = handle.open_request();
     let session = Session { caller, protocol, addresses, fs };
     let requests = futures::stream::unfold(receiver, async |mut receiver| Some((receiver.next_call().await, receiver)));
     let calls = requests.map(|request| request.map(|request| call::respond(&gateway, &session, request)));

@@ -33,6 +33,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
 use ozone_rpc::Credentials;
 use ozone_rpc::drain::Drain;
+use ozone_rpc::login_throttle::LoginThrottle;
 use ozone_rpc::rate_limit::Limiter;
 use ozone_rpc::tls::Tls;
 use tokio::sync::OnceCell;
@@ -139,6 +140,8 @@ pub(crate) struct Gateway {
     pub kerberos: Option<Acceptor>,
     /// Limits the requests and the bandwidth of each user and bucket.
     pub limiter: Limiter,
+    /// Limits wrong passwords of delegation tokens, over HDFS and WebHDFS together.
+    pub login_throttle: LoginThrottle,
     /// The counters of Hadoop RPC calls.
     pub rpc_requests: Requests,
     /// The counters of WebHDFS requests.
@@ -193,6 +196,7 @@ impl Gateway {
         topology: Topology,
     ) -> Arc<Self> {
         Arc::new(Self {
+            login_throttle: LoginThrottle::new("fs", env.clock.clone()),
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             rpc_requests: Requests::new("hdfs"),
             web_requests: Requests::new("webhdfs"),

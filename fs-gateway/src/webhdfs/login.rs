@@ -13,6 +13,8 @@ use http::{HeaderMap, HeaderValue, header};
 use ozone_common::Error;
 use ozone_common::delegation::{Token, verify_secret};
 use ozone_gssapi::{Acceptor, Mechanism};
+use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::login_throttle::Client;
 
 use super::browser;
 use super::parameters::Parameters;
@@ -30,6 +32,7 @@ const NEGOTIATE: &str = "Negotiate";
 pub(super) struct Login<'a> {
     pub gateway: &'a Gateway,
     pub origin: Origin,
+    pub connection: &'a ConnectionHandle,
     pub headers: &'a HeaderMap,
     pub parameters: &'a Parameters,
     pub target: Target<'a>,
@@ -56,7 +59,10 @@ impl Login<'_> {
             caller => Ok(caller),
         });
         match outcome {
-            Ok(Some(caller)) => Ok(caller),
+            Ok(Some(caller)) => {
+                self.connection.set_authenticated();
+                Ok(caller)
+            }
             Ok(None) => {
                 response.challenge();
                 Err(refusal("authentication is required: use Kerberos (`curl --negotiate -u :`) or a delegation token"))
@@ -81,7 +87,8 @@ impl Login<'_> {
         if let Some(text) = self.parameter("delegation") {
             let presented = Token::from_url_string(text)?;
             let valid = auth::lookup_token(gateway, presented.identifier).await?;
-            verify_secret(&valid.password, &presented.password)?;
+            let client = Client { address: Some(origin.address), connection: Some(self.connection) };
+            valid.verify(gateway, client, |password| verify_secret(password, &presented.password)).await?;
             return Ok(Some(valid.caller(origin)));
         }
         if let Some(acceptor) = &gateway.kerberos {

@@ -27,6 +27,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use axum::{Extension, Router};
 use bytes::Bytes;
+use futures::TryFutureExt;
 use http::{Method, StatusCode, Uri, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -34,6 +35,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::{Span, traffic};
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -83,8 +85,9 @@ pub(crate) struct WebRequest {
 }
 
 /// The connection on which a request arrived.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Connection {
+    handle: ConnectionHandle,
     addresses: ConnectionAddresses,
     is_encrypted: bool,
 }
@@ -121,14 +124,18 @@ fn routes<S: Clone + Send + Sync + 'static>(operations: MethodRouter<S>) -> Rout
 /// Serves one connection, with TLS if there is a `certificate`, until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(
     stream: TcpStream,
+    handle: ConnectionHandle,
     certificate: Option<Arc<Certificate>>,
     router: Router,
     gateway: Arc<Gateway>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     ozone_rpc::socket::tune(&stream)?;
-    let connection =
-        Connection { addresses: ConnectionAddresses::from_stream(&stream)?, is_encrypted: certificate.is_some() };
+    let connection = Connection {
+        handle,
+        addresses: ConnectionAddresses::from_stream(&stream)?,
+        is_encrypted: certificate.is_some(),
+    };
     let (read, write) = stream.into_split();
     let pacing = Pacing::new();
     let write = StallLimit::for_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
@@ -156,8 +163,9 @@ async fn serve_http(
     let stream = Paced::new(stream, pacing.clone());
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(connection);
-        router.call(request)
+        request.extensions_mut().insert(connection.clone());
+        let open = connection.handle.open_request();
+        router.call(request).map_ok(|response| response.map(|body| open.until_sent(body)))
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -263,10 +271,17 @@ async fn dispatch(
     let path = parameters::path(path)?;
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
-    let Connection { addresses, is_encrypted } = connection;
+    let Connection { handle, addresses, is_encrypted } = connection;
     let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted };
     let target = Target { operation: &name, path: &path, doas: parameters.text("doas").unwrap_or_default() };
-    let login = Login { gateway: &gateway, origin, headers: &head.headers, parameters: &parameters, target };
+    let login = Login {
+        gateway: &gateway,
+        origin,
+        connection: &handle,
+        headers: &head.headers,
+        parameters: &parameters,
+        target,
+    };
     if head.method == Method::OPTIONS && gateway.kerberos.is_some() {
         // Hadoop's `KerberosAuthenticator` obtains its cookie with this method.
         return login.authenticate(login_response).await.map(|_| Reply::Empty);

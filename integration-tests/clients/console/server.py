@@ -6,6 +6,7 @@ import socket
 import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in, ozone
 
@@ -85,6 +86,16 @@ def failed_logins_are_limited() -> None:
     call("GET", "/session", basic(*key), expect=200)
 
 
+def idle_connections_make_room() -> None:
+    with ExitStack() as stack:
+        address = (URL.hostname, URL.port)
+        idle = [stack.enter_context(socket.create_connection(address, 60, ("127.0.0.4", 0))) for _ in range(300)]
+        call("GET", "/session", basic(*ADMIN), expect=200)
+        assert idle[0].recv(1) == b""
+    with urllib.request.urlopen(f"http://{STATUS_ADDRESS}/metrics") as response:
+        assert 'ozone_rpc_connections_evicted_total{server="console"}' in response.read().decode()
+
+
 def only_the_status_is_served_without_the_om() -> None:
     admin, user = log_in(*ADMIN), log_in(*create_user("grace"))
     os.kill(OM_PID, signal.SIGKILL)
@@ -112,5 +123,6 @@ every_response_has_the_security_headers()
 sizes_are_limited()
 diffs_of_any_size_are_paged()
 failed_logins_are_limited()
+idle_connections_make_room()
 only_the_status_is_served_without_the_om()
 assert silent.recv(100) == b"" and stalled.getresponse().status == 408

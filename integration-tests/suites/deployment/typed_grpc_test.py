@@ -155,14 +155,12 @@ def check_users(cluster: RoleCluster, om: Caller, admin: Caller) -> None:
     assert session.call("GetCaller")["user"] == "alice"
     session.fails("GetSecret", "Code: PermissionDenied", user="alice")
 
-    # The failures are counted per minute, so one attempt may fall into the previous one.
-    bob = om.with_key("bob", admin.call("GetSecret", user="bob", create=True)["secretKey"])
+    admin.call("GetSecret", user="bob", create=True)
     mistyped = om.with_key("bob", "mistyped")
-    outcomes = (mistyped.attempt("GetCaller", {}).stderr for _ in range(21))
-    assert "is wrong" in next(outcomes) and any("too many failed logins" in outcome for outcome in outcomes)
-    # The lockout ends with its minute, which must not happen before the next call.
-    wait_for("20 s of a lockout remain", lambda: re.search(r"in [2-6]\d s", mistyped.attempt("GetCaller", {}).stderr))
-    bob.fails("GetCaller", "Code: ResourceExhausted", "grpc-retry-pushback-ms")
+    outcomes = (mistyped.attempt("GetCaller", {}).stderr for _ in range(200))
+    assert "is wrong" in next(outcomes)
+    refusal = next(outcome for outcome in outcomes if "is wrong" not in outcome)
+    assert "Code: ResourceExhausted" in refusal and "too many failed logins" in refusal
     assert_audited(om, "op=CONNECT", "access key `bob` is wrong", "decision=deny")
     assert alice.call("GetCaller")["user"] == "alice"
     admin.call("RevokeSecret", user="alice")

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use ozone_common::delegation::Token;
 use ozone_integration_tests::{Cluster, Kdc, Options, eventually, root, run};
 
 /// The final response that curl received.
@@ -150,6 +151,11 @@ fn check_token(site: &Site, alice: &Path) -> String {
     with_token(&format!("{HOME}&doas=bob"), &[]).expect(403, "acts only as its owner");
     site.curl(Some(alice), &renewal, &PUT).expect(200, "\"long\"");
     site.curl(Some(alice), "/?op=GETDELEGATIONTOKEN&renewer=rm/host@OTHER.TEST", &[]).expect(400, "invalid renewer");
+    let forged = Token { password: "guess".into(), ..Token::from_url_string(&token).unwrap() }.to_url_string();
+    let guess = || site.curl(None, &format!("{HOME}&delegation={forged}"), &["--interface", "127.0.0.2", "-4"]);
+    guess().expect(403, "password does not match");
+    assert!((0..200).any(|_| guess().text.contains("too many failed logins")));
+    with_token(HOME, &[]).expect(200, "/user/alice");
     site.curl(Some(alice), &renewal.replacen("RENEW", "CANCEL", 1), &PUT).expect(200, "");
     with_token(HOME, &[]).expect(403, "InvalidToken");
     token

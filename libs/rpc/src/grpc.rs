@@ -34,6 +34,7 @@ pub use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
+use crate::connections::{Admission, ConnectionHandle, Connections};
 use crate::session::hello::ConnectionInfo;
 use crate::status::to_status;
 use crate::tls::{Stream, Tls};
@@ -47,11 +48,12 @@ const PREFIX_LENGTH: usize = 5;
 const REFLECTION_STREAMS_MAX: usize = 128;
 /// LIMIT: how long a shutdown waits for open requests. A client can otherwise hold one open for ever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const EVICTED: &str = "the idle connection was evicted to make room for another";
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The maximum number of open connections. Further connections are closed immediately.
+    /// The maximum number of open connections. Further connections replace idle ones, or else are closed.
     pub connections_max: usize,
     /// The maximum number of concurrent requests on one connection. A session, a heartbeat stream and a Raft stream are
     /// one request each.
@@ -113,7 +115,7 @@ async fn run_server(
     tls: Option<Tls>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let slots = Arc::new(Semaphore::new(limits.connections_max));
+    let slots = Connections::new("gRPC", limits.connections_max);
     let requires_tls = tls.is_some();
     let accepted = futures::stream::unfold((listener, slots), move |(listener, slots)| async move {
         Some((accept(&listener, &slots, limits).await, (listener, slots)))
@@ -143,11 +145,12 @@ async fn run_server(
 }
 
 /// Returns the next connection that is within the limit.
-async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) -> (TcpStream, OwnedSemaphorePermit) {
+async fn accept(listener: &TcpListener, slots: &Connections, limits: Limits) -> (TcpStream, Admission) {
     static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
     loop {
-        let stream = match listener.accept().await.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| stream)) {
-            Ok(stream) => stream,
+        let accepted = listener.accept().await.and_then(|accepted| accepted.0.set_nodelay(true).map(|()| accepted));
+        let (stream, peer) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(suppressed) = WARNINGS.pass() {
                     tracing::warn!(%error, suppressed, "failed to accept a gRPC connection");
@@ -157,10 +160,10 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
                 continue;
             }
         };
-        if !crate::descriptors::admit(&stream) {
+        if !slots.has_descriptor_for(&stream) {
             continue;
         }
-        if let Ok(slot) = slots.clone().try_acquire_owned() {
+        if let Some(slot) = slots.try_admit(peer.ip()).await {
             return (stream, slot);
         }
         count_rejection("connections");
@@ -176,12 +179,7 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
 
 /// Performs the TLS handshake, if the server has TLS and the client starts one. A client that does not is kept, so that
 /// it can be told why its requests are refused.
-async fn open(
-    socket: TcpStream,
-    _slot: OwnedSemaphorePermit,
-    tls: Option<Tls>,
-    limits: Limits,
-) -> Result<Connection, Error> {
+async fn open(socket: TcpStream, slot: Admission, tls: Option<Tls>, limits: Limits) -> Result<Connection, Error> {
     let tcp = socket.connect_info();
     let handshake = async {
         let Some(tls) = tls else { return Ok(Stream::from(socket)) };
@@ -192,12 +190,16 @@ async fn open(
             _ => Ok(Stream::from(socket)),
         }
     };
-    let stream = tokio::time::timeout(limits.first_message_timeout, handshake).await.map_err(|_| {
+    let handshake = tokio::time::timeout(limits.first_message_timeout, slot.run(handshake)).await.map_err(|_| {
         count_rejection("first_message_timeout");
         Error::new(ErrorCode::DeadlineExceeded, "TLS handshake timeout")
-    })??;
+    })?;
+    let stream = handshake.ok_or_else(|| Error::new(ErrorCode::Overloaded, EVICTED))??;
+    if stream.peer().is_some() {
+        slot.handle.set_authenticated();
+    }
     let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
-    Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, _slot })
+    Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, slot })
 }
 
 pub(crate) fn count_rejection(limit: &'static str) {
@@ -243,7 +245,13 @@ struct Connection {
     requests: Arc<Requests>,
     idle_timeout: Duration,
     timer: Pin<Box<Sleep>>,
-    _slot: OwnedSemaphorePermit,
+    slot: Admission,
+}
+
+impl Connection {
+    fn check_evicted(&self, cx: &Context<'_>) -> io::Result<()> {
+        if self.slot.poll_evicted(cx) { Err(io::Error::new(io::ErrorKind::ConnectionAborted, EVICTED)) } else { Ok(()) }
+    }
 }
 
 #[derive(Clone)]
@@ -257,6 +265,7 @@ impl Connected for Connection {
             address: self.tcp.remote_addr().map(|address| address.ip()),
             certificate: self.stream.peer().cloned(),
             binding: self.stream.binding(),
+            handle: Some(self.slot.handle.clone()),
         };
         ConnectionState(self.tcp.clone(), info, self.requests.clone())
     }
@@ -265,6 +274,7 @@ impl Connected for Connection {
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        this.check_evicted(cx)?;
         if let Poll::Ready(read) = Pin::new(&mut this.stream).poll_read(cx, buffer) {
             return Poll::Ready(read);
         }
@@ -280,6 +290,7 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -288,6 +299,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
@@ -296,10 +308,12 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_evicted(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -344,6 +358,10 @@ impl Service<http::Request<Body>> for LimitedService {
             request.extensions_mut().insert(info);
             requests.open()
         });
+        let handle = request.extensions().get::<ConnectionInfo>().and_then(|info| info.handle.clone());
+        let open = (open, handle.as_ref().map(ConnectionHandle::open_request));
+        // Health checks and reflection need no credentials.
+        let handle = handle.filter(|_| !request.uri().path().starts_with("/grpc."));
         if self.requires_tls && request.extensions().get::<ConnectionInfo>().is_none_or(|info| info.binding.is_none()) {
             let text = "this cluster uses certificates and requires TLS: connect with its CA file (--ca-file or \
                         OZONE_CA_FILE) and an access key, or with a certificate (--certificates or OZONE_CERTIFICATES)";
@@ -393,6 +411,11 @@ impl Service<http::Request<Body>> for LimitedService {
                     }
                 },
             };
+            // A service refuses a peer with a status in the response's headers.
+            let is_accepted = response.status().is_success() && !response.headers().contains_key(Status::GRPC_STATUS);
+            if let Some(handle) = handle.filter(|_| is_accepted) {
+                handle.set_authenticated();
+            }
             Ok(response.map(|body| Body::new(body.map_err(keep_open))))
         }
         .boxed()
@@ -609,9 +632,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closes_connections_beyond_the_limit() {
+    async fn replaces_an_idle_connection_but_not_one_in_use() {
         let address = start(Limits { connections_max: 1, idle_timeout: 2 * TEST_TIMEOUT, ..Limits::default() }).await;
-        let _first = TcpStream::connect(&address).await.unwrap();
+        let mut idle = TcpStream::connect(&address).await.unwrap();
+        let channel = channel::connect(&address, TEST_TIMEOUT, None, CertificateRole::Om).await.unwrap();
+        let (mut client, first) = (SessionsClient::new(channel), futures::stream::iter([CallBatch::default()]));
+        let _in_use = client.open(first.chain(futures::stream::pending())).await.unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, idle.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
         let mut second = TcpStream::connect(&address).await.unwrap();
         assert_eq!(tokio::time::timeout(TEST_TIMEOUT, second.read(&mut [0])).await.unwrap().unwrap(), 0);
     }

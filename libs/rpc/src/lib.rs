@@ -5,6 +5,8 @@
 //! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
 //! - [`batching`]: lets concurrent small requests share system calls and wakeups.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
+//! - [`connections`]: evicts idle connections from a full port.
+//! - [`login_throttle`]: limits failed logins.
 //! - [`address`]: host names, and the address that a role advertises.
 //! - [`membership`]: the OMs and SCMs that a process has learned from the cluster.
 //! - [`drain`]: the phases of a gateway's shutdown.
@@ -24,6 +26,7 @@ pub mod address;
 pub mod address_range;
 pub mod batching;
 pub mod channel;
+pub mod connections;
 mod credentials;
 pub mod data;
 mod descriptors;
@@ -34,6 +37,7 @@ mod fuzz_test;
 pub mod grpc;
 pub mod https;
 pub mod listener;
+pub mod login_throttle;
 pub mod membership;
 pub mod pacing;
 pub mod rate_limit;

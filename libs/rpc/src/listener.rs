@@ -4,16 +4,16 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::{Router, TcpIncoming};
+
+use crate::connections::{ConnectionHandle, Connections};
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4096;
@@ -87,29 +87,25 @@ pub fn local_address(listener: &TcpListener) -> Result<SocketAddr, Error> {
 /// Runs `serve` for each connection in its own task until `shutdown` is cancelled, then stops listening and waits for
 /// the open connections.
 ///
-/// At most `connections_max` connections are served at a time. Further connections wait in the listener's backlog.
-/// `name` identifies the server in logs.
+/// At most `connections_max` connections are served at a time. Further connections replace idle ones, whose
+/// futures are dropped, or else wait in the listener's backlog. `name` identifies the server in logs and metrics.
 pub async fn accept<F>(
     listener: TcpListener,
     connections_max: usize,
     name: &'static str,
     shutdown: CancellationToken,
-    serve: impl Fn(TcpStream) -> F,
+    serve: impl Fn(TcpStream, ConnectionHandle) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
     let connections = TaskTracker::new();
-    let permits = Arc::new(Semaphore::new(connections_max));
+    let port = Connections::new(name, connections_max);
     let warnings = RateLimit::every_ms(10_000);
     loop {
-        let permit = tokio::select! {
-            () = shutdown.cancelled() => break,
-            permit = permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
-        };
-        let stream = tokio::select! {
+        let (stream, peer) = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     if let Some(suppressed) = warnings.pass() {
                         tracing::warn!(%error, suppressed, server = name, "failed to accept a connection");
@@ -120,14 +116,13 @@ pub async fn accept<F>(
                 }
             },
         };
-        if connections_max > FEW_CONNECTIONS && !crate::descriptors::admit(&stream) {
+        if connections_max > FEW_CONNECTIONS && !port.has_descriptor_for(&stream) {
             continue;
         }
-        let served = serve(stream);
-        connections.spawn(async move {
-            served.await;
-            drop(permit);
-        });
+        let Some(admission) = shutdown.run_until_cancelled(port.admit(peer.ip())).await else { break };
+        // Unboxed, the future would be stored twice in the task that captures and polls it.
+        let mut served = Box::pin(serve(stream, admission.handle.clone()));
+        connections.spawn(std::future::poll_fn(move |cx| admission.poll(served.as_mut(), cx)));
     }
     drop(listener);
     connections.close();

@@ -1,7 +1,7 @@
-//! Limits on peers that fail to authenticate: on their audit records, and on their attempts to guess a secret.
+//! Limits the audit records of peers that fail to authenticate.
 
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::connections::network_of;
 
 /// The period after which all counts start again at 0.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -21,8 +23,8 @@ const RECORDS_MAX: u32 = 1000;
 // LIMIT: counts in memory. The least recently used one is dropped.
 const COUNTS_MAX: usize = 32_768;
 
-/// The failures in the current window, by address and by a subject such as an access key.
-pub(crate) struct Failures {
+/// The failures in the current window, by address and by a subject such as the reason.
+struct Failures {
     /// A key without the hash of a subject has the total of its address.
     counts: LruCache<(Option<IpAddr>, Option<u64>), u32>,
     hasher: RandomState,
@@ -38,14 +40,14 @@ impl Default for Failures {
 
 impl Failures {
     /// Returns the time until the window ends, if the address has reached a limit.
-    pub fn blocked_for(&mut self, address: Option<IpAddr>, subject: &[u8], now: Instant) -> Option<Duration> {
+    fn blocked_for(&mut self, address: Option<IpAddr>, subject: &[u8], now: Instant) -> Option<Duration> {
         let end = self.start_window(now);
         let counts = self.keys(address, subject).map(|key| self.counts.peek(&key).copied().unwrap_or(0));
         (counts[0] >= SAME_FAILURES_MAX || counts[1] >= ADDRESS_FAILURES_MAX).then(|| end - now)
     }
 
     /// Counts a failure.
-    pub fn add(&mut self, address: Option<IpAddr>, subject: &[u8], now: Instant) {
+    fn add(&mut self, address: Option<IpAddr>, subject: &[u8], now: Instant) {
         self.start_window(now);
         self.total = self.total.saturating_add(1);
         for key in self.keys(address, subject) {
@@ -57,11 +59,7 @@ impl Failures {
     }
 
     fn keys(&self, address: Option<IpAddr>, subject: &[u8]) -> [(Option<IpAddr>, Option<u64>); 2] {
-        // One IPv6 host usually has a whole /64 network.
-        let network = address.map(|address| match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address => address,
-        });
+        let network = address.map(network_of);
         [(network, Some(self.hasher.hash_one(subject))), (network, None)]
     }
 

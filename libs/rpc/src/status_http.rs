@@ -16,11 +16,11 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::{Method, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, header};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use ozone_common::telemetry::render_metrics;
+use ozone_common::telemetry::{Scraper, render_metrics_for};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +35,9 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the reasons why a role cannot serve, or an empty list if it is ready. It is called once per request and must
 /// not block.
 pub type ReadinessCheck = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// Returns whether a bearer token belongs to an admin's monitoring. It may block.
+pub type TokenCheck = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// Serves the status endpoints on `listener` until `shutdown` is cancelled. The returned task ends when all connections
 /// have closed.
@@ -51,9 +54,14 @@ pub fn serve_with_warnings(
     warnings: ReadinessCheck,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
+    serve_checks(listener, Checks { ready, warnings, token: None }, shutdown)
+}
+
+/// Like [`serve`], with all callbacks.
+pub fn serve_checks(listener: TcpListener, checks: Checks, shutdown: CancellationToken) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
-    let router = router(Checks { ready, warnings });
-    tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream| {
+    let router = router(checks);
+    tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream, _| {
         serve_connection(stream, router.clone(), shutdown.clone())
     }))
 }
@@ -79,11 +87,21 @@ async fn serve_connection(stream: TcpStream, router: Router, shutdown: Cancellat
     }
 }
 
-/// The callbacks behind `/health/ready`.
+/// The callbacks behind the endpoints.
 #[derive(Clone)]
-struct Checks {
-    ready: ReadinessCheck,
-    warnings: ReadinessCheck,
+pub struct Checks {
+    /// Returns the reasons why the role is not ready.
+    pub ready: ReadinessCheck,
+    /// Returns the problems that do not stop the role from serving.
+    pub warnings: ReadinessCheck,
+    /// Verifies the bearer token of a scrape that has one. If `None`, every scrape is anonymous.
+    pub token: Option<TokenCheck>,
+}
+
+impl std::fmt::Debug for Checks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Checks").finish_non_exhaustive()
+    }
 }
 
 fn router(checks: Checks) -> Router {
@@ -97,14 +115,27 @@ fn router(checks: Checks) -> Router {
 }
 
 /// Renders the metrics on the blocking pool, because thousands of series take milliseconds.
-async fn scrape() -> Response {
-    match tokio::task::spawn_blocking(render_metrics).await {
-        Ok(text) => text_response(StatusCode::OK, text),
+async fn scrape(State(checks): State<Checks>, headers: HeaderMap) -> Response {
+    let render = move || match checks.token.zip(bearer_token(&headers)) {
+        None => Some(render_metrics_for(Scraper::Anonymous)),
+        Some((is_valid, token)) => is_valid(token).then(|| render_metrics_for(Scraper::Authenticated)),
+    };
+    match tokio::task::spawn_blocking(render).await {
+        Ok(Some(text)) => text_response(StatusCode::OK, text),
+        Ok(None) => {
+            let response = text_response(StatusCode::UNAUTHORIZED, "the bearer token is wrong\n");
+            ([(header::WWW_AUTHENTICATE, "Bearer")], response).into_response()
+        }
         Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to render metrics: {error}\n")),
     }
 }
 
-async fn readiness(State(Checks { ready, warnings }): State<Checks>) -> Response {
+fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked("Bearer ".len())?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token.trim_ascii())
+}
+
+async fn readiness(State(Checks { ready, warnings, .. }): State<Checks>) -> Response {
     let (status, mut lines) = match ready() {
         reasons if reasons.is_empty() => (StatusCode::OK, vec!["ready".to_owned()]),
         reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons),
@@ -139,6 +170,30 @@ mod tests {
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
+    }
+
+    #[tokio::test]
+    async fn only_the_right_token_authenticates_a_scrape() {
+        let _collector = ozone_common::telemetry::Collector::register_by_scraper(|scraper| {
+            if scraper == Scraper::Authenticated {
+                metrics::gauge!("ozone_test_private").set(1);
+            }
+        });
+        let is_right: TokenCheck = Arc::new(|token: &[u8]| token == b"right");
+        for (token, authorization, expected) in [
+            (Some(&is_right), "bearer right", (200, true)),
+            (Some(&is_right), "Bearer wrong", (401, false)),
+            (Some(&is_right), "Basic right", (200, false)),
+            (None, "Bearer right", (200, false)),
+        ] {
+            let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: token.cloned() };
+            let headers =
+                HeaderMap::from_iter([(header::AUTHORIZATION, http::HeaderValue::from_static(authorization))]);
+            let response = scrape(State(checks), headers).await;
+            let status = response.status().as_u16();
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            assert_eq!((status, String::from_utf8_lossy(&body).contains("ozone_test_private")), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use ozone_common::ErrorCode;
-use ozone_common::env::{Clock, Env, SystemClock};
+use ozone_common::env::{Clock, Env, ManualClock, SystemClock};
 use ozone_common::peer::PeerRole;
 use ozone_proto::om::v1::{self as om, OmRequest, om_request::Op};
+use ozone_rpc::login_throttle::{Client, LoginThrottle};
 use ozone_rpc::pki::{Authority, CertificateRole, Subject};
 use ozone_rpc::session::{
     CallOptions, Identity, SessionClient, SessionConfig, SessionOptions, UserCredential, UserMethod, service,
@@ -57,6 +58,8 @@ async fn every_operation_refuses_revoked_callers() {
         SessionConfig::new(SERVICE, PeerRole::Om, credentials(tls.clone()), Env::system(), shutdown.clone());
     sessions.allow_clients = false;
     sessions.users = Some(manager.clone());
+    let throttle = Arc::new(LoginThrottle::new("test", Arc::new(ManualClock::at(0))));
+    sessions.throttle = throttle.clone();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let routes = grpc::Routes::new(service(sessions, manager.clone()));
@@ -72,6 +75,18 @@ async fn every_operation_refuses_revoked_callers() {
     ];
     for (index, caller) in callers.iter().enumerate() {
         assert_eq!(send(&address, caller, vec![Op::GetShardMap(om::GetShardMap {})]).await, [None], "caller {index}");
+    }
+
+    let guess = UserCredential { method: UserMethod::AccessKey, id: "bob".into(), secret: "guess".into() };
+    let guesser = Identity::Credential(Tls::client(roots()).unwrap(), guess);
+    let client = Client { address: Some([127, 0, 0, 1].into()), connection: None };
+    for failures in 0..=20 {
+        let probe = throttle.attempt(client, b"bob", async { Err::<(), ()>(()) }, |()| false).await;
+        assert_eq!(probe.is_err(), failures == 20, "wrong proofs count against the limit");
+        if probe.is_ok() {
+            let codes = send(&address, &guesser, vec![Op::GetShardMap(om::GetShardMap {})]).await;
+            assert_eq!(codes, [Some(ErrorCode::Unauthenticated)]);
+        }
     }
 
     let revoke = Op::RevokeSecret(om::RevokeSecret { user: "alice".into(), ..Default::default() });

@@ -74,6 +74,7 @@ impl TestRequest {
             headers: &headers,
             host_bucket: host_bucket.as_deref(),
             other_hosts: &[],
+            client: Client::default(),
         };
         new_authenticator().authenticate(head, now_ms).await
     }

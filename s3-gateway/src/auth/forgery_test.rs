@@ -61,9 +61,10 @@ async fn assert_rejected(server: &Server, forged: &Call, status: u16, codes: &[&
 
 #[tokio::test]
 async fn every_operation_rejects_forged_signatures() {
-    let server = Server::start(|_| ()).await;
     let empty = sha256(b"");
     for (method, target, is_copy) in every_request() {
+        // One gateway would throttle the forgeries of all operations.
+        let server = Server::start(|_| ()).await;
         for payload in [
             empty.as_str(),
             "UNSIGNED-PAYLOAD",
@@ -77,20 +78,26 @@ async fn every_operation_rejects_forged_signatures() {
                 assert_rejected(&server, &forged, status, codes).await;
             }
         }
+        assert!(!server.has_object("k"));
+        server.stop().await;
     }
-    assert!(!server.has_object("k"));
-    server.stop().await;
 }
 
 #[tokio::test]
-async fn wrong_signatures_leak_nothing_and_cause_no_lockout() {
+async fn wrong_signatures_leak_nothing_and_are_throttled_except_on_the_owners_connection() {
     let server = Server::start(|_| ()).await;
-    let plain = call("GET", "/bucket");
+    let (plain, mut owner) = (call("GET", "/bucket"), server.connect().await);
+    assert_eq!(owner.round_trip(&plain.bytes()).await.status, 200);
     let (signed, signature) = plain.signature();
-    for guess in 0..100_u32 {
-        let forged = plain.clone().header("authorization", &authorization(&signed, &format!("{guess:064x}")));
-        assert!(!assert_rejected(&server, &forged, 403, MISMATCH).await.text().contains(&signature));
+    let forged: Vec<_> = forgeries(&plain).into_iter().take(3).map(|(forged, ..)| forged).collect();
+    for guess in forged.iter().cycle().take(20) {
+        assert!(!assert_rejected(&server, guess, 403, MISMATCH).await.text().contains(&signature));
     }
+    for guess in forged.iter().chain([&plain.clone().header("authorization", &authorization(&signed, &signature))]) {
+        assert_rejected(&server, guess, 429, &["TooManyRequests"]).await;
+    }
+    assert_eq!(owner.round_trip(&plain.bytes()).await.status, 200);
+    server.clock.advance(6000);
     assert_eq!(server.connect().await.round_trip(&plain.bytes()).await.status, 200);
     server.stop().await;
 }

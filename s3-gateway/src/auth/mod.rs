@@ -7,11 +7,13 @@
 //! 2. The signature is well-formed, and its region and time are valid.
 //! 3. The access key exists.
 //! 4. All headers that must be signed are signed.
-//! 5. The signature matches.
+//! 5. The limits on wrong signatures allow another attempt.
+//! 6. The signature matches.
 
 mod account;
 #[cfg(test)]
 mod authenticator_test;
+mod claim;
 #[cfg(test)]
 mod forgery_test;
 mod form;
@@ -30,9 +32,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use ozone_common::env::{Clock, Rng};
 use ozone_common::keyring::KeyRing;
 use ozone_iam::Policy;
+use ozone_rpc::login_throttle::{Client, LoginThrottle};
 use ring::digest;
 
 pub(crate) use self::account::Account;
+pub(crate) use self::claim::ClaimedKey;
 pub(crate) use self::secret_cache::SecretFetcher;
 use self::secret_cache::{Secret, SecretCache};
 use self::session::Sessions;
@@ -201,6 +205,8 @@ pub(crate) struct RequestHead<'a> {
     pub host_bucket: Option<&'a str>,
     /// The values that the `Host` header may have had before a trusted proxy changed its port.
     pub other_hosts: &'a [HeaderValue],
+    /// The client against which a wrong signature counts.
+    pub client: Client<'a>,
 }
 
 /// A request's parsed but not yet verified signature.
@@ -236,6 +242,7 @@ impl SignatureRules {
 pub(crate) struct Authenticator {
     secrets: SecretCache,
     sessions: Sessions,
+    throttle: LoginThrottle,
     rules: SignatureRules,
 }
 
@@ -249,8 +256,9 @@ impl Authenticator {
         secret_cache_ttl: Duration,
         session_keys: KeyRing,
     ) -> Self {
+        let throttle = LoginThrottle::new("S3", clock.clone());
         let secrets = SecretCache::new(lookup, clock, secret_cache_ttl);
-        Self { secrets, sessions: Sessions::new(session_keys), rules }
+        Self { secrets, sessions: Sessions::new(session_keys), throttle, rules }
     }
 
     /// Returns whether a user with this name has S3 credentials.
@@ -258,11 +266,7 @@ impl Authenticator {
     /// # Errors
     /// 503 if the OM is unavailable.
     pub async fn has_user(&self, user: &str) -> S3Result<bool> {
-        match self.secrets.get(user).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.code == S3Code::InvalidAccessKeyId => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.secrets.exists(user).await
     }
 
     /// Finds the owner of an access key: in the OM, or in the security token for temporary credentials.
@@ -345,7 +349,8 @@ impl Authenticator {
         sigv4::check_signed_headers(&params, headers)?;
         let key = sigv4::signing_key(key_owner.secret.bytes(), &params.day, &params.region, params.service);
         let payload = hex::encode(digest::digest(&digest::SHA256, body));
-        sigv4::verify(&params, head, payload.as_bytes(), &key)?;
+        let verify = || sigv4::verify(&params, head, payload.as_bytes(), &key);
+        self.throttled(head.client, &params.access_key, verify).await?;
         let identity = VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(params.date_ms));
         Ok(StsCaller { access_key: params.access_key, identity })
     }
@@ -382,7 +387,8 @@ impl Authenticator {
         let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
         sigv4::check_signed_headers(params, headers)?;
         let key = key_owner.secret.signing_key(&params.day, &params.region);
-        let signed_host = sigv4::verify(params, head, payload, &key)?.cloned();
+        let verify = || sigv4::verify(params, head, payload, &key);
+        let signed_host = self.throttled(head.client, &params.access_key, verify).await?.cloned();
         let verifier = hash
             .signed_chunks
             .then(|| Box::new(ChunkVerifier::new(key, &params.date, &params.scope(), &params.signature)));
@@ -429,7 +435,8 @@ impl Authenticator {
             ));
         }
         let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
-        sigv2::verify(params, head, key_owner.secret.bytes())?;
+        self.throttled(head.client, &params.access_key, || sigv2::verify(params, head, key_owner.secret.bytes()))
+            .await?;
         Ok(AuthenticatedRequest {
             identity: VerifiedIdentity::new(key_owner, auth_method, signed_ms),
             hash,
@@ -437,6 +444,25 @@ impl Authenticator {
             presigned: auth_method == AuthMethod::QueryV2,
             signed_host: None,
         })
+    }
+
+    /// Verifies a signature of `access_key`, unless too many were wrong. Unknown keys and expired sessions never get
+    /// here, so a forgotten client does not use up the limit of its host.
+    async fn throttled<T>(
+        &self,
+        client: Client<'_>,
+        access_key: &str,
+        verify: impl FnOnce() -> S3Result<T>,
+    ) -> S3Result<T> {
+        let is_wrong = |error: &S3Error| error.code == S3Code::SignatureDoesNotMatch;
+        let attempt = self.throttle.attempt(client, access_key.as_bytes(), async { verify() }, is_wrong);
+        // Load balancers and alerts would take `SlowDown`, a 503, for a fault of the gateway.
+        let verified =
+            attempt.await.map_err(|throttled| S3Error::new(S3Code::TooManyRequests, throttled.to_string()))??;
+        if let Some(connection) = client.connection {
+            connection.set_authenticated();
+        }
+        Ok(verified)
     }
 
     fn check_region(&self, params: &sigv4::SignatureParams) -> S3Result<()> {

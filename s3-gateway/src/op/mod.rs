@@ -8,9 +8,11 @@
 //! ```
 //! A write is invisible until it is committed, and is committed only after it is verified. If an operation is dropped
 //! at any point, such as when the client disconnects, it leaves at most unreferenced blocks, which are freed when their
-//! grant ends.
+//! grant ends. A write that would be refused is refused before its body is read ([`ozone_client::upload`]).
 
 mod acl;
+#[cfg(test)]
+mod admission_test;
 mod append;
 mod attributes;
 mod authorize;
@@ -23,6 +25,8 @@ mod bucket_encryption;
 #[cfg(test)]
 mod bucket_test;
 mod class;
+#[cfg(test)]
+mod condition_key_test;
 mod copy;
 mod cors;
 mod delete;
@@ -66,7 +70,6 @@ mod test_support;
 mod version;
 mod website;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +81,7 @@ use ozone_client::CallContext;
 use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_common::Error;
-use ozone_common::name::{BucketName, KeyName, S3_VOLUME};
+use ozone_common::name::{BucketName, KeyName};
 use ozone_common::telemetry::Protocol;
 use ozone_iam::Action;
 
@@ -122,8 +125,10 @@ pub(crate) struct Request {
     pub body: Body,
     /// The client's address and whether the connection uses TLS.
     pub peer: Peer,
-    /// The tags that the body sets, once the body has been parsed.
-    pub tags: Option<HashMap<String, String>>,
+    /// The connection on which the request arrived.
+    pub connection: ozone_rpc::connections::ConnectionHandle,
+    /// The inputs of authorization that are not in the URL or the headers.
+    pub extras: access::Extras,
     /// The result of authorization.
     pub admission: Admission,
 }
@@ -211,6 +216,13 @@ impl ObjectRef {
     fn address(&self) -> BucketAddress {
         BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.clone() }
     }
+
+    /// Returns the commit of this object with `replication`, without data, for the OM to authorize.
+    fn planned_commit(&self, replication: &str, append: bool) -> om::authorize::Op {
+        let meta = Some(om::ObjectMeta { replication: replication.to_owned(), ..Default::default() });
+        let (bucket, key) = (Some(self.address()), self.key.clone());
+        om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, append, ..Default::default() })
+    }
 }
 
 impl<B: Backend> Gateway<B> {
@@ -252,7 +264,7 @@ impl<B: Backend> Gateway<B> {
         let (ctx, volume) = (request.call_context(Admission::None, self.timeout()), request.volume());
         let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
         Ok(match request.identity.user().is_empty() {
-            true => self.buckets.get_anonymous(name, fetch).await?,
+            true => self.buckets.get_anonymous(volume, name, fetch).await?,
             false => self.buckets.get(volume, name, fetch).await?,
         })
     }
@@ -260,22 +272,17 @@ impl<B: Backend> Gateway<B> {
     /// Returns the request's bucket, bypassing the cache.
     ///
     /// # Errors
-    /// `AccessDenied` if the OM decides on a request for the bucket itself, and the caller may not read its settings.
+    /// `AccessDenied` if the request is for the bucket itself, and the OM does not let the caller read its settings.
     async fn fresh_bucket(&self, request: &Request) -> S3Result<Arc<Bucket>> {
         // The gateway looks up buckets in its own name, so the lookup alone would reveal the settings to any user.
-        if request.admission == Admission::ByNativeAcls && !matches!(request.target, Target::Object(..)) {
+        // The volume's ACL applies even if the S3 rules allow the request.
+        if !matches!(request.target, Target::Object(..)) {
             let get = om::GetSetting { address: Some(request.bucket_address()?), kind: SettingKind::Acl as i32 };
             self.client.get_setting(&self.ctx(request), get).await?;
         }
         let name = request.bucket()?.as_str();
         self.buckets.invalidate(request.volume(), name);
         self.bucket(request, name).await
-    }
-
-    /// Returns a bucket of the default S3 volume for an unauthenticated request.
-    async fn bucket_for_anonymous(&self, ctx: &CallContext, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
-        let name = bucket.as_str();
-        Ok(self.buckets.get_anonymous(name, |revision| self.fetch_bucket(ctx, S3_VOLUME, name, revision)).await?)
     }
 
     async fn fetch_bucket(
@@ -292,7 +299,7 @@ impl<B: Backend> Gateway<B> {
     /// Rejects an SSE-C key that an eavesdropper could have read (S3 User Guide, "Using server-side encryption with
     /// customer-provided keys"). Loopback clients are exempt, because their traffic does not leave the host.
     fn require_tls_for_customer_keys(&self, request: &Request) -> S3Result<()> {
-        let Peer { client, secure } = request.peer;
+        let Peer { client, secure, .. } = request.peer;
         if secure || self.config.plain_customer_keys || client.to_canonical().is_loopback() {
             return Ok(());
         }
@@ -384,18 +391,27 @@ fn write_checksum(out: &mut Writer, checksum: Option<&om::Checksum>, with_type: 
     }
 }
 
-/// Authorizes a request and runs its operation.
+/// Authorizes a request and runs its operation. A POST form names its signer in the body, so it reports the signer's
+/// volume in `form_volume`, even if it fails.
 ///
 /// # Errors
 /// The error to return to the client.
-pub(crate) async fn serve<B: Backend>(gateway: &Arc<Gateway<B>>, request: Request) -> S3Result<Response> {
+pub(crate) async fn serve<B: Backend>(
+    gateway: &Arc<Gateway<B>>,
+    request: Request,
+    form_volume: &mut Option<Arc<str>>,
+) -> S3Result<Response> {
     let details = ErrorDetails::of(&request);
     // The future of all operations is large. Unboxed, each caller would copy it on the stack, which a debug build
     // overflows.
-    Box::pin(dispatch(gateway, request)).await.map_err(|error| details.add_to(error))
+    Box::pin(dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))
 }
 
-async fn dispatch<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Request) -> S3Result<Response> {
+async fn dispatch<B: Backend>(
+    gateway: &Arc<Gateway<B>>,
+    mut request: Request,
+    form_volume: &mut Option<Arc<str>>,
+) -> S3Result<Response> {
     gateway.admit_request(&request).await?;
     gateway.require_tls_for_customer_keys(&request)?;
     gateway.check_expected_owners(&request).await?;
@@ -404,7 +420,7 @@ async fn dispatch<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Request) -
         Op::GetObject => gateway.get_object(request).await,
         Op::HeadObject => gateway.head_object(request).await,
         Op::PutObject => gateway.put_object(request, Origin::Put).await,
-        Op::PostObject => gateway.post_object(request).await,
+        Op::PostObject => gateway.post_object(request, form_volume).await,
         Op::DeleteObject => gateway.delete_object(request).await,
         Op::DeleteObjects => gateway.delete_objects(request).await,
         Op::CopyObject => gateway.clone().copy_object(request).await,

@@ -1,5 +1,6 @@
 //! A test fixture that sends requests through the router and the operations to an in-memory fake backend.
 
+use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use ozone_md5::md5;
 
 use super::fake_backend::FakeBackend;
 use super::{Admission, Request, serve};
+use crate::access::Extras;
 use crate::auth::{Account, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, ContentHash, HashHeader};
 use crate::config::Config;
@@ -32,6 +34,11 @@ use crate::xml::parse;
 
 /// The time at the start of a test: Sun, 06 Nov 1994 08:49:37 GMT.
 pub(super) const NOW_MS: u64 = 784_111_777_000;
+
+thread_local! {
+    /// Whether this thread's new fixtures have native ACLs, which then allow nothing.
+    pub(super) static HAS_NATIVE_ACLS: Cell<bool> = const { Cell::new(false) };
+}
 
 pub(super) fn base64_md5(bytes: &[u8]) -> String {
     STANDARD.encode(md5(bytes))
@@ -64,7 +71,7 @@ pub(super) fn call(method: &str, uri: impl Into<String>) -> Call {
         headers: HeaderMap::new(),
         body: Vec::new(),
         user: "alice",
-        peer: Peer { client: Ipv4Addr::LOCALHOST.into(), secure: false },
+        peer: Peer { client: Ipv4Addr::LOCALHOST.into(), secure: false, tls_version: None },
         policy_statements: None,
         tenant: None,
     }
@@ -98,7 +105,7 @@ impl Call {
 
     /// Sets the client's address and whether it uses TLS. The default is plain HTTP from localhost.
     pub fn peer(mut self, client: IpAddr, secure: bool) -> Self {
-        self.peer = Peer { client, secure };
+        self.peer = Peer { client, secure, tls_version: secure.then_some("1.3") };
         self
     }
 
@@ -195,6 +202,7 @@ impl Fixture {
         let clock = Arc::new(ManualClock::at(NOW_MS));
         let backend = FakeBackend::default();
         backend.state.lock().now_ms = NOW_MS;
+        backend.state.lock().native_acl_users = HAS_NATIVE_ACLS.get().then(Vec::new);
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
         let kms = ozone_kms::find(&config.kms_settings(), &env).unwrap();
         let keyring = Keyring::for_test(kms, env.rng.clone());
@@ -240,10 +248,11 @@ impl Fixture {
             headers,
             body: Body::from_fragments(body, claims),
             peer,
-            tags: None,
+            connection: Default::default(),
+            extras: Extras::default(),
             admission: Admission::None,
         };
-        serve(&self.gateway, request).await
+        serve(&self.gateway, request, &mut None).await
     }
 
     pub async fn send(&self, call: Call) -> TestResponse {

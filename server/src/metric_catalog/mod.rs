@@ -83,6 +83,7 @@ pub const LABELS: &[(&str, &str)] = &[
     ("role", "The role in the process's own certificate."),
     ("scope", "The subject of a rate limit, `user` or `bucket`."),
     ("section", "The section of the settings that names the certificate, such as `s3`."),
+    ("server", "The kind of port, such as `S3` or `gRPC`; at most 6 values per process."),
     ("service", "The session service of the OM or the SCM."),
     ("state", "A datanode's operational state; one per `id` at a time."),
     ("target", "A notification target in the OM's settings, or a former one that has undelivered events."),

@@ -57,6 +57,10 @@ pub(super) const RPC: &[Metric] = &[
         "Requests `refused` or `delayed`, and transfer pauses (`paced`), by a `user` or `bucket` limit.",
     )
     .by(&["scope", "action"]),
+    counter("ozone_rpc_login_failures_total", "Logins with a wrong secret.").by(&["server"]),
+    counter("ozone_rpc_logins_throttled_total", "Logins refused after too many failures.").by(&["server"]),
+    counter("ozone_rpc_connections_evicted_total", "Idle or unauthenticated connections closed to make room.")
+        .by(&["server"]),
     counter("ozone_rpc_descriptor_refusals_total", "Connections closed because few file descriptors were left."),
     gauge("ozone_rpc_data_connections_open", "Open connections to a datanode's data port and local socket."),
     counter(

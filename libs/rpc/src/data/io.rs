@@ -45,6 +45,8 @@ pub(crate) struct OutboxState {
     /// The number of requests being handled, and their cost in bytes. Only servers use these counters.
     pub outstanding: usize,
     pub handling_bytes: usize,
+    /// A server's connection until its first successful response, which shows that the client has a valid token.
+    pub unauthenticated: Option<crate::connections::ConnectionHandle>,
     waker: Option<Waker>,
     closed: bool,
     has_capacity_waiter: bool,

@@ -1,7 +1,7 @@
 //! The server of the block transport: accepts connections, passes requests to the datanode and sends its responses.
 
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -25,6 +25,7 @@ use super::local;
 use super::local_stream::LocalStream;
 use super::memory::{SharedMemory, Slot, encode_slot_ref};
 use crate::batching::{defer_wakeups, deliver_wakeups};
+use crate::connections::{Admission, Connections};
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 use crate::tls::{Stream, Tls};
 
@@ -44,7 +45,8 @@ pub struct DataServerConfig {
     pub cluster: ClusterId,
     /// This datanode's ID. Clients that expect another datanode are rejected.
     pub datanode: DatanodeId,
-    /// The maximum number of connections. Further connections are closed immediately.
+    /// The maximum number of connections. Further connections replace those that have not made a successful request, or
+    /// else are closed.
     pub connections_max: usize,
     /// The maximum number of request bytes being handled per connection. At this limit, the server stops reading the
     /// connection (back pressure).
@@ -200,6 +202,9 @@ impl Responder {
         let cost = if last { self.cost } else { 0 };
         // If the connection is closed, no client is waiting for this response.
         let _sent = self.outbox.push(head, payload, |state| {
+            if let Some(connection) = state.unauthenticated.take_if(|_| response.error.is_none()) {
+                connection.set_authenticated();
+            }
             if last {
                 state.outstanding -= 1;
                 state.handling_bytes -= cost;
@@ -283,6 +288,7 @@ pub async fn serve<H: DataHandler>(
         rejection_warnings: RateLimit::every_ms(10_000),
     });
     let connections = TaskTracker::new();
+    let port = Connections::new("datanode", server.config.connections_max);
     let accept_warnings = RateLimit::every_ms(10_000);
     loop {
         let accepted = tokio::select! {
@@ -290,21 +296,28 @@ pub async fn serve<H: DataHandler>(
             () = shutdown.cancelled() => break,
         };
         match accepted {
-            Ok(Accepted::Network(socket, _)) if !crate::descriptors::admit(&socket) => {}
-            Ok(Accepted::Local(socket)) if !crate::descriptors::admit(&socket) => {}
-            Ok(socket) if connections.len() < server.config.connections_max => {
+            Ok(Accepted::Network(socket, _)) if !port.has_descriptor_for(&socket) => {}
+            Ok(Accepted::Local(socket)) if !port.has_descriptor_for(&socket) => {}
+            Ok(socket) => {
+                let address = match &socket {
+                    Accepted::Network(_, address) => address.ip(),
+                    Accepted::Local(_) => Ipv4Addr::LOCALHOST.into(),
+                };
+                let Some(admission) = port.try_admit(address).await else {
+                    server.refused.increment(1);
+                    if let Some(suppressed) = server.rejection_warnings.pass() {
+                        let limit = server.config.connections_max;
+                        tracing::warn!(limit, suppressed, "closed a new data connection: too many are open");
+                    }
+                    continue;
+                };
                 let server = server.clone();
                 match socket {
-                    Accepted::Network(socket, address) => connections.spawn(server.serve_tcp(socket, address)),
-                    Accepted::Local(socket) => connections.spawn(server.serve_local(socket)),
+                    Accepted::Network(socket, address) => {
+                        connections.spawn(server.serve_tcp(socket, address, admission))
+                    }
+                    Accepted::Local(socket) => connections.spawn(server.serve_local(socket, admission)),
                 };
-            }
-            Ok(_) => {
-                server.refused.increment(1);
-                if let Some(suppressed) = server.rejection_warnings.pass() {
-                    let limit = server.config.connections_max;
-                    tracing::warn!(limit, suppressed, "closed a new data connection: too many are open");
-                }
             }
             Err(error) => {
                 if let Some(suppressed) = accept_warnings.pass() {
@@ -340,7 +353,7 @@ async fn accept(network: &TcpListener, local: Option<&UnixListener>) -> std::io:
 }
 
 impl<H: DataHandler> Server<H> {
-    async fn serve_tcp(self: Arc<Self>, socket: TcpStream, address: SocketAddr) {
+    async fn serve_tcp(self: Arc<Self>, socket: TcpStream, address: SocketAddr, admission: Admission) {
         if let Err(error) = crate::socket::tune(&socket) {
             tracing::debug!(peer = %address, error = %error, "failed to set the socket options");
         }
@@ -353,20 +366,20 @@ impl<H: DataHandler> Server<H> {
                 None => Ok(Stream::from(socket)),
             }
         };
-        if let Some(stream) = self.handshake_step(origin, handshake).await {
-            self.serve_connection(stream, origin, None).await;
+        if let Some(stream) = admission.run(self.handshake_step(origin, handshake)).await.flatten() {
+            self.serve_connection(stream, origin, None, admission).await;
         }
     }
 
-    async fn serve_local(self: Arc<Self>, socket: UnixStream) {
+    async fn serve_local(self: Arc<Self>, socket: UnixStream, admission: Admission) {
         // If the peer's user is unknown, use an ID that belongs to no user.
         let origin = Origin::Local { uid: socket.peer_cred().map_or(u32::MAX, |peer| peer.uid()) };
         let preamble = async {
             let memory = local::accept(&socket).await?;
             Ok((LocalStream::new(socket)?, memory))
         };
-        if let Some((stream, memory)) = self.handshake_step(origin, preamble).await {
-            self.serve_connection(stream, origin, memory).await;
+        if let Some((stream, memory)) = admission.run(self.handshake_step(origin, preamble)).await.flatten() {
+            self.serve_connection(stream, origin, memory, admission).await;
         }
     }
 
@@ -393,20 +406,25 @@ impl<H: DataHandler> Server<H> {
         socket: S,
         origin: Origin,
         memory: Option<Arc<SharedMemory>>,
+        admission: Admission,
     ) {
         let mut io = FramedSocket::new(socket);
         let outbox = Arc::new(Outbox::new(self.config.queued_bytes_max));
-        let Some(client) = self.handshake_step(origin, self.handshake(&mut io, &outbox)).await else { return };
+        let handshake = admission.run(self.handshake_step(origin, self.handshake(&mut io, &outbox)));
+        let Some(client) = handshake.await.flatten() else { return };
+        // Blocks stay open between requests, so the whole connection counts as one request.
+        let _open = admission.handle.open_request();
+        outbox.update(|state| state.unauthenticated = Some(admission.handle.clone()));
         let peer = PeerInfo { connection: self.next_connection_id.fetch_add(1, Ordering::Relaxed), client, origin };
         self.open_connections.increment(1.0);
         let mut session = Session { peer, memory, state: None };
-        let result = self.run(&mut io, &outbox, &mut session).await;
+        let result = admission.run(self.run(&mut io, &outbox, &mut session)).await;
         outbox.close();
         if let Some(state) = session.state {
             self.handler.close(state);
         }
         self.open_connections.decrement(1.0);
-        if let Err(error) = result {
+        if let Some(Err(error)) = result {
             tracing::debug!(peer = %origin, client = %client, error = %error, "connection ended");
         }
     }

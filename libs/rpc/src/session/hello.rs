@@ -23,6 +23,7 @@ use ozone_proto::rpc::v1::Hello;
 use parking_lot::Mutex;
 
 use super::user::{UserCredential, VerifiedUser};
+use crate::connections::ConnectionHandle;
 use crate::refusals::audit_refusal;
 use crate::tls::{ChannelBinding, Tls};
 use crate::{Credentials, version};
@@ -71,6 +72,8 @@ pub struct ConnectionInfo {
     pub certificate: Option<Subject>,
     /// The channel binding, if the connection has TLS.
     pub binding: Option<ChannelBinding>,
+    /// The connection's entry in the table of its port, if the port has one.
+    pub handle: Option<ConnectionHandle>,
 }
 
 impl ConnectionInfo {

@@ -28,11 +28,13 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::hello::{ConnectionInfo, Peer, PeerAuthenticator, PeerCredential, report_refusal, server_hello};
-use super::user::{ReceivedProof, UserVerifier};
+use super::user::{ReceivedProof, UserVerifier, VerifiedUser};
 use super::user_sessions::UserSessions;
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::Credentials;
 use crate::batching::{DeferringWaker, defer_wakeups};
+use crate::grpc::count_rejection;
+use crate::login_throttle::{Client, LoginThrottle};
 use crate::status::to_status;
 
 /// LIMIT: the maximum number of request bytes being handled per session. At this limit, the server stops reading the
@@ -86,6 +88,8 @@ pub struct SessionConfig {
     pub credentials: Credentials,
     /// Verifies the proofs of users. Without it, the service accepts no user's credential.
     pub users: Option<Arc<dyn UserVerifier>>,
+    /// Limits the failed logins of users, in sessions and typed calls together.
+    pub throttle: Arc<LoginThrottle>,
     /// Whether clients without credentials are accepted over loopback (insecure mode).
     pub allow_clients: bool,
     /// The clock and the random number generator.
@@ -112,11 +116,25 @@ impl SessionConfig {
             role,
             credentials,
             users: None,
+            throttle: Arc::new(LoginThrottle::new("gRPC", env.clock.clone())),
             allow_clients: true,
             env,
             calls_max: SESSION_CALLS_MAX,
             shutdown,
         }
+    }
+
+    /// Returns the user who made `proof`, within the limits on failed logins.
+    pub(crate) async fn log_in(&self, users: &dyn UserVerifier, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+        let client = Client { address: proof.connection.address, connection: proof.connection.handle.as_ref() };
+        let verify = async { users.verify(proof.clone()).await };
+        let attempt =
+            self.throttle.attempt(client, &proof.id, verify, |error| error.code == ErrorCode::Unauthenticated);
+        let user = attempt.await.inspect_err(|_| count_rejection("failed_logins"))??;
+        if let Some(connection) = client.connection {
+            connection.set_authenticated();
+        }
+        Ok(user)
     }
 }
 
@@ -159,11 +177,12 @@ impl Shared {
             (Some(proof), Some(users)) => {
                 let client = ClientId::from_slice(&hello.client)?;
                 let proof = ReceivedProof::new(proof, connection)?;
-                let verifying = users.verify(proof.clone());
+                let verifying = self.config.log_in(&**users, &proof);
                 let user = tokio::time::timeout(HANDSHAKE_TIMEOUT, verifying).await.map_err(|_| {
                     Error::new(ErrorCode::Unavailable, "timeout while verifying the user's credential")
                 })??;
-                watch = Some(self.user_sessions.admit(&user.name, Instant::now())?.watch(users.clone(), proof));
+                let slot = self.user_sessions.admit(&user.name, Instant::now())?;
+                watch = Some(slot.watch(users.clone(), proof, user.expires_ms));
                 Peer {
                     role: PeerRole::Client,
                     client,

@@ -5,14 +5,10 @@ use std::sync::Arc;
 use ozone_common::id::ClientId;
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::peer::PeerRole;
-use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_common::{Error, ErrorCode};
 use ozone_pki::CertificateRole;
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::metadata::Options;
-use crate::grpc::count_rejection;
-use crate::refusals::Failures;
 use crate::session::server::bind_client_id;
 use crate::session::{
     ConnectionInfo, Peer, PeerCredential, ReceivedProof, SessionConfig, UserCredential, VerifiedUser,
@@ -26,79 +22,52 @@ fn refusal(text: &str) -> Error {
     Error::new(ErrorCode::Unauthenticated, text)
 }
 
-/// Authenticates callers, and limits their wrong secrets.
-#[derive(Default)]
-pub(super) struct Authenticator {
-    failures: Mutex<Failures>,
+/// Returns the peer that makes a call.
+pub(super) async fn authenticate(
+    config: &SessionConfig,
+    connection: &ConnectionInfo,
+    options: &Options,
+) -> Result<Peer, Error> {
+    let claimed = options.client.unwrap_or(DEFAULT_CLIENT);
+    let (user, credential, client) = match (&options.credential, &connection.certificate) {
+        _ if config.credentials.tls().is_none() => {
+            check_insecure(config, connection, options)?;
+            let client = bind_client_id(claimed, &[b"name", options.user.as_bytes()]);
+            (options.user.clone(), PeerCredential::None, client)
+        }
+        (Some(sent), _) => {
+            let user = verify(config, connection, sent).await?;
+            let client = bind_client_id(claimed, &[b"user", user.name.as_bytes(), &sent.id]);
+            (user.name.clone(), PeerCredential::User(Arc::new(user)), client)
+        }
+        (None, Some(subject)) if subject.role == CertificateRole::Admin => {
+            let client = bind_client_id(claimed, &[b"certificate", subject.id.as_bytes()]);
+            (subject.id.clone(), PeerCredential::Certificate(subject.clone()), client)
+        }
+        (None, Some(subject)) => {
+            let text = format!("the typed service needs an admin's certificate, but this one is of {subject}");
+            return Err(refusal(&text));
+        }
+        (None, None) if config.users.is_some() => {
+            return Err(refusal("send an access key in `authorization: Basic`, or use an admin's certificate"));
+        }
+        (None, None) => return Err(refusal("this service requires an admin's certificate")),
+    };
+    let authenticated = matches!(credential, PeerCredential::Certificate(_));
+    Ok(Peer { role: PeerRole::Client, client, authenticated, user, address: connection.address, credential })
 }
 
-impl Authenticator {
-    /// Returns the peer that makes a call.
-    pub async fn authenticate(
-        &self,
-        config: &SessionConfig,
-        connection: &ConnectionInfo,
-        options: &Options,
-    ) -> Result<Peer, Error> {
-        let claimed = options.client.unwrap_or(DEFAULT_CLIENT);
-        let (user, credential, client) = match (&options.credential, &connection.certificate) {
-            _ if config.credentials.tls().is_none() => {
-                check_insecure(config, connection, options)?;
-                let client = bind_client_id(claimed, &[b"name", options.user.as_bytes()]);
-                (options.user.clone(), PeerCredential::None, client)
-            }
-            (Some(sent), _) => {
-                let user = self.verify(config, connection, sent).await?;
-                let client = bind_client_id(claimed, &[b"user", user.name.as_bytes(), &sent.id]);
-                (user.name.clone(), PeerCredential::User(Arc::new(user)), client)
-            }
-            (None, Some(subject)) if subject.role == CertificateRole::Admin => {
-                let client = bind_client_id(claimed, &[b"certificate", subject.id.as_bytes()]);
-                (subject.id.clone(), PeerCredential::Certificate(subject.clone()), client)
-            }
-            (None, Some(subject)) => {
-                let text = format!("the typed service needs an admin's certificate, but this one is of {subject}");
-                return Err(refusal(&text));
-            }
-            (None, None) if config.users.is_some() => {
-                return Err(refusal("send an access key in `authorization: Basic`, or use an admin's certificate"));
-            }
-            (None, None) => return Err(refusal("this service requires an admin's certificate")),
-        };
-        let authenticated = matches!(credential, PeerCredential::Certificate(_));
-        Ok(Peer { role: PeerRole::Client, client, authenticated, user, address: connection.address, credential })
+async fn verify(
+    config: &SessionConfig,
+    connection: &ConnectionInfo,
+    sent: &UserCredential,
+) -> Result<VerifiedUser, Error> {
+    let users = config.users.as_ref();
+    let users = users.ok_or_else(|| refusal("this service accepts no access keys; use an admin's certificate"))?;
+    if connection.binding.is_none() {
+        return Err(refusal("a user's credential requires TLS"));
     }
-
-    async fn verify(
-        &self,
-        config: &SessionConfig,
-        connection: &ConnectionInfo,
-        sent: &UserCredential,
-    ) -> Result<VerifiedUser, Error> {
-        let users = config.users.as_ref();
-        let users = users.ok_or_else(|| refusal("this service accepts no access keys; use an admin's certificate"))?;
-        if connection.binding.is_none() {
-            return Err(refusal("a user's credential requires TLS"));
-        }
-        check_throttle(&mut self.failures.lock(), connection, sent)?;
-        let outcome = users.verify(ReceivedProof::from_secret(sent, connection)).await;
-        // ORDER: check again, because any number of concurrent attempts may have passed the first check.
-        let mut failures = self.failures.lock();
-        check_throttle(&mut failures, connection, sent)?;
-        if outcome.as_ref().is_err_and(|error| error.code == ErrorCode::Unauthenticated) {
-            failures.add(connection.address, &sent.id, Instant::now());
-        }
-        outcome
-    }
-}
-
-fn check_throttle(failures: &mut Failures, connection: &ConnectionInfo, sent: &UserCredential) -> Result<(), Error> {
-    let Some(wait) = failures.blocked_for(connection.address, &sent.id, Instant::now()) else { return Ok(()) };
-    count_rejection("failed_logins");
-    let text = format!("too many failed logins from this address; try again in {} s", wait.as_secs() + 1);
-    let mut error = Error::new(ErrorCode::Overloaded, text).with_retry(RetryClass::Same);
-    error.retry_after_ms = u32::try_from(wait.as_millis()).ok();
-    Err(error)
+    config.log_in(&**users, &ReceivedProof::from_secret(sent, connection)).await
 }
 
 /// Checks a call to a cluster without certificates.
@@ -120,12 +89,39 @@ fn check_insecure(config: &SessionConfig, connection: &ConnectionInfo, options: 
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::env::Env;
+    use futures::future::BoxFuture;
+    use ozone_common::env::{Env, ManualClock};
     use ozone_common::id::ClusterId;
     use ozone_common::peer::ClusterSecret;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::session::{UserMethod, UserVerifier};
+    use crate::tls::ChannelBinding;
+
+    struct Refuser;
+
+    impl UserVerifier for Refuser {
+        fn verify(&self, _: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>> {
+            Box::pin(std::future::ready(Err(refusal("wrong"))))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_throttled_caller_is_told_when_to_retry() {
+        let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [1; 32]);
+        let env = Env { clock: Arc::new(ManualClock::at(0)), ..Env::system() };
+        let mut config = SessionConfig::new("om", PeerRole::Om, secret.into(), env, CancellationToken::new());
+        config.users = Some(Arc::new(Refuser));
+        let connection = ConnectionInfo { binding: Some(ChannelBinding([1; 32])), ..ConnectionInfo::default() };
+        let sent = UserCredential { method: UserMethod::AccessKey, id: "ann".into(), secret: "guess".into() };
+        for _ in 0..20 {
+            assert_eq!(verify(&config, &connection, &sent).await.unwrap_err().code, ErrorCode::Unauthenticated);
+        }
+        let status = crate::typed::to_status(verify(&config, &connection, &sent).await.unwrap_err());
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(status.metadata().get("grpc-retry-pushback-ms").unwrap(), "6000");
+    }
 
     #[tokio::test]
     async fn without_certificates_accepts_only_names_on_loopback_in_insecure_mode() {
@@ -143,7 +139,7 @@ mod tests {
             let config = SessionConfig { allow_clients, ..base.clone() };
             let connection = ConnectionInfo { address: Some(address.into()), ..ConnectionInfo::default() };
             let options = Options::parse(&headers).unwrap();
-            let peer = Authenticator::default().authenticate(&config, &connection, &options).await;
+            let peer = authenticate(&config, &connection, &options).await;
             let expected = if is_accepted { Ok(("ann".to_owned(), false)) } else { Err(ErrorCode::Unauthenticated) };
             assert_eq!(peer.map(|peer| (peer.user, peer.authenticated)).map_err(|error| error.code), expected);
         }

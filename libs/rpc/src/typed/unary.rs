@@ -17,7 +17,7 @@ use tonic::server::{Grpc, UnaryService};
 
 use super::Manager;
 use super::api::wrap_request;
-use super::caller::Authenticator;
+use super::caller::authenticate;
 use super::metadata::{self, Options, REQUEST_ID, to_status};
 use crate::grpc::Authentication;
 use crate::session::hello::report_refusal;
@@ -31,7 +31,6 @@ const HANDLER_GRACE: Duration = Duration::from_secs(30);
 /// A typed service.
 pub(super) struct Service {
     manager: Arc<Manager>,
-    authenticator: Authenticator,
     calls: UserSessions,
 }
 
@@ -41,7 +40,7 @@ fn deadline_exceeded() -> Error {
 
 impl Service {
     pub fn new(manager: Arc<Manager>) -> Self {
-        Self { manager, authenticator: Authenticator::default(), calls: UserSessions::default() }
+        Self { manager, calls: UserSessions::default() }
     }
 
     /// Responds to one request.
@@ -77,7 +76,7 @@ impl Service {
         let deadline = Instant::now() + options.timeout;
         let connection: ConnectionInfo = request.extensions().get().cloned().unwrap_or_default();
         // ORDER: authenticate before the message is read, so that strangers cannot make the server buffer it.
-        let authenticating = self.authenticator.authenticate(config, &connection, &options);
+        let authenticating = authenticate(config, &connection, &options);
         let peer = timeout_at(deadline, authenticating).await.map_err(|_| deadline_exceeded())?;
         let caller = peer.and_then(|peer| Ok((peer.effective_user(options.user)?, peer)));
         let (user, peer) = caller.inspect_err(|error| report_refusal(config.service, &connection, error))?;
