@@ -84,6 +84,7 @@ pub fn run(args: &InitArgs) -> Result<ExitCode> {
             "set `cluster.certificates` on every host first, so that no role can return to the shared secret"
         );
         create_certificates(args, &settings, Some(&load_secret(secret_file)?))?;
+        host::warn_of_plaintext(&settings)?;
         return Ok(ExitCode::SUCCESS);
     }
     ensure!(
@@ -97,6 +98,7 @@ pub fn run(args: &InitArgs) -> Result<ExitCode> {
         true => create_secret(&settings)?,
         false => create_certificates(args, &settings, None)?,
     }
+    host::warn_of_plaintext(&settings)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -25,7 +25,7 @@ const REPORTS_PER_ALERT_CHECK: u64 = 15;
 /// How long the queue of notifications may go without shrinking, and how long dropped ones are reported.
 const NOTIFICATION_WINDOW: Duration = Duration::from_secs(5 * 60);
 
-/// Returns a future that reports until it is dropped. A role that counts no requests reports only full disks.
+/// Returns a future that reports until it is dropped. A role that counts no requests reports only its problems.
 ///
 /// # Errors
 /// `InvalidArgument` if an address is malformed.
@@ -44,6 +44,7 @@ pub(crate) fn report_activity(
         Role::Scm(_) => ("scm", None, 0),
         Role::Console => ("console", None, 0),
     };
+    let plaintext: Vec<RoleAlert> = settings.plaintext(role).into_iter().map(|(alert, _)| alert).collect();
     let addresses = settings.scm_addresses(role);
     let has_scm = !addresses.is_empty();
     let connect = {
@@ -60,7 +61,7 @@ pub(crate) fn report_activity(
         for number in 0_u64.. {
             interval.tick().await;
             let full_disks = full_disks.borrow().clone();
-            if meter.is_none() && full_disks.is_empty() {
+            if meter.is_none() && full_disks.is_empty() && plaintext.is_empty() {
                 scm = None;
             } else if scm.is_none() {
                 scm = connect().inspect_err(|error| tracing::debug!(%error, "failed to connect to the SCM")).ok();
@@ -85,7 +86,7 @@ pub(crate) fn report_activity(
                 errors,
                 bytes_in,
                 bytes_out,
-                alerts: alerts.iter().map(|alert| i32::from(*alert)).collect(),
+                alerts: alerts.iter().chain(&plaintext).map(|alert| i32::from(*alert)).collect(),
                 full_disks,
             };
             // Only the leader serves this call, so the session does not stay with a member that was removed.

@@ -22,6 +22,7 @@ mod offline;
 mod origins;
 mod paths;
 mod permissions;
+mod plaintext;
 mod recovery;
 mod reload;
 mod role;

@@ -78,7 +78,7 @@ async fn load_and_start(
 ) -> Result<RoleFuture, Error> {
     crate::metric_catalog::register(role, &env);
     settings.share_updates();
-    for warning in &settings.warnings {
+    for warning in settings.warnings.iter().chain(&settings.plaintext_warnings(&[role])) {
         tracing::warn!(%role, "{warning}");
     }
     let Some(loaded) = stop.run_until_cancelled(load(role, &settings, token.as_ref(), &env)).await else {

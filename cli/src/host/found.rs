@@ -51,6 +51,7 @@ pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result
     let _lock = HostLock::exclusive(&settings, &env)?;
     ensure!(founding.existing()?.is_none(), "another command has just created a cluster on this host");
     TEXT_OUTPUT.line(describe(&settings, &founding.create()?))?;
+    super::warn_of_plaintext(&settings)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -79,6 +79,7 @@ pub fn run(args: &JoinArgs) -> Result<ExitCode> {
         false => format!("Joined as `{}`, with certificates for {}.", settings.cluster.host, roles.join(", ")),
     };
     TEXT_OUTPUT.line(format_args!("{result}\nTo start this host, {START_ADVICE}."))?;
+    super::warn_of_plaintext(&settings)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -7,6 +7,7 @@ pub mod server;
 mod service_manager;
 pub mod supervisor;
 
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -56,6 +57,12 @@ pub fn load(sources: &Sources) -> Result<Settings> {
         return Err(Usage(text).into());
     }
     Ok(settings)
+}
+
+/// Prints a warning for each protocol that this host will serve to others without encryption.
+pub fn warn_of_plaintext(settings: &Settings) -> io::Result<()> {
+    let warnings = settings.plaintext_warnings(&settings.roles());
+    warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))
 }
 
 /// Returns `sources` with a flag that sets `cluster.managers`.

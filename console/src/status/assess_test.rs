@@ -218,6 +218,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| activity(e).services[0].errors = 4.0, Safe, ""),
     (|e| activity(e).services[0].errors = 6.0, Safe, "REQUESTS_FAILING"),
     (|e| alert(e, RoleAlert::CertificateBroken), Safe, "GATEWAY_CERTIFICATE_BROKEN"),
+    (|e| alert(e, RoleAlert::PlaintextHttp), Safe, "PLAINTEXT_CLIENTS"),
     (|e| alert(e, RoleAlert::NotificationsStuck), Safe, "NOTIFICATIONS_STUCK"),
     (|e| alert(e, RoleAlert::NotificationsDropped), Safe, "NOTIFICATIONS_DROPPED"),
 ];

@@ -117,6 +117,7 @@ codes! {
 
     DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
     CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";
+    PlaintextClients "PLAINTEXT_CLIENTS" Info ACT "ozone config check";
     VersionsDiffer "VERSIONS_DIFFER" Info ACT "ozone admin upgrade status";
     UpgradeNotFinalized "UPGRADE_NOT_FINALIZED" Info ACT "ozone admin upgrade status";
 }

@@ -44,6 +44,7 @@ async fn settings_that_cannot_work_are_errors() {
         ("s3.tls_certificate = 'missing'\ns3.tls_key = 'missing'", "s3.tls_"),
         ("fs.tls_certificate = 'empty'\nfs.tls_key = 'empty'", "fs.tls_"),
         ("fs.kerberos = { keytab = '/missing/keytab', principal = 'nn/h1@A' }", "cannot read the keytab"),
+        ("om.metrics_token_file = 'missing'", "om.metrics_token_file: "),
         ("om.webhooks.a = { url = 'http://localhost/', token_file = 'missing' }", "om.webhooks.a"),
     ] {
         assert_only(&check(text, &CheckOptions::default()).await.errors, expected, text);
@@ -56,10 +57,11 @@ async fn settings_that_work_get_at_most_a_warning() {
         ("", ""),
         ("om.rpc_bind = 'localhost:1'\ns3.tls_bind = '0.0.0.0:1'", ""),
         ("s3.bind = '127.0.0.1:0'\nfs.bind = '127.0.0.1:0'\nom.http_bind = '127.0.0.2:9876'", ""),
-        ("cluster.certificates = 'new'\ns3.bind = '0.0.0.0:1'\nscm.topology_table = 'racks'", ""),
+        ("cluster.certificates = 'new'\nom.rpc_bind = '0.0.0.0:1'\nscm.topology_table = 'racks'", ""),
+        ("cluster.certificates = 'new'\ns3.bind = '0.0.0.0:1'", "s3.plain = false"),
         ("cluster.roles = ['om']\nom.http_bind = '127.0.0.1:9876'\nscm.topology_table = 'missing'", ""),
-        ("security.enabled = true\ns3.bind = '0.0.0.0:1'", "the cluster uses a shared secret"),
-        ("cluster.certificates = 'new'\ns3.bind = '0.0.0.0:1'\nfs.bind = '0.0.0.0:1'", "cannot share a host"),
+        ("security.enabled = true\nom.rpc_bind = '0.0.0.0:1'", "the cluster uses a shared secret"),
+        ("cluster.certificates = 'new'\ns3.http_bind = '0.0.0.0:1'\nfs.http_bind = '0.0.0.0:1'", "cannot share a host"),
         ("datanode.volumes = ['empty', 'new']", "datanode.volumes: cannot write to"),
         ("scm.topology_table = 'empty'", "lists no datanodes"),
         ("om.grant_ttl = '1h'", "scm.allocated_close_after (30min) should be longer"),

@@ -67,6 +67,7 @@ impl Settings {
             is_other_host: options.is_other_host,
             findings: Findings { errors: Vec::new(), warnings: self.advice() },
         };
+        check.findings.warnings.extend(self.plaintext_warnings(&check.roles));
         check.listeners();
         check.distinct_directories();
         if !options.is_other_host {
