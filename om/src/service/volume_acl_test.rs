@@ -33,7 +33,17 @@ fn requests() -> Vec<Op> {
         Op::GetUsage(om::GetUsage { volume: volume(), bucket: "photos".into(), ..Default::default() }),
     ];
     let applies = |op: &Op| format!("{op:?}").contains("\"s3v\"") && !EXEMPT.contains(&classify(op).0);
-    samples().into_iter().chain(more).filter(applies).collect()
+    let mut requests: Vec<Op> = samples().into_iter().chain(more).filter(applies).collect();
+    // A public ACL and an empty key would be refused before the volume's ACL is read.
+    for op in &mut requests {
+        match op {
+            Op::CommitKey(request) => request.meta = None,
+            Op::InitiateUpload(request) => request.meta = None,
+            Op::StatKeys(request) => request.keys.retain(|key| !key.is_empty()),
+            _ => {}
+        }
+    }
+    requests
 }
 
 async fn call(fixture: &ServiceFixture, user: &str, judged: bool, op: Op) -> Result<Reply, Error> {
