@@ -23,6 +23,7 @@ use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
 use super::freed::Freed;
 use super::grants::per_user::UserCounts;
+use super::identity::access_rules;
 use super::lifecycle::index::Updates;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
@@ -57,6 +58,8 @@ pub(crate) struct Tx<'a> {
     limits: BTreeMap<BucketId, BucketQuota>,
     /// Whether the command is rejected if it exceeds a quota.
     pub(super) enforces_quotas: bool,
+    /// False if a commit only announces its length, without blocks or encryption. Its effects are discarded.
+    pub(super) has_data: bool,
     buckets: BTreeMap<BucketId, BucketState>,
     /// The bucket rows that this command has written, which the view does not show.
     updated_buckets: BTreeMap<BucketId, BucketRow>,
@@ -157,6 +160,7 @@ impl<'a> Tx<'a> {
             prefix_usage: BTreeMap::new(),
             limits: BTreeMap::new(),
             enforces_quotas: true,
+            has_data: true,
             buckets: BTreeMap::new(),
             updated_buckets: BTreeMap::new(),
             holders: LeaseHolders::new(),
@@ -455,6 +459,7 @@ impl<'a> Tx<'a> {
         for ((counter, user), count) in &self.user_counts {
             meta::put_for_user(&mut self.batch, *counter, user, *count);
         }
+        access_rules::enable_in_new_cluster(&mut self);
         let reply = OmResponse { op: Some(reply) }.to_bytes();
         Ok(Effects { rows: self.batch, reply: Ok(reply), hints: self.hints })
     }

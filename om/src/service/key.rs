@@ -65,9 +65,14 @@ impl Lookup {
 }
 
 impl<L: Log> Om<L> {
-    pub(super) async fn commit_key(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Bytes, Error> {
-        context.clear_owner_override(&mut request.meta);
+    pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        self.propose_change(context, self.key_commit(context, request)?).await
+    }
+
+    /// Validates a `CommitKey`, and returns its command.
+    pub(super) fn key_commit(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Command, Error> {
+        context.clear_owner_override(&mut request.meta);
         let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;
         let is_bucket_owners = request.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
@@ -97,7 +102,7 @@ impl<L: Log> Om<L> {
         };
         let meta = &mut commit.metadata.meta;
         self.apply_segments(context, meta, request.segments, request.length, request.is_plaintext)?;
-        self.propose_change(context, Command::CommitKey(commit)).await
+        Ok(Command::CommitKey(commit))
     }
 
     pub(super) async fn rewrite_key(&self, context: &Context<'_>, request: om::RewriteKey) -> Result<Bytes, Error> {

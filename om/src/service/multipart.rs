@@ -29,6 +29,11 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn commit_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        self.propose_change(context, self.part_commit(context, request)?).await
+    }
+
+    /// Validates a `CommitPart`, and returns its command.
+    pub(super) fn part_commit(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Command, Error> {
         self.check_part_segment(context, &request)?;
         let part = CommitPart {
             holder: context.identity.client,
@@ -44,7 +49,7 @@ impl<L: Log> Om<L> {
             blocks: request.blocks,
             grants: convert::grants(request.grants),
         };
-        self.propose_change(context, Command::CommitPart(part)).await
+        Ok(Command::CommitPart(part))
     }
 
     pub(super) async fn list_parts(&self, request: om::ListParts) -> Result<Bytes, Error> {

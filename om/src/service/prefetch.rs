@@ -31,6 +31,12 @@ const CHECKED_PROBES: usize = 32;
 /// The sequence number of a dry run, which is higher than that of any applied command.
 const DRY_RUN_SEQUENCE: u64 = 1 << 46;
 
+/// Returns the stamp of a command that runs against the applied rows, and whose effects are discarded.
+pub(super) const fn dry_run_stamp(now_ms: u64) -> Stamp {
+    // The term 0 tells the cache of policies that the rows are committed.
+    Stamp { now_ms, term: 0, sequence: DRY_RUN_SEQUENCE, layout: LAYOUT }
+}
+
 /// The state of the prefetch.
 pub(super) struct Prefetcher {
     /// Separate from that of lookups, because reads and changes can have different working sets.
@@ -123,8 +129,7 @@ impl<L: Log> Om<L> {
     async fn dry_run(&self, request: &CommandRequest) -> Result<(), Error> {
         self.metrics.prefetches.increment(1);
         let (view, settings, request) = (self.log.view(), self.config.settings(), request.clone());
-        // The term 0 tells the cache of policies that the rows are committed.
-        let stamp = Stamp { now_ms: self.now_ms(), term: 0, sequence: DRY_RUN_SEQUENCE, layout: LAYOUT };
+        let stamp = dry_run_stamp(self.now_ms());
         // The view has no cache, so that the discarded effects cannot reach one.
         let run = move || execute(&settings, &NamespaceView::uncached(&view), stamp, request).map(drop);
         self.prefetcher.reads.run_moved(run).await?.map_err(|error| crate::error::store(&error))

@@ -53,7 +53,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
     let meta = commit.metadata.meta.as_ref();
     object_lock::check_new(&bucket, meta, tx.stamp.now_ms)?;
-    if commit.length != 0 {
+    if commit.length != 0 && tx.has_data {
         encryption::check_default(tx.view, &bucket, &commit.key, meta, Destination::NewKey)?;
     }
     if meta.and_then(|meta| meta.encryption.as_ref()).is_some_and(|encryption| !encryption.segments.is_empty()) {

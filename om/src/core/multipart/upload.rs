@@ -95,7 +95,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     // An empty part has no frames, so it needs no salt.
     let is_encrypted = upload.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
     let has_salt = !commit.salt.is_empty();
-    if has_salt != is_encrypted && (has_salt || commit.length != 0) {
+    if tx.has_data && has_salt != is_encrypted && (has_salt || commit.length != 0) {
         return Err(Error::invalid("a part must be encrypted if and only if its upload is encrypted").into());
     }
     check_default(tx.view, &bucket_row, &commit.key, upload.meta.as_ref(), Destination::Upload)?;

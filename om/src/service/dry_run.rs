@@ -1,0 +1,59 @@
+//! The handler for `Authorize`, which runs the checks of another operation without executing it.
+
+use bytes::Bytes;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, om_request::Op};
+
+use super::prefetch::dry_run_stamp;
+use super::read_placement::run_blocking;
+use super::{Context, Om, reply};
+use crate::core::command::{Command, CommandRequest};
+use crate::core::queries::read::{self, KeySelector};
+use crate::core::{NamespaceView, check_commit, empty_response};
+use crate::log::Log;
+use crate::prepare::authorize::authorize;
+use crate::prepare::{convert, operations};
+
+impl<L: Log> Om<L> {
+    pub(super) async fn authorize_only(&self, outer: &Context<'_>, request: om::Authorize) -> Result<Bytes, Error> {
+        let op = operations::wrapped(&request).ok_or_else(|| {
+            Error::new(ErrorCode::NotSupported, "the operation to authorize is missing or unknown to this OM version")
+        })?;
+        let (action, resource) = operations::classify(&op);
+        authorize(outer.identity, action, &resource)?;
+        operations::check_bounds(&op)?;
+        let context = &self.context(outer.call, outer.identity, action, &op).await?;
+        self.log.read_barrier().await?;
+        match op {
+            Op::CommitKey(commit) => {
+                let om::CommitKey { bucket, bucket_id, key, length, meta, append, attributes, .. } = commit;
+                // An inline value may use less quota than blocks would, and reaches no datanode.
+                let length = if length <= self.inline_max_setting().into() { 0 } else { length };
+                let meta = meta.map(|meta| om::ObjectMeta { encryption: None, ..meta });
+                let commit =
+                    om::CommitKey { bucket, bucket_id, key, length, meta, append, attributes, ..Default::default() };
+                self.check_commit(context, self.key_commit(context, commit)?).await?;
+            }
+            Op::CommitPart(om::CommitPart { bucket, key, upload, part, length, .. }) => {
+                let commit = om::CommitPart { bucket, key, upload, part, length, ..Default::default() };
+                self.check_commit(context, self.part_commit(context, commit)?).await?;
+            }
+            Op::LookupKey(om::LookupKey { bucket, key, version, content, .. }) if content != 0 => {
+                let (address, key) = (convert::address(bucket)?, convert::key(key)?);
+                let selector = KeySelector { content, version: convert::version(&version)?, include_markers: false };
+                self.read_checked(context, move |view, _| read::find_key(view, &address, &key, selector).map(drop))
+                    .await?;
+            }
+            _ => self.read_checked(context, |_, _| Ok(())).await?,
+        }
+        Ok(reply(empty_response()))
+    }
+
+    /// Executes a commit against the applied rows, and discards its effects.
+    async fn check_commit(&self, context: &Context<'_>, command: Command) -> Result<(), Error> {
+        let request = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
+        let (view, settings, stamp) = (self.log.view(), self.config.settings(), dry_run_stamp(self.now_ms()));
+        let run = move || check_commit(&settings, &NamespaceView::uncached(&view), stamp, request);
+        Ok(run_blocking(run).await??)
+    }
+}
