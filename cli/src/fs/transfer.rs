@@ -72,13 +72,15 @@ pub async fn create_empty(shell: &FsShell, location: &ResolvedPath, overwrite: b
 /// Uploads everything that `from` yields as one file.
 async fn upload(shell: &FsShell, from: impl io::Read + Send + 'static, to: &ResolvedPath, force: bool) -> Result<()> {
     let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
+    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), None).await?;
     let mut chunks = read_ahead(from);
     while let Some(chunk) = chunks.recv().await {
-        writer.write(chunk?).await?;
+        upload.write(&mut writer, chunk?).await?;
     }
     writer.renew(&shell.context());
-    let written = writer.finish().await?;
-    Ok(shell.fs.finish(&shell.context(), to, create_options(force), written).await?)
+    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
+    upload.finish(committed.as_ref().err());
+    Ok(committed?)
 }
 
 pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<()> {
@@ -278,14 +280,17 @@ async fn copy_one(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, force
     }
     let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
     let (_, mut reader) = shell.fs.open(&shell.context(), from, 0, None).await?;
+    let length = reader.as_ref().map_or(0, |reader| reader.remaining());
+    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), Some(length)).await?;
     while let Some(reader) = &mut reader
         && let Some(bytes) = reader.next().await?
     {
-        writer.write(bytes).await?;
+        upload.write(&mut writer, bytes).await?;
     }
     writer.renew(&shell.context());
-    let written = writer.finish().await?;
-    Ok(shell.fs.finish(&shell.context(), to, create_options(force), written).await?)
+    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
+    upload.finish(committed.as_ref().err());
+    Ok(committed?)
 }
 
 #[cfg(test)]

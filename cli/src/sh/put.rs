@@ -5,9 +5,10 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use ozone_client::proto::om::v1::{self as om, BucketAddress, BucketInfo};
+use ozone_client::proto::om::v1::{self as om, BucketAddress};
+use ozone_client::upload::{Upload, Uploads};
 use ozone_client::write::with_replication;
-use ozone_client::{CallContext, Written};
+use ozone_client::{CallContext, Client, KeyWriter};
 use ozone_common::name::KeyName;
 
 use super::file::read_ahead;
@@ -81,75 +82,80 @@ impl Source {
 ///
 /// # Errors
 /// Returns the errors of the file and of the cluster. Also fails if the file's length changes during the upload.
-pub async fn put_file(connection: &Connection, path: &Path, mut to: Destination) -> Result<StoredKey> {
+pub async fn put_file(connection: &Connection, path: &Path, to: Destination) -> Result<StoredKey> {
     let source = Source::open(path)?;
     let expected = source.length();
-    let ctx = connection.context();
-    let info = prepare_destination(connection, &ctx, &mut to).await?;
-    let mut writer = connection.client.writer(&ctx, &info, expected)?;
-    let progress = Progress::bytes(format!("put {to}"), expected);
+    let label = format!("put {to}");
+    let mut put = Put::begin(connection, to, expected).await?;
+    let progress = Progress::bytes(label, expected);
     let mut chunks = read_ahead(source.into_read());
     while let Some(chunk) = chunks.recv().await {
         let chunk = chunk.with_context(|| format!("cannot read `{}`", path.display()))?;
         let length = chunk.len() as u64;
-        writer.write(chunk).await?;
+        put.upload.write(&mut put.writer, chunk).await?;
         progress.add(length);
     }
-    if let Some(expected) = expected
-        && writer.length() != expected
-    {
-        bail!("`{}` changed during the upload: expected {expected} bytes, read {}", path.display(), writer.length());
+    let length = put.writer.length();
+    if let Some(expected) = expected.filter(|expected| *expected != length) {
+        bail!("`{}` changed during the upload: expected {expected} bytes, read {length}", path.display());
     }
-    writer.renew(&ctx.renewed(connection.timeout()));
-    let written = writer.finish().await?;
-    commit(connection, &ctx, info.id, written, to).await
+    put.commit(connection).await
 }
 
 /// Copies the data of an open download to another key.
 ///
 /// # Errors
 /// Returns the cluster's errors.
-pub async fn copy(connection: &Connection, mut from: KeyDownload, mut to: Destination) -> Result<StoredKey> {
-    let ctx = connection.context();
-    let info = prepare_destination(connection, &ctx, &mut to).await?;
-    let mut writer = connection.client.writer(&ctx, &info, Some(from.length()))?;
-    let progress = Progress::bytes(format!("cp {to}"), Some(from.length()));
+pub async fn copy(connection: &Connection, mut from: KeyDownload, to: Destination) -> Result<StoredKey> {
+    let label = format!("cp {to}");
+    let mut put = Put::begin(connection, to, Some(from.length())).await?;
+    let progress = Progress::bytes(label, Some(from.length()));
     while let Some(bytes) = from.next().await? {
         let length = bytes.len() as u64;
-        writer.write(bytes).await?;
+        put.upload.write(&mut put.writer, bytes).await?;
         progress.add(length);
     }
-    writer.renew(&ctx.renewed(connection.timeout()));
-    let written = writer.finish().await?;
-    commit(connection, &ctx, info.id, written, to).await
+    put.commit(connection).await
 }
 
-/// Returns the bucket properties to write with, and records a requested replication in the key's metadata.
-async fn prepare_destination(connection: &Connection, ctx: &CallContext, to: &mut Destination) -> Result<BucketInfo> {
-    let info = connection.client.info_bucket(ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
-    let requested = to.replication.in_bucket(info.replication.parse()?)?;
-    to.meta.replication = requested.map(|replication| replication.to_string()).unwrap_or_default();
-    Ok(with_replication(info, requested))
+/// A key that is being written.
+struct Put {
+    ctx: CallContext,
+    request: om::CommitKey,
+    upload: Upload<Client>,
+    writer: KeyWriter,
 }
 
-async fn commit(
-    connection: &Connection,
-    ctx: &CallContext,
-    bucket_id: u64,
-    written: Written,
-    to: Destination,
-) -> Result<StoredKey> {
-    let length = written.length;
-    let (request, _hold) = written.into_commit(om::CommitKey {
-        bucket: Some(to.bucket),
-        key: to.key.to_shared(),
-        meta: Some(to.meta),
-        conditions: to.conditions,
-        bucket_id,
-        ..Default::default()
-    });
-    let committed = connection.client.commit_key(&ctx.renewed(connection.timeout()), request).await?;
-    Ok(StoredKey { length, generation: committed.generation })
+impl Put {
+    /// Checks that the OM would accept `length` bytes, and opens the writer.
+    async fn begin(connection: &Connection, to: Destination, length: Option<u64>) -> Result<Self> {
+        let (client, ctx) = (&connection.client, connection.context());
+        let info = client.info_bucket(&ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
+        let requested = to.replication.in_bucket(info.replication.parse()?)?;
+        let replication = requested.map(|replication| replication.to_string()).unwrap_or_default();
+        let request = om::CommitKey {
+            bucket: Some(to.bucket),
+            key: to.key.to_shared(),
+            meta: Some(om::ObjectMeta { replication, ..to.meta }),
+            conditions: to.conditions,
+            bucket_id: info.id,
+            ..Default::default()
+        };
+        let commit = om::authorize::Op::CommitKey(request.clone());
+        let upload = Uploads::default().begin(client, &ctx, commit, length).await?;
+        let writer = client.writer(&ctx, &with_replication(info, requested), length)?;
+        Ok(Self { ctx, request, upload, writer })
+    }
+
+    async fn commit(mut self, connection: &Connection) -> Result<StoredKey> {
+        self.writer.renew(&self.ctx.renewed(connection.timeout()));
+        let written = self.writer.finish().await?;
+        let length = written.length;
+        let (request, _hold) = written.into_commit(self.request);
+        let committed = connection.client.commit_key(&self.ctx.renewed(connection.timeout()), request).await;
+        self.upload.finish(committed.as_ref().err());
+        Ok(StoredKey { length, generation: committed?.generation })
+    }
 }
 
 impl std::fmt::Display for Destination {

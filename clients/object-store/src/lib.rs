@@ -52,8 +52,10 @@ use object_store::{
     Result,
 };
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
+use ozone_client::upload::Uploads;
 use ozone_client::{CallContext, Client};
 use ozone_common::ErrorCode;
+use ozone_common::limits::SMALL_BLOCK_MAX;
 
 use self::error::{generic_error, key_error};
 use self::upload::Upload;
@@ -166,12 +168,19 @@ impl Bucket {
     ) -> Result<PutResult> {
         let writer = self.client.writer(&self.context(), &self.bucket_info().await?, Some(length));
         let mut writer = writer.map_err(generic_error)?;
+        let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
+        // For a small object, the check would cost about as much as the write.
+        if length > SMALL_BLOCK_MAX as u64 {
+            let (bucket, key) = (Some(self.address.clone()), location.as_ref().to_owned().into());
+            let planned = om::authorize::Op::CommitKey(om::CommitKey { bucket, key, ..commit.clone() });
+            let admitted = Uploads::default().begin(&self.client, &self.context(), planned, Some(length)).await;
+            drop(admitted.map_err(|error| key_error(error, location))?);
+        }
         while let Some(chunk) = chunks.try_next().await? {
             writer.write(chunk).await.map_err(|error| key_error(error, location))?;
         }
         writer.renew(&self.context());
         let written = writer.finish().await.map_err(|error| key_error(error, location))?;
-        let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
         let (commit, _hold) = written.into_commit(commit);
         self.commit(location, commit).await
     }

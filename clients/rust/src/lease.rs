@@ -384,6 +384,16 @@ impl LeasePool {
         }
     }
 
+    /// Discards the unused ids for large blocks. Their grants then end as soon as no writer holds them, which frees the
+    /// blocks that were not committed.
+    pub(crate) fn discard_large(&self) {
+        for (_, class) in self.classes.lock().iter_mut().filter(|((_, size), _)| *size == SizeClass::Large) {
+            class.ranges.clear();
+            // Repeated failures must not waste ever larger grants.
+            class.grant_size = 0;
+        }
+    }
+
     /// Starts the renewal task unless it is already running.
     fn ensure_renewal_task(&self, client: &Client) {
         let mut renewal_task = self.renewal_task.lock();

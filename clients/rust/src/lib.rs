@@ -56,6 +56,7 @@
 //! | Authenticate as a user | [`Client::connect_with`], [`Authentication::from_environment`], [`credentials`] |
 //! | Manage volumes and buckets | [`Client::create_volume`], [`Client::create_bucket`] |
 //! | Write a key | [`Client::writer`], [`Client::commit_key`] |
+//! | Check access and quota before a write | [`upload::Uploads::begin`] |
 //! | Read a key | [`Client::lookup_key`], [`Client::reader`] |
 //! | Choose or change a key's replication | [`Client::writer_with_replication`], [`Client::rewrite_key`] |
 //! | List, rename and delete keys | [`Client::list_keys`], [`Client::rename_key`], [`Client::delete_key`] |
@@ -88,6 +89,7 @@ pub mod prune;
 pub mod read;
 pub mod scm;
 pub mod snapshot_diff;
+pub mod upload;
 pub mod write;
 
 /// The request and response messages of the OM and the SCM.

@@ -489,6 +489,8 @@ operations! {
     change_acl: ChangeAcl => Acl(om::Acl);
     /// Succeeds if the caller may read or write an object.
     check_access: CheckAccess => Empty(om::Empty);
+    /// Succeeds if the caller may perform an operation, which is not executed. An OM of 0.1 returns `NotSupported`.
+    authorize: Authorize => Empty(om::Empty);
     /// Starts a multipart upload.
     initiate_upload: InitiateUpload => UploadInitiated(om::UploadInitiated);
     /// Commits written data as a part of a multipart upload.
@@ -507,6 +509,10 @@ operations! {
     set_secret: SetSecret => Secret(om::Secret);
     /// Creates an access key with a chosen name and secret, or replaces its secret. For admins only.
     put_access_key: PutAccessKey => AccessKeyChange(om::AccessKeyChange);
+    /// Creates an additional access key that expires.
+    create_expiring_key: CreateExpiringKey => Secret(om::Secret);
+    /// Changes the time at which an access key expires.
+    set_key_expiry: SetKeyExpiry => Empty(om::Empty);
     /// Revokes one or all of a user's S3 secrets.
     revoke_secret: RevokeSecret => Empty(om::Empty);
     /// Returns the secret of an access key. For gateways only.
@@ -537,8 +543,14 @@ operations! {
     list_users: ListUsers => Users(om::UserList);
     /// Returns a user's access keys, policies and groups, without secrets. For that user and admins only.
     get_user: GetUser => User(om::UserInfo);
+    /// Suspends, resumes or deletes a user. For admins only.
+    change_user: ChangeUser => Empty(om::Empty);
     /// Explains why an S3 request would be allowed or denied. For the request's user and admins only.
     explain_access: ExplainAccess => AccessExplanation(om::AccessExplanation);
+    /// Returns whether the cluster has strict access rules.
+    strict_access: GetStrictAccess => StrictAccess(om::StrictAccess);
+    /// Enables strict access rules in an upgraded cluster. For admins only.
+    enable_strict_access: EnableStrictAccess => StrictAccess(om::StrictAccess);
     /// Keeps the blocks that a backup refers to from being freed. For admins only.
     pin_blocks: PinBlocks => Empty(om::Empty);
     /// Limits a pin to the blocks of its backup, once the backup's checkpoint of the OM exists. For admins only.

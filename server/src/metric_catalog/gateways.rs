@@ -56,6 +56,7 @@ pub(super) const CLIENT: &[Metric] = &[
         "Reads that were also sent to another datanode because the first was slow.",
     ),
     counter("ozone_client_writes_refused_total", "Small objects refused because the datanodes did not keep up."),
+    counter("ozone_client_uploads_over_limit_total", "Uploads refused because of their user's uncommitted bytes."),
     counter("ozone_client_corrupt_replicas_total", "Checksum mismatches that readers reported to datanodes."),
     gauge("ozone_client_cache_bytes", "Size of the data in the read cache."),
     counter("ozone_client_cache_hit_bytes_total", "Bytes served from the read cache."),

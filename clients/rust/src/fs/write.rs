@@ -12,7 +12,9 @@ use ozone_proto::om::v1::{self as om, OpenMode};
 use super::path::ResolvedPath;
 use super::status::FileStatus;
 use super::{FileSystem, status};
+use crate::client::Client;
 use crate::context::CallContext;
+use crate::upload::{Upload, Uploads};
 use crate::write::{FileWriter, KeyWriter, Written};
 
 /// Timeout of each step of a long-running operation.
@@ -207,15 +209,34 @@ impl FileSystem {
         creation: Creation,
         written: Written,
     ) -> Result<(), Error> {
+        let (commit, _hold) = written.into_commit(self.new_file_commit(location, creation)?);
+        self.client.commit_key(ctx, commit).await.map(drop).map_err(map_create_error)
+    }
+
+    /// Checks access and quota for a file that [`FileSystem::finish`] will commit. See [`Uploads::begin`].
+    ///
+    /// # Errors
+    /// The same as [`FileSystem::finish`], except that an existing file is not an error yet.
+    pub async fn admit(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        creation: Creation,
+        length: Option<u64>,
+    ) -> Result<Upload<Client>, Error> {
+        let commit = om::authorize::Op::CommitKey(self.new_file_commit(location, creation)?);
+        Uploads::default().begin(&self.client, ctx, commit, length).await.map_err(map_create_error)
+    }
+
+    fn new_file_commit(&self, location: &ResolvedPath, creation: Creation) -> Result<om::CommitKey, Error> {
         let (bucket, key) = new_file_address(location)?;
-        let (commit, _hold) = written.into_commit(om::CommitKey {
+        Ok(om::CommitKey {
             bucket: Some(bucket),
             key,
             conditions: Some(om::Conditions { if_absent: !creation.overwrite, ..om::Conditions::default() }),
             attributes: self.new_file_attributes(creation),
             ..om::CommitKey::default()
-        });
-        self.client.commit_key(ctx, commit).await.map(drop).map_err(map_create_error)
+        })
     }
 
     /// Opens an existing file and returns a writer that appends to it.

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_common::name::KeyName;
@@ -15,7 +15,7 @@ use utoipa_axum::routes;
 
 use super::download::ObjectData;
 use super::transfer::Transfers;
-use super::upload::{CRC64NVME, ObjectWritten, Stored, Upload, chunks_of, conditions, new_meta};
+use super::upload::{CRC64NVME, ObjectWritten, Stored, Upload, conditions, new_meta};
 use super::{BucketPath, non_empty};
 use crate::auth::Caller;
 use crate::error::ApiError;
@@ -113,6 +113,7 @@ async fn upload_part(
     Path(path): Path<BucketPath>,
     Query(address): Query<UploadAddress>,
     Query(query): Query<PartQuery>,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<UploadedPart>, ApiError> {
     if !(1..=PART_NUMBER_MAX).contains(&query.number) {
@@ -136,18 +137,15 @@ async fn upload_part(
     }
     let writer = state.client.part_writer(&caller.context(), &bucket, meta.encryption.as_ref(), length)?;
     let target = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let Stored { written, md5, checksum } = target.store(writer, chunks_of(body)).await?;
+    let request =
+        om::CommitPart { bucket: Some(path.address()), key, upload, part: query.number, ..Default::default() };
+    let Stored { admitted, written, md5, checksum } =
+        target.store_body(om::authorize::Op::CommitPart(request.clone()), writer, &headers, body).await?;
     let part = UploadedPart { number: query.number, etag: hex::encode(&md5) };
-    let (request, _hold) = written.into_part(om::CommitPart {
-        bucket: Some(path.address()),
-        key,
-        upload,
-        part: part.number,
-        md5,
-        checksum: Some(checksum),
-        ..Default::default()
-    });
-    state.client.commit_part(&caller.context(), request).await?;
+    let (request, _hold) = written.into_part(om::CommitPart { md5, checksum: Some(checksum), ..request });
+    let committed = state.client.commit_part(&caller.context(), request).await;
+    admitted.finish(committed.as_ref().err());
+    committed?;
     Ok(Json(part))
 }
 

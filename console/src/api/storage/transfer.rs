@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::StatusCode;
 use ozone_client::flow::Flow;
 use ozone_client::memory::Memory;
+use ozone_client::upload::{UNCOMMITTED_MAX, Uploads};
 use ozone_common::config::ByteSize;
 use parking_lot::Mutex;
 
@@ -27,6 +28,7 @@ const WINDOW: u64 = 2 << 20;
 /// The open transfers of all users. Clones share them.
 #[derive(Clone)]
 pub(super) struct Transfers {
+    pub uploads: Uploads,
     memory: Memory,
     counts: Arc<Mutex<HashMap<String, usize>>>,
 }
@@ -46,7 +48,8 @@ struct UserSlot {
 impl Transfers {
     pub fn new() -> Self {
         let waits = metrics::counter!("ozone_console_memory_waits_total");
-        Self { memory: Memory::new(MEMORY_MAX, ADMISSION_WAIT_MAX, waits), counts: Arc::default() }
+        let memory = Memory::new(MEMORY_MAX, ADMISSION_WAIT_MAX, waits);
+        Self { uploads: Uploads::new(UNCOMMITTED_MAX), memory, counts: Arc::default() }
     }
 
     /// Admits a transfer of `length` bytes. Call this in the task that serves the client's connection.

@@ -1,25 +1,27 @@
 //! Writes objects with the metadata that S3 gives them: uploads in one request, and restores of earlier versions.
 //!
 //! cancel-safe: an object is committed only after its last byte has arrived. The blocks of a request that ends earlier
-//! are freed with their grant.
+//! are released. [`ozone_client::upload`] checks and receives the data, as it does for the S3 gateway.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use futures::{Stream, StreamExt, TryStreamExt};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode, header};
 use ozone_client::flow::NARROW;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::read::check_readable;
-use ozone_client::{KeyWriter, Written};
+use ozone_client::upload::Source;
+use ozone_client::{Client, KeyWriter, Written};
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -37,6 +39,11 @@ use crate::state::State;
 pub(super) const CRC64NVME: u32 = 3;
 /// LIMIT: maximum length of a content type, in bytes.
 const CONTENT_TYPE_MAX: usize = 1024;
+// LIMIT: maximum number of bytes and maximum time spent on discarding the body of a refused upload.
+const DRAIN_MAX: usize = 64 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Admitted = ozone_client::upload::Upload<Client>;
 
 pub(super) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::new().routes(routes!(upload_object)).routes(routes!(restore_object_version))
@@ -44,6 +51,7 @@ pub(super) fn routes() -> OpenApiRouter<State> {
 
 /// Data that is durable but not committed.
 pub(super) struct Stored {
+    pub admitted: Admitted,
     pub written: Written,
     pub md5: Bytes,
     pub checksum: om::Checksum,
@@ -59,74 +67,119 @@ pub(super) struct Upload<'a> {
     pub length: Option<u64>,
 }
 
-fn check_length(length: u64) -> Result<(), Error> {
-    if length > PUT_LENGTH_MAX {
-        let text =
-            format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
-        return Err(Error::new(ErrorCode::TooLarge, text));
-    }
-    Ok(())
-}
-
 /// Returns the chunks of a request's body. A body that ends before its announced length yields an error.
-pub(super) fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send {
     body.into_data_stream().map_err(|error| Error::invalid(format!("the upload was interrupted: {error}")))
 }
 
+/// The data of an upload, and the digests of what has been read.
+struct Hashed<S> {
+    chunks: S,
+    md5: ozone_md5::Context,
+    crc: Digest,
+    idle_timeout: Duration,
+    /// The start of the current wait for data.
+    idle_since: Option<Instant>,
+}
+
+impl<S: Stream<Item = Result<Bytes, Error>> + Send + Unpin> Source for Hashed<S> {
+    type Error = ApiError;
+
+    async fn prepare(&mut self, _is_narrow: bool) -> Result<(), ApiError> {
+        if self.idle_since.get_or_insert_with(Instant::now).elapsed() < self.idle_timeout {
+            return Ok(());
+        }
+        let message = "the upload made no progress for `console.body_timeout`";
+        Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", message))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
+        let Some(bytes) = self.chunks.try_next().await? else { return Ok(None) };
+        self.md5.update(&bytes);
+        self.crc.update(&bytes);
+        self.idle_since = None;
+        Ok(Some(bytes))
+    }
+
+    fn too_large(_length: u64) -> ApiError {
+        too_large()
+    }
+}
+
+fn too_large() -> ApiError {
+    let text =
+        format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
+    Error::new(ErrorCode::TooLarge, text).into()
+}
+
 impl Upload<'_> {
-    /// Writes all of `chunks`, and computes their digests.
-    pub async fn store(
+    /// Asks the OM whether it would accept `commit` with this upload's length.
+    async fn admit(&self, commit: om::authorize::Op) -> Result<Admitted, Error> {
+        self.transfers.uploads.begin(&self.state.client, &self.caller.context(), commit, self.length).await
+    }
+
+    /// Stores a request's body, unless the OM would refuse `commit`.
+    pub async fn store_body(
         &self,
-        mut writer: KeyWriter,
-        chunks: impl Stream<Item = Result<Bytes, Error>> + Send,
+        commit: om::authorize::Op,
+        writer: KeyWriter,
+        headers: &HeaderMap,
+        body: Body,
     ) -> Result<Stored, ApiError> {
-        check_length(self.length.unwrap_or(0))?;
+        if self.length.is_some_and(|length| length > PUT_LENGTH_MAX) {
+            return Err(too_large());
+        }
+        let mut chunks = pin!(chunks_of(body));
+        let refusal = match self.admit(commit).await {
+            Ok(admitted) => return self.store(admitted, writer, chunks).await,
+            Err(refusal) => refusal,
+        };
+        // A browser sees the response only after it has sent the whole body.
+        if !headers.contains_key(header::EXPECT) {
+            let (deadline, mut discarded) = (Instant::now() + DRAIN_TIMEOUT, 0);
+            while discarded <= DRAIN_MAX
+                && let Ok(Some(Ok(bytes))) = timeout_at(deadline, chunks.next()).await
+            {
+                discarded += bytes.len();
+            }
+        }
+        Err(refusal.into())
+    }
+
+    /// Writes all of `chunks`, and computes their digests.
+    async fn store(
+        &self,
+        mut admitted: Admitted,
+        mut writer: KeyWriter,
+        chunks: impl Stream<Item = Result<Bytes, Error>> + Send + Unpin,
+    ) -> Result<Stored, ApiError> {
         // ORDER: wait before taking memory, so that a write that is waiting for datanodes holds none.
         self.state.client.await_placement(&self.caller.context(), &self.bucket, self.length).await?;
         let mut transfer = self.transfers.open(&self.caller.user, self.length).await?;
-        let (flow, mut chunks) = (transfer.flow(), pin!(chunks));
-        let (mut md5, mut crc) = (ozone_md5::Context::default(), Digest::new(CrcAlgorithm::Crc64Nvme));
-        let mut idle_since = Instant::now();
-        loop {
-            writer.set_narrow(flow.is_narrow()).await?;
-            match flow.receive(chunks.next()).await {
-                Some(Some(bytes)) => {
-                    let bytes = bytes?;
-                    flow.received(bytes.len());
-                    check_length(writer.length() + bytes.len() as u64)?;
-                    md5.update(&bytes);
-                    crc.update(&bytes);
-                    writer.write(bytes).await?;
-                    idle_since = Instant::now();
-                }
-                Some(None) => break,
-                None if idle_since.elapsed() < self.state.config.body_timeout.duration() => {}
-                None => {
-                    let message = "the upload made no progress for `console.body_timeout`";
-                    return Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", message));
-                }
-            }
+        let (md5, crc) = (ozone_md5::Context::default(), Digest::new(CrcAlgorithm::Crc64Nvme));
+        let idle_timeout = self.state.config.body_timeout.duration();
+        let mut source = Hashed { chunks, md5, crc, idle_timeout, idle_since: None };
+        let received = admitted.receive(transfer.flow(), &mut source, &mut writer).await?;
+        if self.length.is_some_and(|length| length != received) {
+            return Err(ApiError::bad_request(format!("the data ended after only {received} bytes")));
         }
         writer.renew(&self.caller.context());
         let written = writer.finish().await?;
-        if self.length.is_some_and(|length| length != written.length) {
-            return Err(ApiError::bad_request(format!("the data ended after only {} bytes", written.length)));
-        }
-        let value = Bytes::copy_from_slice(&crc.finalize().to_be_bytes());
+        let value = Bytes::copy_from_slice(&source.crc.finalize().to_be_bytes());
         let checksum = om::Checksum { algorithm: CRC64NVME, value, ..Default::default() };
-        Ok(Stored { written, md5: Bytes::copy_from_slice(&md5.finish()), checksum })
+        Ok(Stored { admitted, written, md5: Bytes::copy_from_slice(&source.md5.finish()), checksum })
     }
 
     /// Commits `stored` as the object that `request` describes.
     async fn commit(&self, stored: Stored, request: om::CommitKey) -> Result<Json<ObjectWritten>, ApiError> {
-        let Stored { written, md5, checksum } = stored;
+        let Stored { admitted, written, md5, checksum } = stored;
         let etag = hex::encode(&md5);
         let meta =
             om::ObjectMeta { etag_md5: md5, checksum: Some(checksum), ..request.meta.clone().unwrap_or_default() };
-        let (bucket, bucket_id) = (self.bucket.address.clone(), self.bucket.id);
-        let (request, _hold) = written.into_commit(om::CommitKey { bucket, bucket_id, meta: Some(meta), ..request });
-        let committed = self.state.client.commit_key(&self.caller.context(), request).await?;
-        Ok(Json(ObjectWritten { etag, version_id: non_empty(committed.version) }))
+        let (request, _hold) = written.into_commit(om::CommitKey { meta: Some(meta), ..request });
+        let committed = self.state.client.commit_key(&self.caller.context(), request).await;
+        admitted.finish(committed.as_ref().err());
+        Ok(Json(ObjectWritten { etag, version_id: non_empty(committed?.version) }))
     }
 }
 
@@ -184,6 +237,7 @@ async fn upload_object(
     Extension(transfers): Extension<Transfers>,
     Path(path): Path<BucketPath>,
     Query(query): Query<UploadQuery>,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ObjectWritten>, ApiError> {
     let request = om::CommitKey {
@@ -194,9 +248,10 @@ async fn upload_object(
     };
     let length = HttpBody::size_hint(&body).exact();
     let bucket = path.info(&state, &caller).await?;
+    let request = om::CommitKey { bucket: bucket.address.clone(), bucket_id: bucket.id, ..request };
     let writer = state.client.writer(&caller.context(), &bucket, length)?;
     let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let stored = upload.store(writer, chunks_of(body)).await?;
+    let stored = upload.store_body(om::authorize::Op::CommitKey(request.clone()), writer, &headers, body).await?;
     upload.commit(stored, request).await
 }
 
@@ -229,6 +284,9 @@ async fn restore_object_version(
     let (info, found) = source.look_up(&state, &caller, &path, true).await?;
     reject_customer_key(&info)?;
     check_readable(&found)?;
+    if info.length > PUT_LENGTH_MAX {
+        return Err(too_large());
+    }
     let (bucket, length, ctx) = (path.info(&state, &caller).await?, Some(info.length), caller.context());
     let om::ObjectMeta { mut headers, user, tags, encryption, .. } = info.meta.unwrap_or_default();
     // The copy has the bucket's replication, which the version's storage class may not describe.
@@ -243,13 +301,16 @@ async fn restore_object_version(
     let mut reader = state.client.reader(&ctx, &path.address(), &found, 0..info.length)?;
     reader.set_window(2 * NARROW);
     let chunks = futures::stream::poll_fn(move |cx| reader.poll_next(cx).map(Result::transpose));
-    let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let stored = upload.store(writer, chunks).await?;
     let request = om::CommitKey {
+        bucket: bucket.address.clone(),
+        bucket_id: bucket.id,
         key: Bytes::from(source.key),
         meta: Some(om::ObjectMeta { headers, user, tags, ..Default::default() }),
         origin: om::KeyOrigin::Copy as i32,
         ..Default::default()
     };
+    let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
+    let admitted = upload.admit(om::authorize::Op::CommitKey(request.clone())).await?;
+    let stored = upload.store(admitted, writer, chunks).await?;
     upload.commit(stored, request).await
 }
