@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ozone_client::Client;
 use ozone_client::memory::Memory;
+use ozone_client::upload::Uploads;
 use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::keyring::KeyRing;
@@ -34,6 +35,8 @@ pub(crate) struct Gateway<B = Client> {
     pub config: Config,
     /// The memory budget for in-flight request and response bodies.
     pub memory: Memory,
+    /// The uncommitted bytes of each user.
+    pub uploads: Uploads,
     /// The pool that computes the MD5s of large bodies.
     pub md5: Pool,
     /// Verifies request signatures.
@@ -98,6 +101,7 @@ impl<B> Gateway<B> {
             drain: Drain::default(),
             shutdown: ozone_rpc::drain::Drain::default(),
             md5: Pool::default(),
+            uploads: Uploads::new(config.uncommitted_max),
             memory: Memory::new(
                 config.memory_max,
                 config.memory_wait.duration(),

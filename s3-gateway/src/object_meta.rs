@@ -29,13 +29,13 @@ pub(crate) const NOT_COPIED: [&str; 2] = [STORAGE_CLASS, REDIRECT];
 pub(crate) const TAGGING: &str = "x-amz-tagging";
 /// The default storage class.
 pub(crate) const STANDARD: &str = "STANDARD";
-const LOCK_MODE: HeaderName = HeaderName::from_static("x-amz-object-lock-mode");
-const LOCK_UNTIL: HeaderName = HeaderName::from_static("x-amz-object-lock-retain-until-date");
-const LEGAL_HOLD: HeaderName = HeaderName::from_static("x-amz-object-lock-legal-hold");
+pub(crate) const LOCK_MODE: HeaderName = HeaderName::from_static("x-amz-object-lock-mode");
+pub(crate) const LOCK_UNTIL: HeaderName = HeaderName::from_static("x-amz-object-lock-retain-until-date");
+pub(crate) const LEGAL_HOLD: HeaderName = HeaderName::from_static("x-amz-object-lock-legal-hold");
 /// The header that requests a bypass of retention in GOVERNANCE mode.
 pub(crate) static GOVERNANCE_BYPASS: HeaderName = HeaderName::from_static("x-amz-bypass-governance-retention");
 /// The response header that contains the number of tags. The tags themselves require a separate request.
-const TAGGING_COUNT: HeaderName = HeaderName::from_static("x-amz-tagging-count");
+pub(crate) const TAGGING_COUNT: HeaderName = HeaderName::from_static("x-amz-tagging-count");
 /// The response header that contains the number of user metadata entries that cannot be sent as headers.
 const MISSING_META: HeaderName = HeaderName::from_static("x-amz-missing-meta");
 /// The content type that S3 returns for an object that has none.

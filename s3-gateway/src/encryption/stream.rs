@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::upload::Sink;
 use ozone_client::{CallContext, Written};
 use ozone_common::Error;
 use ozone_encryption::{FrameDecryptor, FrameEncryptor, segment};
@@ -111,26 +112,6 @@ impl<W: ObjectWriter> EncryptingWriter<W> {
         Self { writer, encryptor }
     }
 
-    /// Writes plaintext. See [`ObjectWriter::write`].
-    ///
-    /// # Errors
-    /// An error from the underlying writer.
-    pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
-        let Some(encryptor) = &mut self.encryptor else { return self.writer.write(bytes).await };
-        while let Some(frame) = encryptor.next_frame(&mut bytes) {
-            self.writer.write(frame).await?;
-        }
-        Ok(())
-    }
-
-    /// Forwards to [`ObjectWriter::set_narrow`].
-    ///
-    /// # Errors
-    /// An error from the underlying writer.
-    pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
-        self.writer.set_narrow(is_narrow).await
-    }
-
     /// Writes the last frame and calls [`ObjectWriter::finish`]. The returned lengths are those of the ciphertext.
     ///
     /// # Errors
@@ -140,5 +121,19 @@ impl<W: ObjectWriter> EncryptingWriter<W> {
             self.writer.write(frame).await?;
         }
         self.writer.finish(ctx).await
+    }
+}
+
+impl<W: ObjectWriter> Sink for EncryptingWriter<W> {
+    async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        let Some(encryptor) = &mut self.encryptor else { return self.writer.write(bytes).await };
+        while let Some(frame) = encryptor.next_frame(&mut bytes) {
+            self.writer.write(frame).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
+        self.writer.set_narrow(is_narrow).await
     }
 }

@@ -101,7 +101,7 @@ impl<B: Backend> Gateway<B> {
             Ownership::BucketOwnerPreferred => yields_ownership,
             Ownership::ObjectWriter => false,
         };
-        // A writer that native ACLs authorize owns the object, as it would with a native client.
+        // For a writer that native ACLs authorize, the OM decides on the owner, as it does for a native client.
         let is_bucket_owned = is_bucket_owned && request.admission == Admission::ByS3Rules;
         // Anonymous uploads belong to the bucket owner.
         let owner = if is_bucket_owned || user.is_empty() { &bucket.owner } else { user };
@@ -109,11 +109,11 @@ impl<B: Backend> Gateway<B> {
             let acl = requested.to_acl(owner, &bucket.owner);
             check_public_access_block(bucket, &acl)?;
             self.check_grantees(&requested).await?;
-            self.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned)?;
+            self.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned).await?;
             meta.acl = Some(acl_to_om(&acl));
         }
         if !meta.tags.is_empty() {
-            self.authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned)?;
+            self.authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned).await?;
         }
         // Owning an object does not imply permission to lock it, because a locked object stays in the bucket at the
         // bucket owner's expense.
@@ -122,7 +122,7 @@ impl<B: Backend> Gateway<B> {
             [(lock.mode != 0, Action::PutObjectRetention), (lock.held.is_some(), Action::PutObjectLegalHold)]
         {
             if is_requested {
-                self.authorize_on_new_object(request, bucket, action, key, false)?;
+                self.authorize_on_new_object(request, bucket, action, key, false).await?;
             }
         }
         meta.is_bucket_owners = is_bucket_owned && user != bucket.owner;
@@ -170,6 +170,10 @@ impl<B: Backend> Gateway<B> {
         let document = self.read_acl_document(&mut request).await?;
         let bucket = self.fresh_bucket(&request).await?;
         if !bucket.rules().ownership.acls_enabled() {
+            // No call follows, and no native ACL lets a user change a bucket's settings.
+            if request.admission != Admission::ByS3Rules {
+                return Err(S3Code::AccessDenied.into());
+            }
             self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }
@@ -209,6 +213,8 @@ impl<B: Backend> Gateway<B> {
         // that was authorized.
         self.authorize_after_body(&mut request).await?;
         if !bucket.rules().ownership.acls_enabled() {
+            let set = om::SetS3Acl { bucket: Some(object.address()), key: object.key, version, ..Default::default() };
+            self.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set)).await?;
             self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }

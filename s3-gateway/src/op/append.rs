@@ -14,6 +14,7 @@ use super::bucket_encryption::effective_encryption;
 use super::get::encryption_of;
 use super::lifecycle::put_expiration;
 use super::object::{self, Origin, put_checksum, put_etag, strict_text};
+use super::put::finish_upload;
 use super::{ObjectRef, Request};
 use crate::body::Algorithm;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -109,7 +110,7 @@ impl<B: Backend> Gateway<B> {
         if found.is_inline && bucket.rules().ownership.acls_enabled() && info.owner != **request.identity.user() {
             // Appending rewrites an inline value and makes the writer its owner. Require read access, so that an append
             // cannot be used to gain it.
-            self.authorize_on_found_object(&request, &object, Action::GetObject, &info).await?;
+            self.authorize_on_found_object(&request, &object, Action::GetObject, &info, "").await?;
         }
         if ![0, info.generation].contains(&conditions.if_generation) {
             return Err(S3Code::PreconditionFailed.into());
@@ -131,13 +132,14 @@ impl<B: Backend> Gateway<B> {
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
             }
         };
-        let stored = self.store_body(&object, &write_bucket, found.inline, &mut request.body, algorithm, None).await?;
+        let (commit, body) = (object.planned_commit(&meta.replication, !found.is_inline), &mut request.body);
+        let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let (length, tags) = (info.length + stored.length, meta.tags.clone());
         meta.checksum = Some(stored.checksum.to_om()).filter(|_| !found.is_inline);
         (meta.etag_md5, meta.etag_parts) = (Bytes::new(), 0);
         let checksum = stored.client_checksum.unwrap_or(stored.checksum).to_om();
         let committed = self.commit(&object, &write_bucket, stored.written, meta, Some(conditions), origin).await;
-        let committed = committed.map_err(map_write_conflict)?;
+        let committed = finish_upload(stored.upload, committed).map_err(map_write_conflict)?;
         let mut response = Response::ok();
         put_etag(&mut response.headers, ETag::Generation(committed.generation));
         put_checksum(&mut response.headers, Some(&checksum));

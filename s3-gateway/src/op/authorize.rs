@@ -8,22 +8,30 @@
 //! Each call to the cluster carries the result. If the S3 rules allow the request, the OM checks only the volume's
 //! native ACL. If the S3 rules neither allow nor deny it and native ACLs are enabled, the OM checks native ACLs as it
 //! does for any other client. A request that was never authorized carries no user, so the OM rejects its calls.
+//!
+//! An undecided result leaves this module only as the [`Admission`] of the call that the OM will decide, so dropping it
+//! leaves that call without a user. If no such call exists, as for the permission to read a copy's tags, the module
+//! asks the OM with `Authorize`, and returns a final result.
 
+use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{AccessRequest, Action, Aliases, Decision, Object, Reason, Requester, Rules};
+use ozone_iam::{AccessRequest, Action, Aliases, Decision, Object, Policy, Reason, Requester, Rules};
 
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
+use super::version::version_of;
 use super::{Bucket, ObjectRef, Request};
-use crate::access::{S3RequestContext, acl_from_om, is_authorized_after_body, reads_object};
+use crate::access::{self, S3RequestContext, acl_from_om, is_authorized_after_body, reads_object};
 use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
+use crate::object_meta::{LEGAL_HOLD, LOCK_MODE, LOCK_UNTIL, TAGGING_COUNT};
 use crate::route::{Op, Target};
 
 /// The basis on which a request is allowed to proceed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[must_use]
 pub(crate) enum Admission {
     /// The request has not been authorized yet.
     #[default]
@@ -59,6 +67,17 @@ fn access_denied(request: &Request, action: Action) -> S3Error {
     Error::new(ErrorCode::PermissionDenied, "access denied").into()
 }
 
+/// Converts a decision of the S3 rules to an admission, or to `AccessDenied`.
+fn admit(request: &Request, bucket: &Bucket, action: Action, decision: Decision) -> S3Result<Admission> {
+    match decision {
+        Decision::Allowed(_) => Ok(Admission::ByS3Rules),
+        Decision::Denied(Reason::ImplicitDeny) if bucket.has_native_acls && !request.identity.user().is_empty() => {
+            Ok(Admission::ByNativeAcls)
+        }
+        Decision::Denied(_) => Err(access_denied(request, action)),
+    }
+}
+
 /// Returns the policy resource `bucket/key`. The key is not normalized, so policies see the same bytes as the
 /// operation.
 fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
@@ -80,8 +99,12 @@ fn stricter(one: Decision, other: Decision) -> Decision {
 
 /// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.
 fn depends_on_object(request: &Request, bucket: &Bucket, action: Action) -> bool {
-    let identity_policies = request.identity.account().policies.iter().flatten();
-    bucket.rules().depends_on_object(action, identity_policies.chain(request.identity.session_policy()))
+    bucket.rules().depends_on_object(action, own_policies(request))
+}
+
+/// Returns the requester's identity policies and session policy.
+fn own_policies(request: &Request) -> impl Iterator<Item = &Policy> {
+    request.identity.account().policies.iter().flatten().chain(request.identity.session_policy())
 }
 
 fn is_missing(error: &Error) -> bool {
@@ -116,6 +139,7 @@ impl<B: Backend> Gateway<B> {
         let context = S3RequestContext {
             request,
             now_ms: self.env.clock.now_ms(),
+            region: &self.config.region,
             owner: bucket.map_or(&*account.user, |bucket| &bucket.owner),
             existing_tags: meta.map(|meta| &meta.tags),
             prefix,
@@ -153,21 +177,14 @@ impl<B: Backend> Gateway<B> {
         resource: &[u8],
         extra: ExtraContext<'_>,
     ) -> S3Result<Admission> {
-        let is_authenticated = !request.identity.user().is_empty();
-        match self.evaluate(request, Some(bucket), action, resource, extra) {
-            Decision::Allowed(_) => Ok(Admission::ByS3Rules),
-            Decision::Denied(Reason::ImplicitDeny) if bucket.has_native_acls && is_authenticated => {
-                Ok(Admission::ByNativeAcls)
-            }
-            Decision::Denied(_) => Err(access_denied(request, action)),
-        }
+        admit(request, bucket, action, self.evaluate(request, Some(bucket), action, resource, extra))
     }
 
     /// Authorizes an action on a version of a key, which need not exist. An empty version means the latest.
     ///
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
-    pub(super) fn authorize_key(
+    fn authorize_key(
         &self,
         request: &Request,
         bucket: &Bucket,
@@ -178,12 +195,59 @@ impl<B: Backend> Gateway<B> {
         self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
     }
 
+    /// Requires an additional action on `key` for the request's next calls, whose admission then covers both.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    pub(super) fn authorize_also(
+        &self,
+        request: &mut Request,
+        bucket: &Bucket,
+        action: Action,
+        key: &[u8],
+    ) -> S3Result<()> {
+        request.admission = request.admission.and(self.authorize_key(request, bucket, action, (key, ""))?);
+        Ok(())
+    }
+
+    /// Returns the admission with which one entry of DeleteObjects is deleted. The request itself has none.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the delete is not allowed.
+    pub(super) fn authorize_delete_entry(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        entry: (&[u8], &str),
+    ) -> S3Result<Admission> {
+        let admission = self.authorize_key(request, bucket, access::action(request.op, !entry.1.is_empty()), entry)?;
+        Ok(match requests_governance_bypass(request) {
+            true => admission.and(self.authorize_key(request, bucket, Action::BypassGovernanceRetention, entry)?),
+            false => admission,
+        })
+    }
+
+    /// Makes `admission` final. If the S3 rules did not decide, the native ACLs must allow `op`.
+    ///
+    /// # Errors
+    /// `AccessDenied` if they do not, or if the OM is too old to check an operation without executing it.
+    pub(super) async fn settle(&self, request: &Request, admission: Admission, op: om::authorize::Op) -> S3Result<()> {
+        if admission == Admission::ByS3Rules {
+            return Ok(());
+        }
+        // Boxed, because this rare case would otherwise enlarge the future of every request.
+        match Box::pin(self.client.authorize(&self.ctx_with(request, admission), op)).await {
+            Err(error) if error.code == ErrorCode::NotSupported => Err(access_denied(request, super::action(request))),
+            outcome => Ok(outcome?),
+        }
+    }
+
     /// Authorizes an additional action, such as tagging, on the object that the request creates. If the writer will own
     /// the object, only an explicit deny rejects the action, because an owner needs no explicit allow.
     ///
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
-    pub(super) fn authorize_on_new_object(
+    pub(super) async fn authorize_on_new_object(
         &self,
         request: &Request,
         bucket: &Bucket,
@@ -191,14 +255,16 @@ impl<B: Backend> Gateway<B> {
         key: &[u8],
         is_writer_owned: bool,
     ) -> S3Result<()> {
-        match self.evaluate(request, Some(bucket), action, &resource(&bucket.name, key), ExtraContext::default()) {
-            Decision::Allowed(_) => Ok(()),
-            Decision::Denied(Reason::ImplicitDeny) if is_writer_owned => Ok(()),
-            Decision::Denied(_) => Err(access_denied(request, action)),
-        }
+        let admission =
+            match self.evaluate(request, Some(bucket), action, &resource(&bucket.name, key), ExtraContext::default()) {
+                Decision::Denied(Reason::ImplicitDeny) if is_writer_owned => return Ok(()),
+                decision => admit(request, bucket, action, decision)?,
+            };
+        // As for a native client, the ACLs that allow the write also allow its metadata.
+        self.settle(request, admission, self.target_object(request)?.planned_commit("", false)).await
     }
 
-    /// Authorizes an additional action on an object that has already been looked up.
+    /// Authorizes an additional action that reads `version` of an object that has already been looked up.
     ///
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
@@ -208,10 +274,70 @@ impl<B: Backend> Gateway<B> {
         object: &ObjectRef,
         action: Action,
         info: &om::KeyInfo,
+        version: &str,
     ) -> S3Result<()> {
         let bucket = self.bucket(request, &object.bucket).await?;
-        let extra = ExtraContext { object: Some(info), ..ExtraContext::default() };
-        self.authorize_action(request, &bucket, action, &resource(&bucket.name, &object.key), extra).map(|_| ())
+        let admission = self.authorize_row(request, &bucket, action, object, (info, version))?;
+        if admission == object.admission {
+            // If the native ACLs decide, they have already allowed the lookup.
+            return Ok(());
+        }
+        // The native ACLs must be those of the object that was found, and not of one that has replaced it.
+        let lookup = om::LookupKey {
+            bucket: Some(object.address()),
+            key: object.key.clone(),
+            version: version.to_owned(),
+            content: info.content,
+            ..Default::default()
+        };
+        self.settle(request, admission, om::authorize::Op::LookupKey(lookup)).await
+    }
+
+    /// Removes the headers of a GET or HEAD that need a permission of their own (S3 API, "GetObject").
+    ///
+    /// A header is not worth a call to the OM, so native ACLs allow it only if they allowed the lookup.
+    ///
+    /// # Errors
+    /// The errors of the bucket's lookup.
+    pub(super) async fn remove_forbidden_headers(
+        &self,
+        request: &Request,
+        object: &ObjectRef,
+        info: &om::KeyInfo,
+        headers: &mut HeaderMap,
+    ) -> S3Result<()> {
+        if info.meta.as_ref().is_none_or(|meta| meta.tags.is_empty() && meta.lock.is_none()) {
+            return Ok(());
+        }
+        let (bucket, version) = (self.bucket(request, &object.bucket).await?, version_of(&request.query)?);
+        for (name, op) in [
+            (TAGGING_COUNT, Op::GetObjectTagging),
+            (LOCK_MODE, Op::GetObjectRetention),
+            (LOCK_UNTIL, Op::GetObjectRetention),
+            (LEGAL_HOLD, Op::GetObjectLegalHold),
+        ] {
+            let is_allowed = || {
+                self.authorize_row(request, &bucket, access::action(op, !version.is_empty()), object, (info, version))
+                    .is_ok_and(|admission| admission == Admission::ByS3Rules || admission == object.admission)
+            };
+            if headers.contains_key(&name) && !is_allowed() {
+                headers.remove(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Authorizes an action on the row that a lookup of `version` returned.
+    fn authorize_row(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        action: Action,
+        object: &ObjectRef,
+        (info, version): (&om::KeyInfo, &str),
+    ) -> S3Result<Admission> {
+        let extra = ExtraContext { object: Some(info), version: Some(version), ..ExtraContext::default() };
+        self.authorize_action(request, bucket, action, &resource(&bucket.name, &object.key), extra)
     }
 
     /// Authorizes an action that has no existing bucket, such as listing buckets or creating one.
@@ -235,6 +361,11 @@ impl<B: Backend> Gateway<B> {
     /// `AccessDenied`, `NoSuchBucket`, and lookup errors if the decision depends on the object.
     pub(super) async fn authorize(&self, request: &mut Request) -> S3Result<()> {
         let action = super::action(request);
+        if request.op == Op::CreateBucket && request.extras.new_bucket.is_none() && !request.identity.user().is_empty()
+        {
+            // Conditions can test the location and the tags in the body.
+            return Ok(());
+        }
         if matches!(request.op, Op::ListBuckets | Op::CreateBucket) {
             // Only authenticated users can have buckets. The volume's native ACL decides if they can in this volume.
             self.authorize_without_bucket(request, action)?;
@@ -248,6 +379,11 @@ impl<B: Backend> Gateway<B> {
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
         if reads_object(request.op) || is_authorized_after_body(request.op) {
             return Ok(());
+        }
+        if matches!(request.op, Op::UploadPart | Op::UploadPartCopy | Op::CompleteMultipartUpload)
+            && own_policies(request).chain(bucket.rules().policy).any(Policy::needs_new_object)
+        {
+            Box::pin(self.inherit_from_upload(request, &bucket)).await?;
         }
         request.admission = match &request.target {
             Target::Object(..) => self.authorize_object_request(request, &bucket, action).await?,
@@ -294,19 +430,19 @@ impl<B: Backend> Gateway<B> {
     async fn authorize_request_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         if depends_on_object(request, bucket, action) {
             let mut object = self.target_object(request)?;
-            let version = super::version::version_of(&request.query)?.to_owned();
+            let version = version_of(&request.query)?.to_owned();
             self.lookup_authorized(request, action, &mut object, om::LookupKey { version, ..Default::default() })
                 .await?;
             return Ok(object.admission);
         }
         let key = request.key()?.as_bytes();
-        let decided = self.authorize_key(request, bucket, action, (key, super::version::version_of(&request.query)?));
+        let decided = self.authorize_key(request, bucket, action, (key, version_of(&request.query)?));
         let is_upload = matches!(action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts);
         match decided {
             Ok(Admission::ByS3Rules) => Ok(Admission::ByS3Rules),
             // The initiator of an upload may list its parts and abort it.
-            other if is_upload && !request.identity.user().is_empty() => match self.upload_initiator(request).await? {
-                Some(initiator) => {
+            other if is_upload && !request.identity.user().is_empty() => match self.find_upload(request).await? {
+                Some(om::PartList { owner: initiator, .. }) => {
                     let extra = ExtraContext { initiator: Some(&initiator), ..ExtraContext::default() };
                     self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
                 }
@@ -316,7 +452,41 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    async fn upload_initiator(&self, request: &Request) -> S3Result<Option<String>> {
+    /// Gives a part or a completion the condition keys of its upload.
+    async fn inherit_from_upload(&self, request: &mut Request, bucket: &Bucket) -> S3Result<()> {
+        let (owner, meta) = match self.find_upload(request).await? {
+            Some(upload) => (upload.owner, upload.meta),
+            // A repeated completion finds the object in place of its upload.
+            None if request.op == Op::CompleteMultipartUpload => {
+                let object = self.target_object(request)?;
+                let (bucket, key) = (Some(object.address()), object.key);
+                let lookup = om::LookupKey { bucket, key, omit_keys: true, only_range: true, ..Default::default() };
+                let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
+                match self.client.lookup_key(&ctx, lookup).await {
+                    Ok(found) => found.info.map(|info| (info.owner, info.meta)).unwrap_or_default(),
+                    Err(error) if is_missing(&error) => return Ok(()),
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            None => return Ok(()),
+        };
+        let meta = meta.unwrap_or_default();
+        let mut candidates = access::initial_headers(bucket, &owner, &meta);
+        request.extras.tags = Some(meta.tags);
+        let (resource, mut best) = (resource(&bucket.name, request.key()?.as_bytes()), 0);
+        for (index, headers) in candidates.iter().enumerate() {
+            request.extras.upload_headers = Some(Box::new(headers.clone()));
+            match self.evaluate(request, Some(bucket), Action::PutObject, &resource, ExtraContext::default()) {
+                Decision::Allowed(_) => return Ok(()),
+                Decision::Denied(Reason::ImplicitDeny) => best = index,
+                Decision::Denied(_) => {}
+            }
+        }
+        request.extras.upload_headers = Some(Box::new(candidates.swap_remove(best)));
+        Ok(())
+    }
+
+    async fn find_upload(&self, request: &Request) -> S3Result<Option<om::PartList>> {
         let object = self.target_object(request)?;
         let list = om::ListParts {
             bucket: Some(object.address()),
@@ -326,7 +496,7 @@ impl<B: Backend> Gateway<B> {
             limit: 1,
         };
         match self.client.list_parts(&request.call_context(Admission::ByS3Rules, self.timeout()), list).await {
-            Ok(found) => Ok(Some(found.owner)),
+            Ok(found) => Ok(Some(found)),
             Err(error) if error.code == ErrorCode::UploadNotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -369,11 +539,15 @@ impl<B: Backend> Gateway<B> {
         };
         let after_lookup = match info {
             Some(info) if needs_object => {
-                let extra =
-                    ExtraContext { object: Some(info), version: Some(&lookup.version), ..ExtraContext::default() };
-                self.authorize_action(request, &bucket, action, &resource(&bucket.name, &object.key), extra)?
+                self.authorize_row(request, &bucket, action, object, (info, &lookup.version))?
             }
             Some(_) => Admission::ByS3Rules,
+            // A website reports a missing page to each visitor who could read it.
+            None if request.extras.is_website
+                && self.authorize_key(request, &bucket, action, (&object.key, "")).is_ok() =>
+            {
+                Admission::ByS3Rules
+            }
             // Only a user that may list the bucket may learn that the key does not exist.
             None => {
                 let extra = ExtraContext { prefix: Some(&object.key), ..ExtraContext::default() };
@@ -382,7 +556,13 @@ impl<B: Backend> Gateway<B> {
         };
         if after_lookup == Admission::ByNativeAcls {
             self.set_admission(request, object, after_lookup);
-            return Ok(self.client.lookup_key(&object.ctx, lookup).await?);
+            let found = self.client.lookup_key(&object.ctx, lookup.clone()).await?;
+            // The key may have been written between the two lookups, and a `Deny` may match the new object.
+            if let Some(info) = found.info.as_ref().filter(|info| needs_object && !info.delete_marker) {
+                let on_row = self.authorize_row(request, &bucket, action, object, (info, &lookup.version))?;
+                object.admission = after_lookup.and(on_row);
+            }
+            return Ok(found);
         }
         Ok(found?)
     }

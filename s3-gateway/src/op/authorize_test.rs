@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ozone_common::config::ByteSize;
 
-use super::test_support::{Call, Fixture, TestResponse, base64_md5, call};
+use super::test_support::{Call, Fixture, HAS_NATIVE_ACLS, TestResponse, base64_md5, call};
 use crate::access;
 use crate::config::ObjectOwnership;
 use crate::route::Op;
@@ -788,5 +788,64 @@ async fn authorization_needs_no_extra_rpc() {
         after.retain(|_, count| *count > 0);
         let after: Vec<_> = after.into_iter().collect();
         assert_eq!(after, [("commit_key", 1), ("lookup_key", 1), ("reader", 1), ("writer", 1)]);
+    }
+}
+
+/// Where the S3 rules grant nothing, the gateway asks the OM instead of refusing. The results must be the same.
+#[test]
+fn native_acls_that_allow_nothing_change_no_decision() {
+    HAS_NATIVE_ACLS.set(true);
+    only_the_owner_has_access_by_default();
+    every_operation_needs_its_own_action();
+    every_operation_needs_its_own_action_in_identity_policies();
+    tenants_are_isolated();
+    version_id_requires_a_separate_action();
+    copy_requires_read_access_to_source();
+    rename_requires_read_and_delete_on_source();
+    delete_objects_authorizes_each_key_separately();
+    locks_need_actions_of_their_own();
+    append_needs_no_permission_for_existing_tags_and_locks();
+    missing_key_is_revealed_only_with_list_permission();
+    owning_a_link_grants_no_access_to_its_source_bucket();
+    conditions_use_the_same_values_as_the_operation();
+    snapshot_paths_do_not_bypass_a_deny();
+    key_that_resembles_a_snapshot_path_keeps_its_acl();
+    conditions_apply_to_values_from_any_source();
+    append_to_another_users_inline_object_requires_read_access();
+    identity_policies_can_match_existing_object_tags();
+    authorization_needs_no_extra_rpc();
+    tag_count_and_lock_headers_need_actions_of_their_own();
+    HAS_NATIVE_ACLS.set(false);
+}
+
+/// Replaces the policy of `bucket` with one that allows bob `actions`.
+pub(super) async fn allow_bob(fixture: &Fixture, bucket: &str, actions: &[&str]) {
+    let actions: Vec<String> = actions.iter().map(|action| format!("s3:{action}")).collect();
+    let statement =
+        serde_json::json!({"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": actions, "Resource": "*"});
+    let policy = serde_json::json!({"Statement": statement}).to_string();
+    fixture.send(call("PUT", format!("/{bucket}?policy")).body(policy)).await.assert_status(204, "");
+}
+
+#[tokio::test]
+async fn tag_count_and_lock_headers_need_actions_of_their_own() {
+    let fixture = Fixture::new().await;
+    let put = (call("PUT", "/bucket/k").body("x").header("x-amz-tagging", "a=b"))
+        .header("x-amz-object-lock-legal-hold", "ON")
+        .header("x-amz-object-lock-mode", "GOVERNANCE")
+        .header("x-amz-object-lock-retain-until-date", "2140-01-01T00:00:00Z");
+    fixture.send(put).await.ok();
+    let names = ["tagging-count", "object-lock-mode", "object-lock-retain-until-date", "object-lock-legal-hold"];
+    for (action, expected) in [
+        ("ListBucket", [false; 4]),
+        ("GetObjectTagging", [true, false, false, false]),
+        ("GetObjectRetention", [false, true, true, false]),
+        ("GetObjectLegalHold", [false, false, false, true]),
+    ] {
+        allow_bob(&fixture, "bucket", &["GetObject", action]).await;
+        for method in ["GET", "HEAD"] {
+            let response = fixture.send(call(method, "/bucket/k").user("bob")).await.ok();
+            assert_eq!(names.map(|name| response.header(&format!("x-amz-{name}")).is_some()), expected, "{action}");
+        }
     }
 }

@@ -8,19 +8,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::upload::{Cluster, Sink};
 use ozone_client::{CallContext, Client, KeyReader, KeyWriter, Written};
 use ozone_common::Error;
 
 use crate::response::ByteStream;
 
 /// Writes the data of one object or part. Dropping the writer before `finish` discards the data.
-pub(crate) trait ObjectWriter: Send + 'static {
-    /// Writes `bytes`. Waits until the datanodes have accepted enough of the earlier data.
-    fn write(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), Error>> + Send;
-    /// Switches between small buffers and a full transfer window. See `KeyWriter::set_narrow`.
-    fn set_narrow(&mut self, _is_narrow: bool) -> impl Future<Output = Result<(), Error>> + Send {
-        std::future::ready(Ok(()))
-    }
+pub(crate) trait ObjectWriter: Sink + 'static {
     /// Makes all data durable before the deadline of `ctx`, and returns the blocks to commit. Takes a new context
     /// because the writer's original one may have expired while the body was being received.
     fn finish(self, ctx: &CallContext) -> impl Future<Output = Result<Written, Error>> + Send;
@@ -36,7 +31,7 @@ pub(crate) trait ObjectReader: ByteStream + 'static {
 macro_rules! backend {
     ($($method:ident($request:ident) -> $response:ty;)*) => {
         /// The cluster as S3 operations see it. Each method corresponds to the `Client` method of the same name.
-        pub(crate) trait Backend: Clone + Send + Sync + 'static {
+        pub(crate) trait Backend: Cluster + 'static {
             /// The writer of one object or part.
             type Writer: ObjectWriter;
             /// The reader of a byte range of one object.
@@ -144,12 +139,6 @@ backend! {
 }
 
 impl ObjectWriter for KeyWriter {
-    fn write(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), Error>> + Send {
-        KeyWriter::write(self, bytes)
-    }
-    fn set_narrow(&mut self, is_narrow: bool) -> impl Future<Output = Result<(), Error>> + Send {
-        KeyWriter::set_narrow(self, is_narrow)
-    }
     fn finish(mut self, ctx: &CallContext) -> impl Future<Output = Result<Written, Error>> + Send {
         self.renew(ctx);
         KeyWriter::finish(self)

@@ -21,9 +21,10 @@ use super::error_details::name_missing;
 use super::get::encryption_of;
 use super::lifecycle::put_expiration;
 use super::object::{Origin, put_conditions, strict_text};
-use super::put::StoredBody;
+use super::put::{StoredBody, finish_upload};
 use super::version::{put_new_version, put_source_version, version_id};
 use super::{Admission, ObjectRef, Request, write_checksum};
+use crate::access;
 use crate::body::{Algorithm, DigestOptions, Digester};
 use crate::condition::{ConditionResult, ReadConditions};
 use crate::encryption::{EncryptionKey, customer_key_for_source, put_new_encryption_headers, requested_encryption};
@@ -31,7 +32,7 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::{KEEP_ALIVE_DELAY, Response};
-use crate::route::{key_name, percent_decode};
+use crate::route::{Op, key_name, percent_decode};
 use crate::time::iso_8601;
 use crate::xml::document;
 
@@ -176,17 +177,19 @@ impl<B: Backend> Gateway<B> {
     /// Copies a byte range of the source into new blocks of the destination bucket, without committing them.
     ///
     /// # Errors
-    /// The errors of the reader and the writer.
+    /// The errors of the upload, the reader and the writer.
     pub(super) async fn store_copy(
         &self,
         destination: &ObjectRef,
+        commit: om::authorize::Op,
         bucket: &om::BucketInfo,
         resolved: &ResolvedSource,
         range: Range<u64>,
         algorithm: Algorithm,
         lock: Option<&EncryptionKey>,
-    ) -> S3Result<StoredBody> {
+    ) -> S3Result<StoredBody<B>> {
         let length = range.end - range.start;
+        let mut upload = self.uploads.begin(&self.client, &destination.ctx, commit, Some(length)).await?;
         self.client.await_placement(&destination.ctx, bucket, Some(length)).await?;
         let _reservation = self.reserve_copy(length).await?;
         let source = resolved.object.address();
@@ -198,7 +201,7 @@ impl<B: Backend> Gateway<B> {
         while let Some(bytes) = reader.next().await? {
             digester.ready().await?;
             digester.push(&bytes);
-            writer.write(bytes).await?;
+            upload.write(&mut writer, bytes).await?;
         }
         if digester.length() != length {
             return Err(Error::internal(format!(
@@ -213,7 +216,7 @@ impl<B: Backend> Gateway<B> {
         };
         let written = writer.finish(&destination.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - length;
-        Ok(StoredBody { written, md5, checksum, client_checksum: None, salt, overhead, length })
+        Ok(StoredBody { upload, written, md5, checksum, client_checksum: None, salt, overhead, length })
     }
 
     /// Creates an object by copying another object's data.
@@ -259,15 +262,15 @@ impl<B: Backend> Gateway<B> {
             }
         };
         if tagging == Directive::Copy && !tags.is_empty() {
-            self.authorize_on_found_object(&request, &resolved.object, Action::GetObjectTagging, &resolved.info)
-                .await?;
+            let version = &resolved.source.version;
+            let action = access::action(Op::GetObjectTagging, !version.is_empty());
+            self.authorize_on_found_object(&request, &resolved.object, action, &resolved.info, version).await?;
         }
         let bucket = self.bucket(&request, &destination.bucket).await?;
         if tagging == Directive::Copy && (request.headers.contains_key(object_meta::TAGGING) || !tags.is_empty()) {
             // The new object's tags are known only now, so authorize again for policies with conditions on tags.
-            request.tags = Some(tags.clone());
-            let admission = self.authorize_key(&request, &bucket, Action::PutObject, (&destination.key, ""))?;
-            request.admission = request.admission.and(admission);
+            request.extras.tags = Some(tags.clone());
+            self.authorize_also(&mut request, &bucket, Action::PutObject, &destination.key)?;
             destination = self.target_object(&request)?;
         }
         meta.tags = tags;
@@ -286,15 +289,16 @@ impl<B: Backend> Gateway<B> {
         let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
         let (gateway, version) = (self.clone(), assigned_version.clone());
         let work = async move {
+            let (commit, key) = (destination.planned_commit(&meta.replication, false), lock.as_ref());
             let stored =
-                gateway.store_copy(&destination, &write_bucket, &resolved, 0..length, algorithm, lock.as_ref()).await?;
+                gateway.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
             meta.encryption = stored.encryption(lock.as_ref());
             let checksum = stored.checksum.to_om();
             meta.etag_md5 = Bytes::copy_from_slice(&stored.md5);
             meta.checksum = Some(checksum.clone());
             let origin = Origin::Copy { version: *version.get_or_init(|| None) };
-            let committed =
-                gateway.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await?;
+            let committed = gateway.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await;
+            let committed = finish_upload(stored.upload, committed)?;
             put_new_version(&mut headers, &committed.version);
             put_expiration(&mut headers, &bucket, &destination.key, length, &tags, committed.modified_ms);
             let result = document("CopyObjectResult", |out| {

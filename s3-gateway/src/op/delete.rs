@@ -9,20 +9,19 @@ use ozone_client::CallContext;
 use ozone_client::proto::{self, om::v1 as om};
 use ozone_common::Error;
 use ozone_common::limits::DELETE_KEYS_MAX;
-use ozone_iam::Action;
 
+use super::Request;
 use super::authorize::Admission;
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
 use super::object::strict_text;
 use super::version::{DELETE_MARKER, put_version, version_of};
-use super::{Request, access};
 use crate::condition::must_match;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::route::key_name;
-use crate::time::parse_http_date;
+use crate::time::{parse_http_date, parse_iso_8601};
 use crate::xml::{self, parse};
 
 /// LIMIT: maximum size of a DeleteObjects body in bytes. 1,000 escaped keys of 1,024 bytes take about 6 MiB.
@@ -91,7 +90,10 @@ fn parse_entries(bytes: &[u8]) -> S3Result<(Vec<DeleteEntry>, bool)> {
                 None => None,
                 Some(text) => Some(
                     parse_http_date(text.as_bytes())
-                        .ok_or_else(|| malformed("LastModifiedTime is not a valid HTTP date".to_owned()))?,
+                        .or_else(|| parse_iso_8601(text.trim()).map(|ms| ms / 1000 * 1000))
+                        .ok_or_else(|| {
+                            malformed("LastModifiedTime is not an HTTP date or an ISO 8601 time".to_owned())
+                        })?,
                 ),
             },
             size: match object.get("Size")? {
@@ -207,22 +209,17 @@ impl<B: Backend> Gateway<B> {
     /// by key.
     async fn delete_entries(
         &self,
-        request: &Request,
+        request: &mut Request,
         entries: &[DeleteEntry],
     ) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
         let address = request.bucket_address()?;
         let bypass = requests_governance_bypass(request);
-        let authorize_entry = |entry: &DeleteEntry| {
-            let action = access::action(request.op, !entry.version.is_empty());
-            let decide = |action| self.authorize_key(request, &bucket, action, (&entry.key, &entry.version));
-            let admission = decide(action)?;
-            Ok(if bypass { admission.and(decide(Action::BypassGovernanceRetention)?) } else { admission })
-        };
         let mut admissions: Vec<S3Result<Admission>> = Vec::with_capacity(entries.len());
         let mut last_yield = Instant::now();
         for entry in entries {
-            admissions.push(authorize_entry(entry));
+            request.extras.entry_etag.clone_from(&entry.preconditions.etag);
+            admissions.push(self.authorize_delete_entry(request, &bucket, (&entry.key, &entry.version)));
             // Evaluating long policies for many keys can starve other tasks on this thread.
             if last_yield.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
@@ -272,7 +269,7 @@ impl<B: Backend> Gateway<B> {
         }
         let (document, _reservation) = self.read_document(&mut request, DELETE_MAX).await?;
         let (entries, quiet) = parse_entries(&document)?;
-        let outcomes = self.delete_entries(&request, &entries).await?;
+        let outcomes = self.delete_entries(&mut request, &entries).await?;
         Ok(Response::xml(xml::document("DeleteResult", |out| {
             for (entry, outcome) in entries.iter().zip(&outcomes) {
                 match outcome {

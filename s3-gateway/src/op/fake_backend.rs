@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use ozone_client::proto::common::v1 as common;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::upload::{Cluster, Sink};
 use ozone_client::{CallContext, Written};
 use ozone_common::checksum::crc32c;
 use ozone_common::limits::{LIST_LIMIT_MAX, PART_LENGTH_MIN};
@@ -50,6 +51,8 @@ pub(crate) struct State {
     pub write_gate: Option<CancellationToken>,
     /// If set, the next commit fails with this error.
     pub fail_commit: Option<Error>,
+    /// If set, every `Authorize` fails with this error.
+    pub fail_authorize: Option<Error>,
     /// If set, another client creates an empty object at the same key just before the next commit.
     pub race_next_commit: bool,
     /// The number of calls so far, by method name.
@@ -112,7 +115,7 @@ impl State {
             ("lookup_bucket", _) => Ok(()),
             _ if ctx.is_judged => Ok(()),
             // The S3 rules do not control which users may create and list buckets.
-            ("create_bucket" | "list_buckets", None) if user.is_some_and(|user| !user.is_empty()) => Ok(()),
+            ("create_bucket" | "list_buckets", _) if user.is_some_and(|user| !user.is_empty()) => Ok(()),
             (_, Some(users)) if user.is_some_and(|user| users.contains(&user)) => Ok(()),
             (_, Some(_)) => Err(Error::new(ErrorCode::PermissionDenied, "denied by native ACLs")),
             (_, None) => panic!("{name} was called for {user:?} without authorization"),
@@ -212,6 +215,16 @@ pub(crate) fn common_prefix(name: &[u8], prefix: &[u8], delimiter: &[u8]) -> Opt
     Some(Bytes::copy_from_slice(&name[..prefix.len() + offset + delimiter.len()]))
 }
 
+impl Cluster for FakeBackend {
+    async fn authorize(&self, ctx: &CallContext, _: om::authorize::Op) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        state.fail_authorize.clone().map_or(Ok(()), Err)?;
+        state.check_call(ctx, "authorize")
+    }
+
+    fn release_blocks(&self) {}
+}
+
 impl Backend for FakeBackend {
     type Writer = FakeWriter;
     type Reader = FakeReader;
@@ -263,6 +276,7 @@ impl Backend for FakeBackend {
             owner: link_owner.unwrap_or_else(|| bucket.info.owner.clone()),
             info: Some(bucket.info.clone()),
             has_lists,
+            has_public_native_acl: false,
         })
     }
 
@@ -786,12 +800,18 @@ pub(crate) struct FakeWriter {
     inline_max: usize,
 }
 
-impl ObjectWriter for FakeWriter {
+impl Sink for FakeWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.bytes.extend_from_slice(&bytes);
         Ok(())
     }
 
+    async fn set_narrow(&mut self, _: bool) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl ObjectWriter for FakeWriter {
     async fn finish(self, ctx: &CallContext) -> Result<Written, Error> {
         assert!(tokio::time::Instant::now() < ctx.deadline, "a slow body must not use up the write's timeout");
         let gate = self.backend.state.lock().write_gate.clone();

@@ -218,6 +218,7 @@ impl<B: Backend> Gateway<B> {
         match prepare_response(&request, selection, &info)? {
             Ok(mut prepared) => {
                 self.put_expiration(&mut prepared.response, &request, &object, &found).await?;
+                self.remove_forbidden_headers(&request, &object, &info, &mut prepared.response.headers).await?;
                 Ok(prepared.response.number(header::CONTENT_LENGTH, prepared.length))
             }
             Err(response) => Ok(response),
@@ -277,6 +278,7 @@ impl<B: Backend> Gateway<B> {
             Err(response) => return Ok(Ok(response)),
         };
         self.put_expiration(&mut response, request, object, &found).await?;
+        self.remove_forbidden_headers(request, object, info, &mut response.headers).await?;
         if length == 0 {
             return Ok(Ok(response));
         }

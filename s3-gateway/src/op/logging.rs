@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
+use ozone_client::upload::Sink;
 use ozone_md5::md5;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;

@@ -18,7 +18,7 @@ use super::backend::Backend;
 use super::copy::requested_algorithm;
 use super::lifecycle::{put_abort_date, put_expiration};
 use super::object::{self, CHECKSUM_TYPE, put_checksum, put_etag};
-use super::put::{StoredBody, too_large};
+use super::put::{StoredBody, finish_upload, too_large};
 use super::version::{put_new_version, put_source_version, put_upload_version};
 use super::{ObjectRef, Request, checksum_type, write_checksum};
 use crate::body::{Algorithm, Checksum};
@@ -99,6 +99,12 @@ struct UploadSettings {
 fn upload_and_part(request: &Request) -> S3Result<(String, u32)> {
     let part = object::part_number(request.query.bytes("partNumber").unwrap_or_default())?;
     Ok((request.upload_id()?, part))
+}
+
+/// Returns the commit of a part, without data, for the OM to authorize.
+fn planned_part(object: &ObjectRef, upload: &str, part: u32) -> om::authorize::Op {
+    let (bucket, key, upload) = (Some(object.address()), object.key.clone(), upload.to_owned());
+    om::authorize::Op::CommitPart(om::CommitPart { bucket, key, upload, part, ..Default::default() })
 }
 
 /// Parses the part list of a CompleteMultipartUpload request.
@@ -239,9 +245,9 @@ impl<B: Backend> Gateway<B> {
         object: &ObjectRef,
         upload: String,
         part: u32,
-        stored: StoredBody,
+        stored: StoredBody<B>,
     ) -> S3Result<om::PartCommitted> {
-        let StoredBody { written, md5, checksum, salt, overhead, .. } = stored;
+        let StoredBody { upload: transfer, written, md5, checksum, salt, overhead, .. } = stored;
         let commit = om::CommitPart {
             bucket: Some(object.address()),
             key: object.key.clone(),
@@ -256,7 +262,8 @@ impl<B: Backend> Gateway<B> {
             overhead,
             receipt: Bytes::new(),
         };
-        Ok(self.client.commit_part(&object.ctx.renewed(self.timeout()), commit).await?)
+        let committed = self.client.commit_part(&object.ctx.renewed(self.timeout()), commit).await;
+        finish_upload(transfer, committed.map_err(S3Error::from))
     }
 
     /// Returns the bucket info to write a part with.
@@ -290,8 +297,9 @@ impl<B: Backend> Gateway<B> {
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
         let bucket = self.bucket_for_parts(&object, replication).await?;
+        let (commit, body) = (planned_part(&object, &upload, part), &mut request.body);
         let stored =
-            self.store_body(&object, &bucket, Bytes::new(), &mut request.body, kind.algorithm, lock.as_ref()).await?;
+            self.store_body(&object, commit, &bucket, Bytes::new(), body, kind.algorithm, lock.as_ref()).await?;
         let (md5, response_checksum) = (stored.md5, stored.client_checksum.unwrap_or(stored.checksum).to_om());
         let mut response = Response::ok();
         put_upload_version(&mut response.headers, &bucket, &upload);
@@ -336,7 +344,9 @@ impl<B: Backend> Gateway<B> {
         put_source_version(&mut headers, &source.info.version);
         put_upload_version(&mut headers, &bucket, &upload);
         let work = async move {
-            let stored = self.store_copy(&object, &bucket, &source, range, kind.algorithm, lock.as_ref()).await?;
+            let commit = planned_part(&object, &upload, part);
+            let stored =
+                self.store_copy(&object, commit, &bucket, &source, range, kind.algorithm, lock.as_ref()).await?;
             let (md5, checksum) = (stored.md5, stored.checksum.to_om());
             let committed = self.commit_part(&object, upload, part, stored).await?;
             Ok(Response::xml(document("CopyPartResult", |out| {

@@ -4,6 +4,7 @@ use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::upload::Sink;
 use ozone_common::ErrorCode;
 use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_s3::etag::ETag;

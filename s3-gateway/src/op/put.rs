@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::upload::{Sink, Source, Upload};
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_s3::etag::ETag;
 
@@ -26,7 +27,9 @@ use crate::object_meta;
 use crate::response::Response;
 
 /// A body that is durable on the datanodes but is not committed to a key or part yet.
-pub(super) struct StoredBody {
+pub(super) struct StoredBody<B: Backend> {
+    /// Pass this to [`finish_upload`] with the result of the commit.
+    pub upload: Upload<B>,
     pub written: Written,
     pub md5: [u8; 16],
     /// The checksum that is stored with the object.
@@ -41,7 +44,7 @@ pub(super) struct StoredBody {
     pub length: u64,
 }
 
-impl StoredBody {
+impl<B: Backend> StoredBody<B> {
     /// Returns the encryption metadata to store with a single-part object.
     pub fn encryption(&self, lock: Option<&EncryptionKey>) -> Option<om::Encryption> {
         let (salt, overhead) = (self.salt.clone(), self.overhead);
@@ -54,6 +57,32 @@ pub(super) fn too_large(length: u64) -> S3Error {
     S3Error::from(S3Code::EntityTooLarge)
         .detail("ProposedSize", length.to_string())
         .detail("MaxSizeAllowed", PUT_LENGTH_MAX.to_string())
+}
+
+/// Ends an upload with the result of its commit, and returns that result.
+pub(super) fn finish_upload<B: Backend, T>(upload: Upload<B>, committed: S3Result<T>) -> S3Result<T> {
+    match committed.as_ref().map_err(|error| error.cause.as_deref()) {
+        Ok(_) => upload.finish(None),
+        Err(Some(cause)) => upload.finish(Some(cause)),
+        Err(None) => drop(upload),
+    }
+    committed
+}
+
+impl Source for Body {
+    type Error = S3Error;
+
+    fn prepare(&mut self, is_narrow: bool) -> impl Future<Output = S3Result<()>> + Send {
+        Body::prepare(self, is_narrow)
+    }
+
+    fn next(&mut self) -> impl Future<Output = S3Result<Option<Bytes>>> + Send {
+        Body::next(self)
+    }
+
+    fn too_large(length: u64) -> S3Error {
+        too_large(length)
+    }
 }
 
 impl<B: Backend> Gateway<B> {
@@ -93,25 +122,28 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Streams `prefix` and then a request body to the datanodes, without committing them. On success the body's
-    /// length, signatures and checksums have been verified, and the caller can commit.
+    /// length, signatures and checksums have been verified, and the caller can commit. No byte is read if the OM
+    /// would refuse `commit`.
     ///
-    /// cancel-safe: if the future is dropped, the written blocks are reclaimed when their grant ends.
+    /// cancel-safe: if the future is dropped, the written blocks are released.
     ///
     /// # Errors
-    /// The errors of the body and of the writer, and `EntityTooLarge` if the body exceeds 5 GiB.
+    /// The errors of the upload, the body and the writer, and `EntityTooLarge` if the body exceeds 5 GiB.
     pub(super) async fn store_body(
         &self,
         object: &ObjectRef,
+        commit: om::authorize::Op,
         bucket: &om::BucketInfo,
         prefix: Bytes,
         body: &mut Body,
         algorithm: Algorithm,
         lock: Option<&EncryptionKey>,
-    ) -> S3Result<StoredBody> {
+    ) -> S3Result<StoredBody<B>> {
         let announced = body.require_length()?;
         if let Some(length) = announced.filter(|length| *length > PUT_LENGTH_MAX) {
             return Err(too_large(length));
         }
+        let mut upload = self.uploads.begin(&self.client, &object.ctx, commit, announced).await?;
         // ORDER: wait before reserving memory, so that a write that is waiting for datanodes holds no memory.
         self.client.await_placement(&object.ctx, bucket, announced).await?;
         let mut flow = self.memory.flow(announced.unwrap_or(u64::MAX).min(self.write_window())).await?;
@@ -121,26 +153,14 @@ impl<B: Backend> Gateway<B> {
         let (mut writer, salt) = self.open_writer(object, bucket, announced, lock)?;
         let prefix_length = prefix.len() as u64;
         writer.write(prefix).await?;
-        let mut length = 0;
-        loop {
-            writer.set_narrow(flow.is_narrow()).await?;
-            body.prepare(flow.is_narrow()).await?;
-            let Some(next) = flow.receive(body.next()).await else { continue };
-            let Some(bytes) = next? else { break };
-            flow.received(bytes.len());
-            length += bytes.len() as u64;
-            if length > PUT_LENGTH_MAX {
-                return Err(too_large(length));
-            }
-            writer.write(bytes).await?;
-        }
+        let length = upload.receive(&mut flow, body, &mut writer).await?;
         let digests = body.digests().unwrap_or_default();
         let (Some(md5), Some(checksum)) = (digests.md5, digests.stored) else {
             return Err(ozone_common::Error::internal("the body ended without an MD5 or checksum").into());
         };
         let written = writer.finish(&object.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - prefix_length - length;
-        Ok(StoredBody { written, md5, checksum, client_checksum: digests.declared, salt, overhead, length })
+        Ok(StoredBody { upload, written, md5, checksum, client_checksum: digests.declared, salt, overhead, length })
     }
 
     /// Creates or overwrites an object, or appends to it.
@@ -164,16 +184,18 @@ impl<B: Backend> Gateway<B> {
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
+        let (commit, body) = (object.planned_commit(&meta.replication, false), &mut request.body);
         let stored =
-            self.store_body(&object, &write_bucket, Bytes::new(), &mut request.body, algorithm, lock.as_ref()).await?;
+            self.store_body(&object, commit, &write_bucket, Bytes::new(), body, algorithm, lock.as_ref()).await?;
         meta.encryption = stored.encryption(lock.as_ref());
-        let StoredBody { written, md5, checksum, length, .. } = stored;
+        let StoredBody { upload, written, md5, checksum, length, .. } = stored;
         let checksum = checksum.to_om();
         let mut response = Response::ok();
         put_new_encryption_headers(&mut response.headers, meta.encryption.as_ref());
         meta.etag_md5 = Bytes::copy_from_slice(&md5);
         meta.checksum = Some(checksum.clone());
         let committed = self.commit(&object, &write_bucket, written, meta, conditions, origin).await;
+        let committed = finish_upload(upload, committed);
         let committed = if offset.is_some() { committed.map_err(append::map_write_conflict)? } else { committed? };
         put_expiration(&mut response.headers, &bucket, &object.key, length, &tags, committed.modified_ms);
         put_new_version(&mut response.headers, &committed.version);

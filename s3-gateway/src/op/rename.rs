@@ -19,7 +19,7 @@ const SOURCE: &str = "x-amz-rename-source";
 
 impl<B: Backend> Gateway<B> {
     /// Atomically renames an object within its bucket. Replaces any existing object at the destination key.
-    pub(super) async fn rename_object(&self, request: Request) -> S3Result<Response> {
+    pub(super) async fn rename_object(&self, mut request: Request) -> S3Result<Response> {
         let object = self.target_object(&request)?;
         let headers = &request.headers;
         let source = CopySource::from_header(headers, SOURCE)?;
@@ -40,8 +40,8 @@ impl<B: Backend> Gateway<B> {
         let found = self.lookup_authorized(&request, Action::GetObject, &mut from, om::LookupKey::default()).await;
         found.map_err(|error| name_missing(error, &source.bucket, &source.key, b""))?;
         let bucket = self.bucket(&request, &object.bucket).await?;
-        let may_delete = self.authorize_key(&request, &bucket, Action::DeleteObject, (&source.key, ""))?;
-        let admission = request.admission.and(from.admission).and(may_delete);
+        request.admission = request.admission.and(from.admission);
+        self.authorize_also(&mut request, &bucket, Action::DeleteObject, &source.key)?;
         let rename = om::RenameKey {
             bucket: Some(object.address()),
             from: source.key,
@@ -49,10 +49,10 @@ impl<B: Backend> Gateway<B> {
             replace: true,
             key_only: true,
             if_from,
-            if_to: put_conditions(headers)?,
+            if_to: put_conditions(&request.headers)?,
             call: 0,
         };
-        let renamed = self.client.rename_key(&self.ctx_with(&request, admission), rename).await;
+        let renamed = self.client.rename_key(&self.ctx(&request), rename).await;
         renamed.map_err(S3Error::from_conditional_write)?;
         Ok(Response::ok())
     }

@@ -1,0 +1,95 @@
+"""Tests that a secure cluster refuses an upload before its body, and frees the blocks of an abandoned one."""
+
+import base64
+import json
+import re
+import socket
+from urllib.parse import urlsplit
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness import s3
+from harness.dev import dev_cluster
+from harness.program import assert_failed, attempt, program
+from harness.wait import TIMEOUT, wait_for
+
+MIB = 1 << 20
+
+
+def announce(url, length, *headers):
+    """Sends the head of a PUT that waits for `100 Continue`. Returns the connection and the first status."""
+    address = urlsplit(url)
+    connection = socket.create_connection((address.hostname, address.port), TIMEOUT)
+    head = [f"PUT {address.path}?{address.query} HTTP/1.1", f"Host: {address.netloc}", f"Content-Length: {length}"]
+    connection.sendall("\r\n".join([*head, "Expect: 100-continue", *headers, "", ""]).encode())
+    with connection.makefile("rb") as response:
+        return connection, int(response.readline().split()[1])
+
+
+def first_status(*arguments):
+    connection, status = announce(*arguments)
+    connection.close()
+    return status
+
+
+def test_uploads_are_checked_before_their_data(directory):
+    settings = ["om.replication=RATIS/ONE", "om.read_token_ttl=2s"]
+    with dev_cluster(directory, "--secure", "--datanodes=1", settings=settings) as cluster:
+        users = {name: cluster.create_user(name) for name in ("alice", "bob")}
+        keys = {name: s3.key_pair(user.access_key, user.secret_key) for name, user in users.items()}
+        clients = {name: s3.client(cluster.environment["OZONE_S3_ENDPOINT"], keys[name]) for name in users}
+        alice, bob = clients.values()
+        alice.create_bucket(Bucket="box", ObjectOwnership="ObjectWriter")
+        alice.put_object(Bucket="box", Key="drop", Body=b"secret")
+        grants = {"s3:ListBucket": "box", "s3:PutObject": "box/drop"}
+        statements = [
+            {"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": action, "Resource": f"arn:aws:s3:::{resource}"}
+            for action, resource in grants.items()
+        ]
+        alice.put_bucket_policy(Bucket="box", Policy=json.dumps({"Statement": statements}))
+        cluster.ozone("sh", "bucket", "setquota", "/s3v/box", "--space-quota=12MB")
+        # These leave the gateway with a grant that has unused block ids.
+        for key in "abcd":
+            alice.put_object(Bucket="box", Key=key, Body=bytes(2 * MIB))
+
+        def presigned(user, key):
+            return clients[user].generate_presigned_url("put_object", {"Bucket": "box", "Key": key})
+
+        def purged_blocks():
+            with build_opener(ProxyHandler({})).open(f"http://{cluster.roles['om'].http_address}/metrics") as page:
+                return sum(map(int, re.findall(r"^ozone_om_purged_blocks_total (\d+)", page.read().decode(), re.M)))
+
+        connection, status = announce(presigned("alice", "abandoned"), 3 * MIB)
+        with connection:
+            assert (status, purged_blocks()) == (100, 0)
+            connection.sendall(bytes(2 * MIB))
+        wait_for("the abandoned upload's grant is released", purged_blocks)
+
+        console = f"{cluster.environment['OZONE_CONSOLE_ENDPOINT']}/api/v1/volumes/s3v/buckets/box/object/upload"
+        for user, key, length, expected in [
+            ("bob", "new", 1, (403, 403)),
+            ("alice", "new", 5 * MIB, (403, 409)),
+            ("alice", "a", 5 * MIB, (100, 100)),
+        ]:
+            basic = base64.b64encode(f"{user}:{users[user].secret_key}".encode()).decode()
+            headers = (f"Authorization: Basic {basic}", "Content-Type: application/octet-stream")
+            over_s3 = first_status(presigned(user, key), length)
+            assert (over_s3, first_status(f"{console}?key={key}&overwrite=true", length, *headers)) == expected
+
+        with open(large := directory / "large", "wb") as file:
+            file.write(bytes(5 * MIB) + (marker := b"the end of a refused upload"))
+        put = [program(), "sh", "key", "put", "/s3v/box/new", large]
+        assert_failed(attempt(put, cluster.environment), "QUOTA_EXCEEDED")
+        files = [path for path in cluster.data.glob("dn*/**/*") if path.is_file() and path.name != "reserve"]
+        assert files and not any(marker in path.read_bytes() for path in files)
+
+        def audited_refusals():
+            lines = (cluster.data / "log/audit.log").read_text().splitlines()
+            return sum("COMMIT_KEY" in line and "bob" in line for line in lines)
+
+        wait_for("bob's refusals are audited", audited_refusals, expected=2)
+        with pytest.raises(ClientError, match="AccessDenied"):
+            bob.put_object(Bucket="box", Key="drop", Body=b"!", WriteOffsetBytes=6)
+        bob.put_object(Bucket="box", Key="drop", Body=b"replaced")
