@@ -20,7 +20,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::background::{
-    Wakers, backfill, grant_expiry, housekeeping, inline_size, key_purge, lifecycle, notify, reclaim, reencrypt, time,
+    Wakers, backfill, grant_expiry, housekeeping, inline_size, key_purge, key_use, lifecycle, notify, reclaim,
+    reencrypt, time,
 };
 use crate::blocks::scm_client::{Scm, ScmClient};
 use crate::config::Config;
@@ -73,6 +74,7 @@ pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> R
 /// Fails if a file of a notification target or of the KMS cannot be used.
 pub async fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
     notify::check_files(config, env).await?;
+    config.metrics_token_file.as_deref().map(crate::bucket_metrics::read_token).transpose()?;
     ozone_kms::find(&config.kms, env).map(drop)
 }
 
@@ -247,6 +249,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(backfill::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(crate::bucket_metrics::run(om.clone(), shutdown.clone()));
     tasks.spawn(inline_size::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(key_use::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), wakers, shutdown.clone()));
     tasks.spawn(crate::fsck::run_loop(
@@ -261,7 +264,9 @@ pub(crate) async fn serve<L: Log>(
     let cluster = om.cluster;
     let group = om.clone();
     let warnings = Arc::new(move || [group.log.problems().warnings, Vec::from_iter(group.restore_warning())].concat());
-    let status = status_http::serve_with_warnings(listeners.status, readiness_check(om), warnings, shutdown.clone());
+    let token = om.config.metrics_token_file.clone().map(crate::bucket_metrics::token_check);
+    let checks = status_http::Checks { ready: readiness_check(om), warnings, token };
+    let status = status_http::serve_checks(listeners.status, checks, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");
     Ok(Handle::new(rpc_address, http_address, tasks, shutdown, close))

@@ -1,4 +1,4 @@
-//! `ozone s3 user` and `ozone s3 group`: manage group membership, and show the policies of users and groups.
+//! `ozone s3 group`: manages group membership, and shows the policies of users and groups.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -56,33 +56,17 @@ pub enum Group {
     },
 }
 
-/// The subcommands of `ozone s3 user`.
-#[derive(Subcommand, Debug)]
-pub enum User {
-    /// List the users who have policies, groups or additional access keys
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        which: ListArgs,
-    },
-    /// Show a user's policies, groups and additional access keys
-    Info {
-        /// Name of the user
-        user: String,
-    },
-}
-
 /// Options that filter and limit a listing of users or groups.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ListArgs {
     /// List only names that start with this prefix
     #[arg(short, long, default_value = "")]
-    prefix: String,
+    pub(super) prefix: String,
     /// List only names that sort after this one
     #[arg(short, long, default_value = "")]
-    start: String,
+    pub(super) start: String,
     #[command(flatten)]
-    pages: Pagination,
+    pub(super) pages: Pagination,
 }
 
 impl Group {
@@ -96,16 +80,6 @@ impl Group {
             }
             Self::List { which } => list(cluster, output, true, which),
             Self::Info { group } => info(cluster, output, group_name(group)),
-        }
-    }
-}
-
-impl User {
-    /// Runs the command.
-    pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        match self {
-            Self::List { which } => list(cluster, output, false, which),
-            Self::Info { user } => info(cluster, output, IdentityName { is_group: false, name: user }),
         }
     }
 }
@@ -146,7 +120,7 @@ pub async fn fetch_page(
     Ok(Page { entries: list.identities, next })
 }
 
-fn list(cluster: &ClusterArgs, output: Output, groups: bool, args: ListArgs) -> Result<()> {
+pub(super) fn list(cluster: &ClusterArgs, output: Output, groups: bool, args: ListArgs) -> Result<()> {
     cluster.run(Manager::Om, None, async |connection| {
         let fetch = async |start, limit| fetch_page(&connection, groups, &args.prefix, start, limit).await;
         let (found, next) = args.pages.collect(args.start.clone().into_bytes(), fetch).await?;
@@ -168,7 +142,7 @@ fn list(cluster: &ClusterArgs, output: Output, groups: bool, args: ListArgs) -> 
     })
 }
 
-fn info(cluster: &ClusterArgs, output: Output, identity: IdentityName) -> Result<()> {
+pub(super) fn info(cluster: &ClusterArgs, output: Output, identity: IdentityName) -> Result<()> {
     cluster.run(Manager::Om, None, async |connection| {
         let first =
             fetch_page(&connection, identity.is_group, &identity.name, Vec::new(), 1).await?.entries.into_iter().next();

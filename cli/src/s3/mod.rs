@@ -2,12 +2,15 @@
 
 pub mod identity;
 mod policy;
+mod user;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1 as om;
+use ozone_common::config::TimeSpan;
+use ozone_common::env::{Clock, SystemClock};
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Manager};
@@ -72,9 +75,9 @@ enum Command {
     /// Manage groups of S3 users
     #[command(subcommand)]
     Group(identity::Group),
-    /// Inspect S3 users
+    /// List, suspend and delete users
     #[command(subcommand)]
-    User(identity::User),
+    User(user::Command),
 }
 
 #[derive(Subcommand, Debug)]
@@ -87,6 +90,25 @@ enum AccessKey {
         /// Print the credentials as shell `export` commands
         #[arg(short, long, conflicts_with = "json")]
         export: bool,
+        /// Time after which the key stops working, such as `90d` [default: never]
+        #[arg(long, value_name = "DURATION")]
+        expires_in: Option<TimeSpan>,
+    },
+    /// Change when an access key expires
+    ///
+    /// Like a session, a key that expires cannot create or change credentials.
+    Expire {
+        /// Access key to change, as listed by `ozone s3 user info`
+        access_key: String,
+        /// User who owns the access key [default: the current user]
+        #[arg(short, long = "user", value_name = "USER")]
+        user: Option<String>,
+        /// Time after which the key stops working, such as `90d`
+        #[arg(long = "in", value_name = "DURATION", required_unless_present = "never")]
+        after: Option<TimeSpan>,
+        /// Remove the key's expiry
+        #[arg(long, conflicts_with = "after")]
+        never: bool,
     },
     /// Delete an additional access key, so that requests signed with it are rejected
     Delete {
@@ -120,11 +142,29 @@ impl S3 {
                     .await?;
                 Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
             }),
-            Command::AccessKey(AccessKey::Create { user, export }) => {
+            Command::AccessKey(AccessKey::Create { user, export, expires_in }) => {
                 self.cluster.run(Manager::Om, None, async |connection| {
                     let user = connection.user_or_own(user).await?;
-                    let get = om::GetSecret { user, create: true, another: true };
-                    show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
+                    let (client, context) = (&connection.client, connection.context());
+                    let secret = match expires_in.map(from_now_ms) {
+                        None => {
+                            client.get_secret(&context, om::GetSecret { user, create: true, another: true }).await?
+                        }
+                        Some(expires_ms) => {
+                            client.create_expiring_key(&context, om::CreateExpiringKey { user, expires_ms }).await?
+                        }
+                    };
+                    show_secret(output, &secret, export)
+                })
+            }
+            Command::AccessKey(AccessKey::Expire { access_key, user, after, never: _ }) => {
+                self.cluster.run(Manager::Om, None, async |connection| {
+                    let (user, name) = (connection.user_or_own(user).await?, render::name(access_key.as_bytes()));
+                    let expires_ms = after.map_or(0, from_now_ms);
+                    let request = om::SetKeyExpiry { user, access_key, expires_ms };
+                    connection.client.set_key_expiry(&connection.context(), request).await?;
+                    let when = after.map_or_else(|| "never".to_owned(), |_| render::time(expires_ms));
+                    Ok(output.line(format_args!("access key {name} expires: {when}"))?)
                 })
             }
             Command::AccessKey(AccessKey::Delete { access_key, user }) => {
@@ -142,6 +182,10 @@ impl S3 {
         };
         result.map(|()| ExitCode::SUCCESS)
     }
+}
+
+fn from_now_ms(span: TimeSpan) -> u64 {
+    SystemClock.now_ms().saturating_add(span.as_millis())
 }
 
 /// Prints an access key and its secret.

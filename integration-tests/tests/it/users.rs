@@ -204,6 +204,53 @@ fn users_work_with_their_own_keys_and_tokens() {
     }
 }
 
+#[test]
+fn a_suspended_or_deleted_user_loses_every_protocol() {
+    let cluster = Cluster::single();
+    let json = |line: &str| serde_json::from_str::<Value>(&admin(&cluster, &format!("{line} --json"))).unwrap();
+    let key = new_key(&cluster, "bob");
+    admin(&cluster, "tenant create acme");
+    let tenant_key = parse_key(&admin(&cluster, "tenant user assign bob --tenant acme --json"));
+    admin(&cluster, "tenant user assignadmin acme$bob");
+    let (bob, tenant_bob) = (Shell::new(&cluster).with_key(&key), Shell::new(&cluster).with_key(&tenant_key));
+    assert!(json("s3 user info bob")["keys"][0]["lastUseTime"].is_null());
+    bob.ok("sh token get hdfs://lake");
+    let listed = json("s3 user list --prefix bob");
+    assert!(listed[0]["name"] == "bob" && listed[0]["keys"][0]["lastUseTime"].is_string(), "{listed}");
+    assert!(tenant_bob.ok("s3 user list --prefix acme$").contains("acme$bob"));
+
+    let expiring = parse_key(&bob.ok("s3 accesskey create --expires-in 1h --json"));
+    Shell::new(&cluster).with_key(&expiring).refused("s3 getsecret", &["a key that expires"]);
+    bob.refused("s3 accesskey expire bob --in 1h", &["would lock out"]);
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let client = connect(&cluster, credentials::access_key(&key[0], &key[1]), Env::system());
+    let caller = || runtime.block_on(client.get_caller(&context(), om::GetCaller {}));
+    let list_over_s3 = |[id, secret]: &[String; 2]| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", &format!("{id}:{secret}")]);
+        run(curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", cluster.variable("OZONE_S3_ENDPOINT")]))
+    };
+    let assert_refused = |cause: &str, token_cause: &str, s3_cause: &str| {
+        bob.refused("whoami", &[cause]);
+        tenant_bob.refused("whoami", &[cause]);
+        bob.refused("whoami --token-file ozone.token", &[token_cause]);
+        for key in [&key, &tenant_key, &expiring] {
+            eventually("the S3 gateway refuses the key", || list_over_s3(key).contains(s3_cause).then_some(()));
+        }
+    };
+    assert!(caller().is_ok() && list_over_s3(&key).contains("ListAllMyBucketsResult"));
+    admin(&cluster, "s3 user suspend bob");
+    assert!(caller().unwrap_err().message.contains("is suspended"));
+    assert_refused("is suspended", "is suspended", "is suspended");
+    admin(&cluster, "s3 user resume bob");
+    assert_eq!(bob.whoami("--token-file ozone.token")["user"], "bob");
+    admin(&cluster, "s3 user delete bob --yes");
+    assert_refused("was revoked", "cancelled", "InvalidAccessKeyId");
+    assert_eq!(json("s3 user list --prefix acme"), json!([]));
+}
+
 /// Both clients claim the same ID and number their calls alike, so they would share stored replies and grants.
 async fn same_client_id_shares_nothing(alice: &Client, bob: &Client) {
     for (client, user) in [(alice, "alice"), (bob, "bob")] {

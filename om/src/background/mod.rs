@@ -9,6 +9,7 @@ pub mod grant_expiry;
 pub mod housekeeping;
 pub mod inline_size;
 pub mod key_purge;
+pub mod key_use;
 pub mod lifecycle;
 pub mod notify;
 pub mod reclaim;

@@ -220,7 +220,8 @@ fn other_listings_cost_as_much_as_their_entries() {
                 test.run(Command::CreateVolume { volume, owner: "o".into(), quota: Quota::default(), tenant: false });
             }
             read_pages(test, size + 1, |view, _, start_after| {
-                let page = list::volumes(view, &om::ListVolumes { start_after, limit: LIMIT, ..Default::default() })?;
+                let request = om::ListVolumes { start_after, limit: LIMIT, ..Default::default() };
+                let page = list::volumes(view, &request, &|_, _| Ok(true))?;
                 Ok((page.volumes.len(), page.volumes.last().filter(|_| page.truncated).map(|last| last.name.clone())))
             });
         }),
@@ -236,6 +237,7 @@ fn other_listings_cost_as_much_as_their_entries() {
                     &om::ListBuckets { volume, owner, start_after, limit: LIMIT, ..Default::default() },
                     0,
                     1,
+                    &|_, _| Ok(true),
                 )?;
                 let last = page.buckets.last().filter(|_| page.truncated).and_then(|last| last.address.clone());
                 Ok((page.buckets.len(), last.map(|last| last.bucket)))
@@ -309,7 +311,8 @@ fn other_listings_cost_as_much_as_their_entries() {
         ("users", OBS, &|test, size| {
             add_users(test, size);
             read_pages(test, size, |view, _, start_after| {
-                let page = user::list(view, &om::ListUsers { start_after, limit: LIMIT, ..Default::default() })?;
+                let request = om::ListUsers { start_after, limit: LIMIT, ..Default::default() };
+                let page = user::list(view, &request, Vec::new(), 0)?;
                 Ok((page.users.len(), page.users.last().filter(|_| page.truncated).map(|last| last.name.clone())))
             });
         }),

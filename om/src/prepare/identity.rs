@@ -47,6 +47,8 @@ impl PeerKind {
 pub enum CredentialKind {
     /// An access key, a certificate, the cluster secret or a Kerberos ticket, or nothing in insecure mode.
     Permanent,
+    /// An access key that expires, presented to the OM itself. A console reports such a key as a session.
+    ExpiringKey,
     /// An STS session.
     Session,
     /// A delegation token.
@@ -127,6 +129,9 @@ impl Identity {
                 }
                 (true, _) => CredentialKind::DelegationToken,
                 (false, true) => CredentialKind::Session,
+                (false, false) if matches!(&peer.credential, PeerCredential::User(user) if user.expires_ms != u64::MAX) => {
+                    CredentialKind::ExpiringKey
+                }
                 (false, false) => CredentialKind::Permanent,
             },
             asserted_groups: client.groups,

@@ -16,12 +16,19 @@ use ozone_rpc::session::{PeerCredential, ReceivedProof, UserMethod, UserVerifier
 
 use super::{Context, Om, reply};
 use crate::core::describe_secret;
-use crate::core::identity::delegation;
+use crate::core::identity::{delegation, key_times, user_state};
 use crate::log::Log;
+use crate::prepare::identity::CredentialKind;
 use crate::tables;
+use crate::tables::secret::SecretRow;
 
 fn refusal(message: impl Into<String>) -> Error {
     Error::new(ErrorCode::Unauthenticated, message.into())
+}
+
+/// Gives a denial the code with which a protocol refuses a credential. Other errors keep their codes.
+pub(super) fn denial_as(code: ErrorCode, error: Error) -> Error {
+    if error.code == ErrorCode::PermissionDenied { Error::new(code, error.message) } else { error }
 }
 
 /// Returns a user whose credential has no groups, policy or expiry.
@@ -43,11 +50,12 @@ impl<L: Log> UserVerifier for Om<L> {
         async move {
             // The read is linearizable, so no credential is accepted after its revocation was acknowledged.
             self.log.read_barrier().await?;
-            match proof.method {
+            let verified = match proof.method {
                 UserMethod::AccessKey => self.verify_access_key(&proof),
                 UserMethod::Session => self.verify_session(&proof),
                 UserMethod::DelegationToken => self.verify_delegation_token(&proof),
-            }
+            };
+            verified.map_err(|error| denial_as(ErrorCode::Unauthenticated, error))
         }
         .boxed()
     }
@@ -57,13 +65,28 @@ impl<L: Log> Om<L> {
     fn verify_access_key(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
         let access_key = std::str::from_utf8(&proof.id).ok().filter(|key| key.len() <= USER_LENGTH_MAX);
         let access_key = access_key.ok_or_else(|| refusal("the access key is malformed"))?;
-        let Some((name, secret)) = self.find_secret(access_key)? else {
+        let Some((name, secret, row)) = self.find_secret(access_key)? else {
             return Err(refusal(format!("access key `{}` is unknown or was revoked", access_key.escape_debug())));
         };
         if !proof.is_made_with(secret.as_bytes()) {
             return Err(refusal(format!("the secret of access key `{access_key}` is wrong or was replaced")));
         }
-        Ok(VerifiedUser { access_key: access_key.to_owned(), ..user(name, proof.method) })
+        let expires_ms = self.admit_key(&name, access_key, &row)?;
+        Ok(VerifiedUser { access_key: access_key.to_owned(), expires_ms, ..user(name, proof.method) })
+    }
+
+    /// Checks that an access key with a verified secret may be used, notes the use, and returns when the key expires.
+    fn admit_key(&self, user: &str, access_key: &str, row: &SecretRow) -> Result<u64, Error> {
+        let now_ms = self.now_ms();
+        key_times::require_unexpired(access_key, row, now_ms)?;
+        self.require_active(user)?;
+        self.key_uses.note(access_key, row, now_ms);
+        Ok(if row.expires_ms == 0 { u64::MAX } else { row.expires_ms })
+    }
+
+    /// Fails with `PermissionDenied` if the applied rows show a user as suspended.
+    pub(super) fn require_active(&self, user: &str) -> Result<(), Error> {
+        Ok(user_state::require_active(&self.log.view(), user, self.now_ms())?)
     }
 
     fn verify_session(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
@@ -76,19 +99,22 @@ impl<L: Log> Om<L> {
         if self.now_ms() >= claims.expires_ms {
             return Err(refusal(format!("session `{access_key}` expired at {}", Utc::from_ms(claims.expires_ms))));
         }
-        let name = if claims.federated_user.is_empty() {
+        let (name, key_expires_ms) = if claims.federated_user.is_empty() {
             let parent = self.find_secret(&claims.access_key)?;
-            let parent = parent.filter(|(name, secret)| key.is_parent_unchanged(&claims, name, secret.as_bytes()));
+            let parent = parent.filter(|(name, secret, _)| key.is_parent_unchanged(&claims, name, secret.as_bytes()));
             let revoked = || refusal(format!("the key that created session `{access_key}` was revoked or replaced"));
-            parent.ok_or_else(revoked)?.0
+            let (name, _, row) = parent.ok_or_else(revoked)?;
+            let expires_ms = self.admit_key(&name, &claims.access_key, &row)?;
+            (name, expires_ms)
         } else {
-            claims.federated_user
+            self.require_active(&claims.federated_user)?;
+            (claims.federated_user, u64::MAX)
         };
         Ok(VerifiedUser {
             access_key: claims.access_key,
             groups: claims.groups,
             policy: claims.policy,
-            expires_ms: claims.expires_ms,
+            expires_ms: claims.expires_ms.min(key_expires_ms),
             ..user(name, proof.method)
         })
     }
@@ -100,6 +126,7 @@ impl<L: Log> Om<L> {
         if !proof.is_made_with(&self.secrets.reveal(row.password, &row.encrypted)?) {
             return Err(refusal(format!("the password of {token} is wrong")));
         }
+        self.require_active(&token.owner)?;
         let real_user = Identifier::real_user(&proof.id)?;
         Ok(VerifiedUser {
             real_user,
@@ -109,11 +136,12 @@ impl<L: Log> Om<L> {
         })
     }
 
-    /// Returns the user and the secret of an access key.
-    fn find_secret(&self, access_key: &str) -> Result<Option<(String, String)>, Error> {
+    /// Returns the user, the secret and the row of an access key.
+    fn find_secret(&self, access_key: &str) -> Result<Option<(String, String, SecretRow)>, Error> {
         let row = tables::secret::get(&self.log.view(), access_key).map_err(|error| crate::error::store(&error))?;
-        let Some(secret) = row.map(|row| describe_secret(access_key, row, false)) else { return Ok(None) };
-        Ok(Some((secret.user, self.secrets.reveal_text(secret.secret_key, &secret.encrypted_secret)?)))
+        let Some(row) = row else { return Ok(None) };
+        let secret = describe_secret(access_key, row.clone(), false);
+        Ok(Some((secret.user, self.secrets.reveal_text(secret.secret_key, &secret.encrypted_secret)?, row)))
     }
 }
 
@@ -134,6 +162,13 @@ impl Context<'_> {
     /// Returns the caller's name if the user chooses the request's arguments, in an own client or in the console.
     pub(super) fn requesting_user(&self) -> Option<&str> {
         self.direct_user().or((self.identity.protocol == Protocol::Console).then_some(self.identity.user.as_str()))
+    }
+
+    /// Returns whether the user has authenticated with an access key that does not expire.
+    pub(super) fn uses_access_key(&self) -> bool {
+        let has_key = self.verified_user().is_some_and(|user| !user.access_key.is_empty());
+        (has_key || self.identity.protocol == Protocol::Console)
+            && self.identity.credential == CredentialKind::Permanent
     }
 
     /// Returns the name under which a writer's leases are stored. A direct user's writers are qualified with the user's

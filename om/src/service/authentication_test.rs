@@ -30,39 +30,39 @@ use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::secret::{self, SecretRow};
 use crate::tables::{TABLES, encode};
 
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 
-fn credential(method: UserMethod, id: impl AsRef<[u8]>, secret: impl AsRef<[u8]>) -> UserCredential {
+pub(super) fn credential(method: UserMethod, id: impl AsRef<[u8]>, secret: impl AsRef<[u8]>) -> UserCredential {
     UserCredential { method, id: Bytes::copy_from_slice(id.as_ref()), secret: Bytes::copy_from_slice(secret.as_ref()) }
 }
 
 impl ServiceFixture {
     /// Verifies a proof that was made for the connection with the binding `made_for`, on the connection with binding 1.
-    async fn verify_from(&self, credential: &UserCredential, made_for: u8) -> Result<VerifiedUser, Error> {
+    pub(super) async fn verify_from(&self, credential: &UserCredential, made_for: u8) -> Result<VerifiedUser, Error> {
         let connection = ConnectionInfo { binding: Some(ChannelBinding([1; 32])), ..ConnectionInfo::default() };
         self.om.verify(ReceivedProof::new(&credential.prove(&ChannelBinding([made_for; 32])), &connection)?).await
     }
 
-    async fn assert_refused(&self, credential: &UserCredential, cause: &str) {
+    pub(super) async fn assert_refused(&self, credential: &UserCredential, cause: &str) {
         let error = self.verify_from(credential, 1).await.unwrap_err();
         assert!(error.code == ErrorCode::Unauthenticated && error.message.contains(cause), "{cause}: {error}");
     }
 
     /// Gives a user a new secret, and returns the credential.
-    async fn new_key(&self, user: &str, secret: &str) -> UserCredential {
+    pub(super) async fn new_key(&self, user: &str, secret: &str) -> UserCredential {
         let op = Some(Op::SetSecret(om::SetSecret { user: user.into(), secret_key: secret.into() }));
         self.call_as(client(1, user), self.sequence(), user, OmRequest { op, ..OmRequest::default() }).await.unwrap();
         credential(UserMethod::AccessKey, user, secret)
     }
 
-    async fn new_token(&self) -> UserCredential {
+    pub(super) async fn new_token(&self) -> UserCredential {
         let issued = self.call(Op::IssueToken(om::IssueToken { renewer: "alice".into(), login: false })).await;
         let Ok(Reply::DelegationToken(token)) = issued else { panic!("{issued:?}") };
         credential(UserMethod::DelegationToken, token.identifier, token.password)
     }
 
     /// Returns a session of one hour, which the access key `parent` created if it is given.
-    fn new_session(&self, parent: Option<&UserCredential>, mut claims: SessionClaims) -> UserCredential {
+    pub(super) fn new_session(&self, parent: Option<&UserCredential>, mut claims: SessionClaims) -> UserCredential {
         let key = SessionKey::current(&self.om.keys).unwrap();
         claims.expires_ms = self.om.now_ms() + HOUR_MS;
         if let Some(parent) = parent {
@@ -74,12 +74,12 @@ impl ServiceFixture {
     }
 
     /// Returns the peer of a new user who has connected with an access key.
-    async fn direct_peer(&self, id: u8, user: &str) -> Peer {
+    pub(super) async fn direct_peer(&self, id: u8, user: &str) -> Peer {
         let verified = self.verify_from(&self.new_key(user, "any-secret").await, 1).await;
         Peer { credential: PeerCredential::User(Arc::new(verified.unwrap())), ..client(id, user) }
     }
 
-    async fn call_from(&self, peer: &Peer, op: Op) -> Result<Reply, ErrorCode> {
+    pub(super) async fn call_from(&self, peer: &Peer, op: Op) -> Result<Reply, ErrorCode> {
         let request = OmRequest { op: Some(op), ..OmRequest::default() };
         self.call_as(peer.clone(), self.sequence(), &peer.user, request).await.map_err(|error| error.code)
     }
@@ -279,6 +279,10 @@ async fn a_user_cannot_use_the_grant_or_lease_of_another() {
 async fn a_user_cannot_write_in_the_name_of_the_bucket_owner() {
     let fixture = setup(10, |config| config.acl_enabled = Some(false));
     fixture.create_bucket().await;
+    let controls = om::OwnershipControls { ownership: om::ObjectOwnership::ObjectWriter as i32 };
+    let (kind, document) = (om::SettingKind::OwnershipControls as i32, prost::Message::encode_to_vec(&controls));
+    let setting = om::PutSetting { address: address(), kind, document: Some(document.into()) };
+    fixture.call(Op::PutSetting(setting)).await.unwrap();
     let meta = Some(om::ObjectMeta { is_bucket_owners: true, ..Default::default() });
     let commit = om::CommitKey { bucket: address(), key: "key".into(), meta, ..Default::default() };
     fixture.call_from(&fixture.direct_peer(3, "bob").await, Op::CommitKey(commit)).await.unwrap();

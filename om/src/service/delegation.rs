@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::authentication::denial_as;
 use super::secret::check_name;
 use super::{Context, Om};
 use crate::core::command::{Command, TokenChange};
@@ -50,6 +51,7 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let (view, identifier) = (self.log.view(), request.identifier);
         let (token, row) = delegation::find(&view, &identifier, self.now_ms())?;
+        self.require_active(&token.owner).map_err(|error| denial_as(ErrorCode::InvalidToken, error))?;
         let admin = self.config.is_admin(&token.owner);
         self.reveal(Op::DelegationToken(om::DelegationToken { admin, ..delegation::describe(identifier, row) }))
     }

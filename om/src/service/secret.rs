@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::{Context, Om, decode_reply, reply};
 use crate::core::command::{Command, IdentityKind, NewSecret};
 use crate::core::describe_secret;
-use crate::core::identity::{policy, tenant};
+use crate::core::identity::{key_times, policy, tenant, user_state};
 use crate::log::Log;
 use crate::tables;
 
@@ -45,8 +45,9 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn get_secret(&self, context: &Context<'_>, request: om::GetSecret) -> Result<Bytes, Error> {
-        let (user, new_secret) = (check_name(request.user, "user")?, self.generate_secret()?);
+        let user = check_name(request.user, "user")?;
         if !request.another {
+            let new_secret = self.generate_secret()?;
             if let Err(fence_error) = self.admit_change().await {
                 // An existing secret can still be read.
                 let existing =
@@ -58,13 +59,39 @@ impl<L: Log> Om<L> {
                 .propose_with_secret(context, Command::GetSecret { user, create: request.create, new_secret })
                 .await;
         }
+        self.create_access_key(context, user, 0).await
+    }
+
+    pub(super) async fn create_expiring_key(
+        &self,
+        context: &Context<'_>,
+        request: om::CreateExpiringKey,
+    ) -> Result<Bytes, Error> {
+        if request.expires_ms == 0 {
+            return Err(Error::invalid("the key's expiry is missing"));
+        }
+        self.create_access_key(context, check_name(request.user, "user")?, request.expires_ms).await
+    }
+
+    async fn create_access_key(&self, context: &Context<'_>, user: String, expires_ms: u64) -> Result<Bytes, Error> {
         // Access keys have 20 characters, as in AWS, because some clients check the length.
         const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let mut random = [0; 18];
         self.env.rng.fill(&mut random);
         let digits = random.iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)]));
         let access_key = ['O', 'Z'].into_iter().chain(digits).collect();
-        self.propose_with_secret(context, Command::CreateAccessKey { user, access_key, new_secret }).await
+        let new_secret = self.generate_secret()?;
+        self.propose_with_secret(context, Command::CreateAccessKey { user, access_key, new_secret, expires_ms }).await
+    }
+
+    pub(super) async fn set_key_expiry(
+        &self,
+        context: &Context<'_>,
+        request: om::SetKeyExpiry,
+    ) -> Result<Bytes, Error> {
+        let (user, access_key) = (check_name(request.user, "user")?, check_name(request.access_key, "access key")?);
+        let expires_ms = request.expires_ms;
+        self.propose_change(context, Command::SetKeyExpiry { user, access_key, expires_ms }).await
     }
 
     pub(super) async fn set_secret(&self, context: &Context<'_>, request: om::SetSecret) -> Result<Bytes, Error> {
@@ -82,18 +109,31 @@ impl<L: Log> Om<L> {
     /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        let view = self.log.view();
+        let (view, now_ms) = (self.log.view(), self.now_ms());
         let store_error = |error| crate::error::store(&error);
+        let mut key = None;
         let mut secret = match request.federated {
             user if !user.is_empty() => om::Secret { user, ..om::Secret::default() },
             _ => {
                 let row = tables::secret::get(&view, &request.access_key).map_err(store_error)?;
                 let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "access key not found"))?;
-                let secret = describe_secret(&request.access_key, row, false);
+                if request.exists_only {
+                    return Ok(reply(Op::Secret(om::Secret::default())));
+                }
+                key_times::require_unexpired(&request.access_key, &row, now_ms)?;
+                let secret = describe_secret(&request.access_key, row.clone(), false);
+                key = Some(row);
                 om::Secret { admin: self.config.is_admin(&secret.user), ..secret }
             }
         };
         let row = tables::identity::get(&view, IdentityKind::User, &secret.user).map_err(store_error)?;
+        if now_ms < user_state::suspended_until_ms(&view, &secret.user, &row).map_err(store_error)? {
+            // The gateway has not checked the signature yet, so the message does not name the user.
+            return Err(Error::new(ErrorCode::PermissionDenied, "the user of this credential is suspended"));
+        }
+        if let Some(key) = key {
+            self.key_uses.note(&request.access_key, &key, now_ms);
+        }
         let groups = self.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {

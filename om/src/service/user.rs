@@ -1,4 +1,5 @@
-//! Handlers that describe users and explain their access. Admins may ask about any user, and others about themselves.
+//! Handlers that describe, suspend and delete users, and explain their access. Admins may ask about any user, and
+//! others about themselves.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::identity::check_identity_name;
 use super::{Context, Om, reply};
-use crate::core::command::Caller;
+use crate::core::command::{Caller, Command, UserChange};
 use crate::core::identity::user;
 use crate::log::Log;
 use crate::prepare::policy::{BucketRulesCache, Probe, Subject, parse_action};
@@ -34,9 +35,27 @@ fn require_self_or_admin(context: &Context<'_>, user: &str) -> Result<bool, Erro
 
 impl<L: Log> Om<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
-        let mut page = self.read_blocking(move |view| Ok(user::list(view, &request)?)).await?;
-        page.users.iter_mut().for_each(|user| user.admin = self.config.is_admin(&user.name));
+        let (admins, now_ms) = (self.config.with_admins(<[String]>::to_vec), self.now_ms());
+        let mut page = self.read_blocking(move |view| Ok(user::list(view, &request, admins, now_ms)?)).await?;
+        for user in &mut page.users {
+            user.admin = self.config.is_admin(&user.name);
+            self.key_uses.complete(user);
+        }
         Ok(reply(Op::Users(page)))
+    }
+
+    pub(super) async fn change_user(&self, context: &Context<'_>, request: om::ChangeUser) -> Result<Bytes, Error> {
+        let user = check_identity_name(request.user, "user")?;
+        let change = match om::UserChange::try_from(request.change) {
+            Ok(om::UserChange::SuspendUser) => UserChange::Suspend,
+            Ok(om::UserChange::ResumeUser) => UserChange::Resume,
+            Ok(om::UserChange::DeleteUser) => UserChange::Delete { is_federated: is_federated_name(&user) },
+            _ => return Err(Error::invalid(format!("unknown user change {}", request.change))),
+        };
+        if change == UserChange::Suspend && user == context.identity.real_user {
+            return Err(denied(format!("user `{user}` cannot suspend herself; ask another admin")));
+        }
+        self.propose_change(context, Command::ChangeUser { user, change }).await
     }
 
     pub(super) async fn get_user(&self, context: &Context<'_>, request: om::GetUser) -> Result<Bytes, Error> {
@@ -46,8 +65,9 @@ impl<L: Log> Om<L> {
         let mut external_groups = self.external_groups(&name, asserted).await?;
         external_groups.sort_unstable();
         external_groups.dedup();
-        let admin = self.config.is_admin(&name);
-        let info = self.read_blocking(move |view| Ok(user::describe(view, name)?)).await?;
+        let (admin, now_ms) = (self.config.is_admin(&name), self.now_ms());
+        let mut info = self.read_blocking(move |view| Ok(user::describe(view, name, now_ms)?)).await?;
+        self.key_uses.complete(&mut info);
         Ok(reply(Op::User(om::UserInfo { admin, external_groups, ..info })))
     }
 
@@ -87,6 +107,7 @@ impl<L: Log> Om<L> {
                     // The S3 gateway treats no federated user as an admin.
                     is_admin: is_admin && !is_federated_name(&user),
                     session: None,
+                    is_session: false,
                     address,
                     is_encrypted,
                     now_ms,

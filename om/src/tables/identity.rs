@@ -3,8 +3,8 @@
 //! - `identity`: kind ‖ name → [`IdentityRow`].
 //! - `policy`: name → [`PolicyRow`].
 //!
-//! A user has a row only if the user has policies, groups, additional access keys or a tenant. A user without a row has
-//! the permissions of an AWS account.
+//! A user has a row only if the user has policies, groups, additional access keys, a tenant or a suspension. A user
+//! without a row has the permissions of an AWS account.
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table};
@@ -23,7 +23,7 @@ pub enum IdentityKind {
     Group,
 }
 
-/// A user or group. Tags 1–4 in use.
+/// A user or group. Tags 1–5 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IdentityRow {
     /// The names of the attached policies.
@@ -39,6 +39,9 @@ pub struct IdentityRow {
     /// appoint admins.
     #[prost(uint32, tag = "4")]
     pub role: u32,
+    /// The time until which the user is suspended, in milliseconds since the Unix epoch. `u64::MAX` has no end.
+    #[prost(uint64, tag = "5")]
+    pub suspended_until_ms: u64,
 }
 
 /// An identity policy. Tags 1–4 in use.
@@ -102,6 +105,7 @@ mod tests {
             memberships: vec!["dev".into()],
             access_keys: vec!["OZ7".into()],
             role: 1,
+            suspended_until_ms: 0,
         };
         check_example(&row, "identity");
         let row = PolicyRow { document: "{}".into(), created_ms: 1000, modified_ms: 2000, attached: 1 };

@@ -68,6 +68,11 @@ pub const PIN_WINDOWS_LAYOUT: u32 = 3;
 pub const PART_INDEX_LAYOUT: u32 = 3;
 /// The first layout version with [`snapshot::MOVES`] and [`snapshot::RETAINED`]. Earlier builds would not update them.
 pub const SNAPSHOT_INDEX_LAYOUT: u32 = 3;
+/// The first layout version in which all members enforce strict access rules.
+pub const STRICT_ACCESS_LAYOUT: u32 = 3;
+/// The first layout version with suspended users, and with the expiry and last use of access keys. Earlier builds would
+/// accept those credentials.
+pub const USER_STATE_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

@@ -10,7 +10,7 @@ use ozone_kvstore::{Read, Result, Table};
 /// The table of S3 secrets.
 pub const TABLE: Table = Table("secret");
 
-/// The secret of an access key. Tags 1–5 in use.
+/// The secret of an access key. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SecretRow {
@@ -29,6 +29,19 @@ pub struct SecretRow {
     /// Whether the key is the root credential, which the next root credential of its user revokes.
     #[prost(bool, tag = "5")]
     pub is_root: bool,
+    /// Expiry time, in milliseconds since the Unix epoch, or 0 if the key does not expire.
+    #[prost(uint64, tag = "6")]
+    pub expires_ms: u64,
+    /// Time of the latest recorded use, in milliseconds since the Unix epoch, or 0.
+    #[prost(uint64, tag = "7")]
+    pub last_used_ms: u64,
+}
+
+impl SecretRow {
+    /// Returns whether the key has expired at `now_ms`.
+    pub const fn is_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms != 0 && self.expires_ms <= now_ms
+    }
 }
 
 impl std::fmt::Debug for SecretRow {

@@ -88,7 +88,8 @@ impl SecretCache {
     /// Returns the secret and account of an access key.
     ///
     /// # Errors
-    /// `InvalidAccessKeyId` if the access key does not exist. 503 if the OM is unavailable.
+    /// `InvalidAccessKeyId` if the access key does not exist, and `AccessDenied` if it has expired or its user is
+    /// suspended. 503 if the OM is unavailable.
     pub async fn get(&self, access_key: &str) -> S3Result<Arc<CacheEntry>> {
         if access_key.len() > ACCESS_KEY_MAX || access_key.starts_with(FEDERATED_PREFIX) {
             return Err(unknown_access_key(access_key));
@@ -106,8 +107,24 @@ impl SecretCache {
     pub async fn get_federated(&self, user: &str, groups: &[String]) -> S3Result<Arc<CacheEntry>> {
         let name = format!("{FEDERATED_PREFIX}{user:?}{groups:?}");
         let make_request =
-            || LookupSecret { access_key: String::new(), federated: user.to_owned(), groups: groups.to_owned() };
+            || LookupSecret { federated: user.to_owned(), groups: groups.to_owned(), ..LookupSecret::default() };
         self.get_or_fetch(&name, make_request).await
+    }
+
+    /// Returns whether an access key exists, even if it cannot be used. The OM does not count this as a use of the key.
+    ///
+    /// # Errors
+    /// 503 if the OM is unavailable.
+    pub async fn exists(&self, access_key: &str) -> S3Result<bool> {
+        if access_key.len() > ACCESS_KEY_MAX {
+            return Ok(false);
+        }
+        let request = LookupSecret { access_key: access_key.to_owned(), exists_only: true, ..LookupSecret::default() };
+        match (self.lookup)(request).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.code == ErrorCode::SecretNotFound => Ok(false),
+            Err(error) => Err(error.context("failed to look up the access key").into()),
+        }
     }
 
     async fn get_or_fetch(&self, name: &str, make_request: impl FnOnce() -> LookupSecret) -> S3Result<Arc<CacheEntry>> {
@@ -122,7 +139,7 @@ impl SecretCache {
         let fetched = self.fetch(name, make_request(), cached.as_ref()).await;
         if let (Err(error), Some(entry)) = (&fetched, &cached) {
             entry.refreshing.store(false, Ordering::Relaxed);
-            if error.code == S3Code::InvalidAccessKeyId {
+            if matches!(error.code, S3Code::InvalidAccessKeyId | S3Code::AccessDenied) {
                 self.entries.lock().remove(name);
             } else if self.clock.boot().saturating_sub(entry.fetched_at) < self.ttl {
                 return Ok(entry.clone());
@@ -141,6 +158,7 @@ impl SecretCache {
         let fetched_at = self.clock.boot();
         let response = (self.lookup)(request).await.map_err(|error| match error.code {
             ErrorCode::SecretNotFound => unknown_access_key(name),
+            ErrorCode::PermissionDenied => S3Error::from(error),
             _ => S3Error::from(error.context("failed to look up the access key")),
         })?;
         let account = Account::from_om(&response, previous.map(|entry| &entry.account));

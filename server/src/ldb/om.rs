@@ -13,7 +13,9 @@ use serde_json::{Map, Value, json};
 use super::json::{Decoded, ToJson, number, rows, text};
 
 rows! {
-    volume::VolumeRow { owner created_ms modified_ms bucket_count quota_buckets acl tenant }
+    volume::VolumeRow {
+        owner created_ms modified_ms bucket_count quota_buckets acl tenant admin_quota_bytes admin_quota_buckets
+    }
     volume::VolumeUsageRow { used quota }
     acl::AclRow { kind name rights default }
     acl::PrefixRow { owner acl }
@@ -23,7 +25,7 @@ rows! {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
-        lifecycle_revision;
+        lifecycle_revision admin_quota_bytes admin_quota_names;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
@@ -70,15 +72,15 @@ rows! {
     }
     event::QueueRow { length volume bucket }
     event::DeliveryRow { event rule_id region bucket_owner }
-    secret::SecretRow { created_ms user is_root, secret secret_key encrypted }
+    secret::SecretRow { created_ms user is_root expires_ms last_used_ms, secret secret_key encrypted }
     delegation::TokenRow { expires_ms is_login, secret password encrypted digest }
-    identity::IdentityRow { policies memberships access_keys role }
+    identity::IdentityRow { policies memberships access_keys role suspended_until_ms }
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {
         keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
-        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib
+        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib admin_quota_bytes admin_quota_names
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     pinned::Window { from through }

@@ -82,13 +82,19 @@ impl Slot {
     /// task does. The client then reconnects, and the handshake reports the cause or redirects it to the leader.
     ///
     /// The check runs in a task because a client can stop the polling of its stream by not reading the replies.
-    pub fn watch(self, verifier: Arc<dyn UserVerifier>, proof: ReceivedProof) -> AbortOnDropHandle<()> {
+    pub fn watch(
+        self,
+        verifier: Arc<dyn UserVerifier>,
+        proof: ReceivedProof,
+        expires_ms: u64,
+    ) -> AbortOnDropHandle<()> {
         AbortOnDropHandle::new(tokio::spawn(async move {
             let slot = self;
             loop {
                 tokio::time::sleep(VERIFY_INTERVAL).await;
                 match verifier.verify(proof.clone()).await {
-                    Ok(user) if user.name == slot.user => {}
+                    // A key that has been given an expiry has fewer rights than the session was opened with.
+                    Ok(user) if user.name == slot.user && user.expires_ms >= expires_ms => {}
                     outcome => {
                         let error = outcome.err().map(tracing::field::display);
                         tracing::debug!(user = slot.user, error, "ending a session that cannot be verified any more");

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ozone_common::{Error, ErrorCode};
 
-use super::{NewSecret, Policies};
+use super::{Command, NewSecret, Policies, TokenChange};
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -26,6 +26,8 @@ pub struct Caller {
     /// Whether the user connected with the user's own credentials, rather than through a gateway or as an admin with a
     /// certificate.
     pub direct: bool,
+    /// Whether the user has authenticated with an access key that does not expire, directly or in the console.
+    pub uses_access_key: bool,
     /// Whether ACLs apply to this request even if `om.acl_enabled` is off.
     pub always_checks_acls: bool,
     /// The origin of the request.
@@ -59,6 +61,23 @@ impl Caller {
         }
         let text = format!("user `{}` may not change {resource}: it is owned by `{owner}`", self.user);
         Err(Error::new(ErrorCode::PermissionDenied, text))
+    }
+}
+
+impl Command {
+    /// Returns whether the command can give out a credential, or decide who may use one.
+    pub(crate) const fn manages_credentials(&self) -> bool {
+        matches!(
+            self,
+            Self::GetSecret { .. }
+                | Self::SetSecret { .. }
+                | Self::CreateAccessKey { .. }
+                | Self::PutAccessKey { .. }
+                | Self::SetKeyExpiry { .. }
+                | Self::ChangeUser { .. }
+                | Self::ChangeTenantUser { .. }
+                | Self::Token(TokenChange::Issue { .. })
+        )
     }
 }
 

@@ -16,6 +16,7 @@ impl Command {
             | Self::DeleteKeys { .. }
             | Self::AbortUpload { .. }
             | Self::RevokeSecret { .. }
+            | Self::ChangeUser { .. }
             | Self::Token(TokenChange::Cancel(_) | TokenChange::CancelAll(_))
             | Self::PutPolicy { document: None, .. }
             | Self::Purged { .. }
@@ -53,6 +54,8 @@ impl Command {
             | Self::SetSecret { .. }
             | Self::PutAccessKey { .. }
             | Self::CreateAccessKey { .. }
+            | Self::SetKeyExpiry { .. }
+            | Self::RecordKeyUses { .. }
             | Self::ReencryptSecrets { .. }
             | Self::Token(TokenChange::Issue { .. } | TokenChange::Renew(_))
             | Self::PutPolicy { document: Some(_), .. }
@@ -78,6 +81,7 @@ impl Command {
             | Self::ChangeAcl { .. }
             | Self::DispatchEvents { .. }
             | Self::Fsck(_)
+            | Self::EnableStrictAccess
             | Self::AddShard => false,
         }
     }

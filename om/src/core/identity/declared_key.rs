@@ -82,7 +82,7 @@ pub(crate) fn put(tx: &mut Tx<'_>, key: &DeclaredKey, secret_key: NewSecret) -> 
         );
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
-    let Found { previous_user, replaced, .. } = inspect(tx.view, key)?;
+    let Found { row: before, previous_user, replaced } = inspect(tx.view, key)?;
     let mut owner = identity::get(tx.view, IdentityKind::User, &key.user)?;
     owner.access_keys.retain(|other| !replaced.contains(other));
     add_to(&mut owner.access_keys, key)?;
@@ -95,7 +95,10 @@ pub(crate) fn put(tx: &mut Tx<'_>, key: &DeclaredKey, secret_key: NewSecret) -> 
     remove(tx, &replaced);
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
     let user = if is_additional { key.user.clone() } else { String::new() };
-    let row = SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user, is_root: key.is_root };
+    // The root credential is the way back in, so it never expires.
+    let (is_root, created_ms) = (key.is_root, tx.stamp.now_ms);
+    let expires_ms = before.filter(|_| !is_root).map_or(0, |row| row.expires_ms);
+    let row = SecretRow { secret_key, encrypted, created_ms, user, is_root, expires_ms, last_used_ms: 0 };
     tx.batch.put(secret::TABLE, key.access_key.as_bytes().to_vec(), encode(&row));
     Ok(empty_response())
 }

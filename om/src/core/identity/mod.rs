@@ -1,13 +1,17 @@
 //! Users and their permissions: S3 secrets, delegation tokens, IAM policies, tenants and native ACLs.
 
+pub(crate) mod access_rules;
 pub(crate) mod acl;
+pub(crate) mod credentials;
 pub(crate) mod declared_key;
 pub(crate) mod delegation;
+pub(crate) mod key_times;
 pub(crate) mod policy;
 pub(super) mod secret;
 pub(super) mod stored_secret;
 pub(crate) mod tenant;
 pub(crate) mod user;
+pub(crate) mod user_state;
 
 #[cfg(test)]
 mod acl_test;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
+use ozone_kvstore::{Op as RowOp, Read, Table};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::CoreError;
@@ -126,23 +126,36 @@ pub(crate) fn change(
     Ok(Op::Identity(identity_info(kind, name.to_owned(), row)))
 }
 
+/// Reads a row as this command has left it, because a command that removes several users can change it repeatedly.
+fn latest<M: prost::Message + Default>(tx: &Tx<'_>, table: Table, key: &[u8]) -> ozone_kvstore::Result<Option<M>> {
+    let written = tx.batch.ops.iter().rev().filter(|op| op.table() == table).find_map(|op| match op {
+        RowOp::Put { key: written, value, .. } if written == key => Some(Some(value.clone())),
+        RowOp::Delete { key: written, .. } if written == key => Some(None),
+        _ => None,
+    });
+    written.map_or_else(|| tx.view.get(table, key), Ok)?.map(|value| decode(table, value)).transpose()
+}
+
 /// Decrements a policy's attachment count.
 fn decrement_attachments(tx: &mut Tx<'_>, policy: &str) -> Result<(), CoreError> {
-    let found = find_policy(tx.view, policy)?;
+    let found: Option<PolicyRow> = latest(tx, identity::POLICIES, policy.as_bytes())?;
+    let found = found.ok_or_else(|| entity_not_found(format!("policy `{policy}` does not exist")))?;
     put_policy_row(tx, policy, &PolicyRow { attached: found.attached.saturating_sub(1), ..found });
     Ok(())
 }
 
 /// Removes a user from all groups and detaches the user's policies, so that a later user with the same name does not
-/// inherit them.
+/// inherit them. A suspension remains, so that the removal lets nobody in.
 pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Result<(), CoreError> {
     row.policies.iter().try_for_each(|policy| decrement_attachments(tx, policy))?;
     for group in &row.memberships {
-        let mut group_row = identity::get(tx.view, IdentityKind::Group, group)?;
+        let mut group_row: IdentityRow =
+            latest(tx, identity::TABLE, &IdentityKind::Group.key(group))?.unwrap_or_default();
         group_row.memberships.retain(|member| member != user);
         put_identity(tx, IdentityKind::Group, group, &group_row);
     }
-    put_identity(tx, IdentityKind::User, user, &IdentityRow::default());
+    let remaining = IdentityRow { suspended_until_ms: row.suspended_until_ms, ..IdentityRow::default() };
+    put_identity(tx, IdentityKind::User, user, &remaining);
     Ok(())
 }
 
@@ -166,7 +179,7 @@ pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -
 }
 
 fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Identity {
-    let IdentityRow { policies, memberships: others, access_keys, role } = row;
+    let IdentityRow { policies, memberships: others, access_keys, role, .. } = row;
     om::Identity { name, group: kind == IdentityKind::Group, policies, others, access_keys, role: role as i32 }
 }
 

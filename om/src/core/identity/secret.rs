@@ -4,7 +4,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::stored_secret::NewSecret;
-use super::{policy, tenant};
+use super::{key_times, policy, tenant};
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::encode;
@@ -18,10 +18,11 @@ fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
 }
 
-fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret) -> Op {
+fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, expires_ms: u64) -> Op {
     let user = if user == access_key { String::new() } else { user.to_owned() };
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
-    let row = SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user, is_root: false };
+    let row =
+        SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user, expires_ms, ..SecretRow::default() };
     tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
     Op::Secret(describe(access_key, row, true))
 }
@@ -33,18 +34,22 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecr
             let text = format!("`{user}` is the name of another user's access key; use an additional access key");
             Err(Error::new(ErrorCode::SecretAlreadyExists, text).into())
         }
-        Some(row) => Ok(Op::Secret(describe(user, row, false))),
+        Some(row) => {
+            key_times::require_unexpired(user, &row, tx.stamp.now_ms)?;
+            Ok(Op::Secret(describe(user, row, false)))
+        }
         None if create => {
             tenant::require_assigned(tx.view, user)?;
-            Ok(put(tx, user, user, new_secret))
+            Ok(put(tx, user, user, new_secret, 0))
         }
         None => Err(secret_not_found(user).into()),
     }
 }
 
-/// Sets a user's secret, replacing any existing one.
-pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Op {
-    put(tx, user, user, secret_key)
+/// Sets a user's secret, replacing any existing one. The key keeps its expiry.
+pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<Op, CoreError> {
+    let expires_ms = secret::get(tx.view, user)?.map_or(0, |row| row.expires_ms);
+    Ok(put(tx, user, user, secret_key, expires_ms))
 }
 
 /// Sets a secret that the caller chose for the access key that equals the user's name.
@@ -54,16 +59,18 @@ pub(crate) fn set_chosen(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> 
         let text = format!("`{user}` is an additional access key, whose secret cannot be changed; create a new key");
         return Err(Error::new(ErrorCode::SecretAlreadyExists, text).into());
     }
-    Ok(set(tx, user, secret_key))
+    set(tx, user, secret_key)
 }
 
-/// Creates an additional access key for a user.
+/// Creates an additional access key for a user. It never expires if `expires_ms` is 0.
 pub(crate) fn create_access_key(
     tx: &mut Tx<'_>,
     user: &str,
     access_key: &str,
     secret_key: NewSecret,
+    expires_ms: u64,
 ) -> Result<Op, CoreError> {
+    key_times::check_expiry(tx, expires_ms)?;
     tenant::require_assigned(tx.view, user)?;
     if secret::get(tx.view, access_key)?.is_some() {
         return Err(
@@ -73,7 +80,7 @@ pub(crate) fn create_access_key(
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     policy::add_name(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "additional access keys per user")?;
     policy::put_identity(tx, IdentityKind::User, user, &row);
-    Ok(put(tx, access_key, user, secret_key))
+    Ok(put(tx, access_key, user, secret_key, expires_ms))
 }
 
 /// Revokes one of a user's access keys, or all of them if `access_key` is empty.
@@ -131,7 +138,12 @@ mod tests {
     fn sets_the_secret_of_a_user_but_not_of_an_additional_access_key() {
         let mut fixture = CoreFixture::new(1);
         let set = |user: &str, secret: &str| Command::SetSecret { user: user.into(), secret_key: secret.into() };
-        let create = Command::CreateAccessKey { user: "bob".into(), access_key: "K1".into(), new_secret: "own".into() };
+        let create = Command::CreateAccessKey {
+            user: "bob".into(),
+            access_key: "K1".into(),
+            new_secret: "own".into(),
+            expires_ms: 0,
+        };
         for command in [set("bob", "first"), set("bob", "second"), create] {
             fixture.run(command).unwrap();
         }
@@ -148,6 +160,7 @@ mod tests {
             user: "bob".into(),
             access_key: access_key.into(),
             new_secret: format!("secret of {access_key}").as_str().into(),
+            expires_ms: 0,
         };
         let revoke = |access_key: &str| Command::RevokeSecret { user: "bob".into(), access_key: access_key.into() };
         assert_eq!(fixture.run(revoke("")).err(), Some(ErrorCode::SecretNotFound));

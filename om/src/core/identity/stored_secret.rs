@@ -10,7 +10,8 @@ use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
-use crate::tables::ENCRYPTED_SECRETS_LAYOUT;
+use crate::tables::secret::{self, SecretRow};
+use crate::tables::{ENCRYPTED_SECRETS_LAYOUT, decode, encode};
 
 /// A new secret in both of the forms that a layout version can require.
 #[derive(Clone, PartialEq, Eq)]
@@ -68,15 +69,23 @@ impl std::fmt::Debug for ReencryptedRow {
     }
 }
 
-/// Stores re-encrypted rows. A row that has changed in the meantime is skipped, so that a revoked or replaced secret
-/// never returns.
+/// Stores re-encrypted rows. A row whose secret has changed in the meantime is skipped, so that a revoked or replaced
+/// secret never returns.
 pub(crate) fn replace(tx: &mut Tx<'_>, rows: Vec<ReencryptedRow>) -> Result<Op, CoreError> {
     if tx.stamp.layout < ENCRYPTED_SECRETS_LAYOUT {
         return Err(Error::new(ErrorCode::NotSupported, "secrets are encrypted once the upgrade is finalized").into());
     }
     for ReencryptedRow { table, key, before, after } in rows {
-        if tx.view.get(table, &key)? == Some(before) {
+        let Some(current) = tx.view.get(table, &key)? else { continue };
+        if current == before {
             tx.batch.put(table, key, after);
+        } else if table == secret::TABLE {
+            // The key's expiry or last use may be all that has changed.
+            let (current, before): (SecretRow, SecretRow) = (decode(table, current)?, decode(table, before)?);
+            if (&current.secret_key, &current.encrypted) == (&before.secret_key, &before.encrypted) {
+                let SecretRow { secret_key, encrypted, .. } = decode(table, after)?;
+                tx.batch.put(table, key, encode(&SecretRow { secret_key, encrypted, ..current }));
+            }
         }
     }
     Ok(empty_response())
@@ -87,7 +96,6 @@ mod tests {
     use super::*;
     use crate::core::command::Command;
     use crate::core::test_support::CoreFixture;
-    use crate::tables::secret;
 
     #[test]
     fn stores_plaintext_only_until_the_upgrade_is_finalized() {
@@ -127,5 +135,21 @@ mod tests {
         let [_, replaced, _] = values(&mut fixture);
         fixture.run(Command::ReencryptSecrets { rows }).unwrap();
         assert_eq!(values(&mut fixture), [Some("reencrypted".into()), replaced, None]);
+    }
+
+    #[test]
+    fn reencryption_keeps_a_use_that_was_recorded_in_the_meantime() {
+        let mut fixture = CoreFixture::new(1);
+        fixture.run(Command::SetSecret { user: "bob".into(), secret_key: "plain".into() }).unwrap();
+        fixture.apply(0);
+        let before = fixture.store.get(secret::TABLE, b"bob").unwrap().unwrap();
+        let after = encode(&SecretRow { encrypted: "encrypted".into(), ..SecretRow::default() });
+        let used_ms = fixture.now_ms;
+        fixture.run(Command::RecordKeyUses { uses: vec![("bob".into(), used_ms)] }).unwrap();
+        let rows = vec![ReencryptedRow { table: secret::TABLE, key: "bob".into(), before, after }];
+        fixture.run(Command::ReencryptSecrets { rows }).unwrap();
+        fixture.apply(0);
+        let row = secret::get(&fixture.store, "bob").unwrap().unwrap();
+        assert_eq!((&*row.secret_key, &*row.encrypted, row.last_used_ms), ("", &b"encrypted"[..], used_ms));
     }
 }

@@ -1,4 +1,5 @@
-//! Describes users without their secrets. A user exists if it has an access key or a row in `identity`.
+//! Describes users without their secrets. A user exists if it has an access key or a row in `identity`, or is an
+//! admin.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -6,28 +7,33 @@ use std::ops::Bound;
 use ozone_kvstore::{Read, Result};
 use ozone_proto::om::v1 as om;
 
+use super::user_state;
 use crate::core::queries::list::{page_limit, scan_from};
 use crate::tables::decode;
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::secret::{self, SecretRow};
 
 /// Returns what the OM stores about a user. All lists are empty for an unknown user.
-pub(crate) fn describe(view: &dyn Read, name: String) -> Result<om::UserInfo> {
-    let IdentityRow { policies, memberships, access_keys, role } = identity::get(view, IdentityKind::User, &name)?;
+pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om::UserInfo> {
+    let row = identity::get(view, IdentityKind::User, &name)?;
+    let is_suspended = now_ms < user_state::suspended_until_ms(view, &name, &row)?;
+    let IdentityRow { policies, memberships: groups, access_keys, role, .. } = row;
     let mut keys = Vec::new();
     for access_key in [name.clone()].into_iter().chain(access_keys) {
         // The key with the user's name may be another user's additional key.
         let is_own = |row: &SecretRow| access_key != name || row.user.is_empty();
         if let Some(row) = secret::get(view, &access_key)?.filter(is_own) {
-            keys.push(om::AccessKeyInfo { access_key, created_ms: row.created_ms, is_root: row.is_root });
+            let (is_expired, SecretRow { created_ms, is_root, expires_ms, last_used_ms, .. }) =
+                (row.is_expired(now_ms), row);
+            keys.push(om::AccessKeyInfo { access_key, created_ms, is_root, expires_ms, is_expired, last_used_ms });
         }
     }
     let role = role as i32;
-    Ok(om::UserInfo { name, access_keys: keys, policies, groups: memberships, role, ..om::UserInfo::default() })
+    Ok(om::UserInfo { name, access_keys: keys, policies, groups, role, is_suspended, ..om::UserInfo::default() })
 }
 
 /// Returns one page of users, in the order of their names.
-pub(crate) fn list(view: &dyn Read, request: &om::ListUsers) -> Result<om::UserList> {
+pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>, now_ms: u64) -> Result<om::UserList> {
     let (limit, mut names) = (page_limit(request.limit), BTreeSet::new());
     let after = Bound::Excluded(request.start_after.as_bytes());
     for entry in scan_from(view, secret::TABLE, request.prefix.as_bytes(), after)? {
@@ -40,10 +46,21 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers) -> Result<om::UserL
         }
     }
     let (prefix, after) = (IdentityKind::User.key(&request.prefix), IdentityKind::User.key(&request.start_after));
-    for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))?.take(limit + 1) {
-        names.insert(identity::name(&entry?.0)?);
+    let mut count = 0;
+    for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
+        let (key, value) = entry?;
+        let row: IdentityRow = decode(identity::TABLE, value)?;
+        // A deleted user's row can remain with nothing but a suspension that has ended.
+        if now_ms < row.suspended_until_ms || (IdentityRow { suspended_until_ms: 0, ..row }) != IdentityRow::default() {
+            names.insert(identity::name(&key)?);
+            count += 1;
+        }
+        if count > limit {
+            break;
+        }
     }
+    names.extend(admins.into_iter().filter(|name| name.starts_with(&request.prefix) && *name > request.start_after));
     let truncated = names.len() > limit;
-    let users = names.into_iter().take(limit).map(|name| describe(view, name)).collect::<Result<_>>()?;
+    let users = names.into_iter().take(limit).map(|name| describe(view, name, now_ms)).collect::<Result<_>>()?;
     Ok(om::UserList { users, truncated })
 }

@@ -1,0 +1,233 @@
+//! `ozone s3 user`: lists, suspends and deletes users.
+
+use anyhow::Result;
+use clap::Subcommand;
+use ozone_client::proto::om::v1::{self as om, UserChange};
+use ozone_common::telemetry::print_stderr;
+use ozone_common::{Error, ErrorCode};
+use serde::Serialize;
+
+use super::identity::{self, IdentityName, ListArgs};
+use crate::confirm::confirm;
+use crate::connect::{ClusterArgs, Connection, Manager};
+use crate::render::{self, Column, Output};
+use crate::sh::list::{Page, print_truncation_notice};
+
+/// The subcommands of `ozone s3 user`.
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// List the admins, and the users who have an access key, a policy, a group, a tenant or a suspension
+    #[command(visible_alias = "ls")]
+    List {
+        #[command(flatten)]
+        which: ListArgs,
+    },
+    /// Show a user's policies, groups and access keys, with their expiry and last use
+    Info {
+        /// Name of the user
+        user: String,
+    },
+    /// Refuse all of a user's credentials and logins, also in tenants, until the user is resumed
+    Suspend {
+        /// Name of the user
+        user: String,
+    },
+    /// End a user's suspension
+    Resume {
+        /// Name of the user
+        user: String,
+    },
+    /// Remove a user's credentials, policies and groups, also in tenants
+    ///
+    /// The user's buckets and any suspension remain. A user with a Kerberos account or a certificate can still log in
+    /// unless she is suspended.
+    Delete {
+        /// Name of the user
+        user: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+impl Command {
+    /// Runs the command.
+    pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+        match self {
+            Self::List { which } => match list(cluster, output, &which) {
+                Err(error) if needs_identities(&error) => identity::list(cluster, output, false, which),
+                outcome => outcome,
+            },
+            Self::Info { user: name } => match info(cluster, output, &name) {
+                Err(error) if needs_identities(&error) => {
+                    identity::info(cluster, output, IdentityName { is_group: false, name })
+                }
+                outcome => outcome,
+            },
+            Self::Suspend { user } => change(cluster, output, &user, UserChange::SuspendUser, "suspended"),
+            Self::Resume { user } => change(cluster, output, &user, UserChange::ResumeUser, "resumed"),
+            Self::Delete { user, yes } => {
+                if !yes {
+                    let name = render::name(user.as_bytes());
+                    confirm(&format!("This removes all credentials, policies and groups of {name}, also in tenants"))?;
+                }
+                change(cluster, output, &user, UserChange::DeleteUser, "deleted")
+            }
+        }
+    }
+}
+
+/// Returns whether to show only policies and groups, which is all that a tenant's admin may read, and all that an OM of
+/// release 0.1.0 returns.
+fn needs_identities(error: &anyhow::Error) -> bool {
+    let code = error.downcast_ref::<Error>().map(|error| error.code);
+    matches!(code, Some(ErrorCode::PermissionDenied | ErrorCode::NotSupported))
+}
+
+/// Returns a user, unless the OM knows nothing about the name.
+async fn fetch(connection: &Connection, user: &str) -> Result<Option<om::UserInfo>> {
+    let found = connection.client.get_user(&connection.context(), om::GetUser { user: user.to_owned() }).await?;
+    let (name, external_groups) = (found.name.clone(), found.external_groups.clone());
+    Ok(Some(found).filter(|found| *found != om::UserInfo { name, external_groups, ..om::UserInfo::default() }))
+}
+
+fn change(cluster: &ClusterArgs, output: Output, user: &str, change: UserChange, done: &str) -> Result<()> {
+    cluster.run(Manager::Om, None, async |connection| {
+        let (name, is_known) = (render::name(user.as_bytes()), fetch(&connection, user).await?.is_some());
+        let request = om::ChangeUser { user: user.to_owned(), change: change.into() };
+        connection.client.change_user(&connection.context(), request).await?;
+        if !is_known {
+            print_stderr(format_args!(
+                "note: {name} had no access key, policy or group; check the name, unless it is that of a Kerberos, \
+                 OpenID Connect or tenant user"
+            ));
+        }
+        Ok(output.line(format_args!("user {name} {done}"))?)
+    })
+}
+
+fn list(cluster: &ClusterArgs, output: Output, args: &ListArgs) -> Result<()> {
+    cluster.run(Manager::Om, None, async |connection| {
+        let fetch_page = async |start, limit| {
+            let request = om::ListUsers { prefix: args.prefix.clone(), start_after: String::from_utf8(start)?, limit };
+            let page = connection.client.list_users(&connection.context(), request).await?;
+            let next = page.users.last().filter(|_| page.truncated).map(|last| last.name.clone().into_bytes());
+            anyhow::Ok(Page { entries: page.users, next })
+        };
+        let (users, next) = args.pages.collect(args.start.clone().into_bytes(), fetch_page).await?;
+        output.show(&users.iter().map(UserJson::from).collect::<Vec<_>>(), || {
+            let (number, text) = (Column::Number, Column::Text);
+            let columns =
+                [text("NAME"), number("GROUPS"), text("STATE"), number("KEYS"), text("LAST USED"), text("POLICIES")];
+            let row = |user: &om::UserInfo| {
+                vec![
+                    render::name(user.name.as_bytes()),
+                    user.groups.len().to_string(),
+                    state(user).to_owned(),
+                    user.access_keys.len().to_string(),
+                    time_or_dash(user.access_keys.iter().map(|key| key.last_used_ms).max().unwrap_or(0)),
+                    user.policies.join(" "),
+                ]
+            };
+            render::table(&columns, users.iter().map(row))
+        })?;
+        print_truncation_notice(next.as_deref());
+        Ok(())
+    })
+}
+
+fn info(cluster: &ClusterArgs, output: Output, name: &str) -> Result<()> {
+    cluster.run(Manager::Om, None, async |connection| {
+        let user = fetch(&connection, name).await?.ok_or_else(|| {
+            Error::new(ErrorCode::EntityNotFound, format!("user `{name}` has no access keys, policies or memberships"))
+        })?;
+        Ok(output.show(&UserJson::from(&user), || describe(&user))?)
+    })
+}
+
+const fn state(user: &om::UserInfo) -> &'static str {
+    match (user.is_suspended, user.admin) {
+        (true, _) => "suspended",
+        (false, true) => "admin",
+        (false, false) => "active",
+    }
+}
+
+fn time(ms: u64) -> Option<String> {
+    (ms != 0).then(|| render::time(ms))
+}
+
+fn time_or_dash(ms: u64) -> String {
+    time(ms).unwrap_or_else(|| "-".to_owned())
+}
+
+fn describe(user: &om::UserInfo) -> String {
+    let names = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
+    let pairs = render::pairs([
+        ("User", render::name(user.name.as_bytes())),
+        ("State", state(user).to_owned()),
+        ("Policies", names(&user.policies)),
+        ("Groups", names(&user.groups)),
+    ]);
+    if user.access_keys.is_empty() {
+        return pairs;
+    }
+    let row = |key: &om::AccessKeyInfo| {
+        let expires = time_or_dash(key.expires_ms) + if key.is_expired { " (expired)" } else { "" };
+        vec![
+            render::name(key.access_key.as_bytes()),
+            render::time(key.created_ms),
+            time_or_dash(key.last_used_ms),
+            expires,
+        ]
+    };
+    let columns = ["ACCESS KEY", "CREATED", "LAST USED", "EXPIRES"].map(Column::Text);
+    format!("{pairs}\n{}", render::table(&columns, user.access_keys.iter().map(row)))
+}
+
+/// The JSON output for a user.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct UserJson<'a> {
+    name: &'a str,
+    policies: &'a [String],
+    groups: &'a [String],
+    /// The names of the additional access keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    access_keys: Vec<&'a str>,
+    keys: Vec<KeyJson<'a>>,
+    is_admin: bool,
+    is_suspended: bool,
+}
+
+/// The JSON output for an access key.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct KeyJson<'a> {
+    access_key: &'a str,
+    creation_time: String,
+    last_use_time: Option<String>,
+    expiry_time: Option<String>,
+    is_expired: bool,
+}
+
+impl<'a> From<&'a om::UserInfo> for UserJson<'a> {
+    fn from(user: &'a om::UserInfo) -> Self {
+        let to_key = |key: &'a om::AccessKeyInfo| KeyJson {
+            access_key: &key.access_key,
+            creation_time: render::time(key.created_ms),
+            last_use_time: time(key.last_used_ms),
+            expiry_time: time(key.expires_ms),
+            is_expired: key.is_expired,
+        };
+        Self {
+            name: &user.name,
+            policies: &user.policies,
+            groups: &user.groups,
+            access_keys: user.access_keys.iter().map(|key| &*key.access_key).filter(|key| *key != user.name).collect(),
+            keys: user.access_keys.iter().map(to_key).collect(),
+            is_admin: user.admin,
+            is_suspended: user.is_suspended,
+        }
+    }
+}

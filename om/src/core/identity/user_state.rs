@@ -1,0 +1,166 @@
+//! Suspends, resumes and deletes users.
+//!
+//! A suspension removes nothing. The OM checks it whenever it verifies or looks up a credential, and for every call
+//! that is made for a user, so no gateway needs to know of it.
+
+use std::ops::Bound;
+
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::om_response::Op;
+
+use super::{credentials, policy, user};
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
+use crate::tables::identity::{self, IdentityKind, IdentityRow};
+use crate::tables::volume::{self, VolumeRow};
+use crate::tables::{USER_STATE_LAYOUT, decode};
+
+/// The longest lifetime of an STS session.
+const SESSION_MAX_MS: u64 = 12 * 3_600_000;
+
+/// A change to a user, and to every `TENANT$USER` of that name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UserChange {
+    /// Refuses all of the user's credentials and logins.
+    Suspend,
+    /// Ends a suspension.
+    Resume,
+    /// Removes the user's credentials, policies, groups and tenant roles.
+    Delete {
+        /// Whether an identity provider authenticates the user. No key ends such a user's sessions, so the user is
+        /// suspended until they have all expired.
+        is_federated: bool,
+    },
+}
+
+/// Returns the time until which the user with this row is suspended. A tenant's user is also suspended with the user
+/// who has the same name without the tenant.
+pub(crate) fn suspended_until_ms(view: &dyn Read, user: &str, row: &IdentityRow) -> ozone_kvstore::Result<u64> {
+    let inherited = match user.split_once('$').filter(|_| row.role != 0) {
+        Some((_, name)) => identity::get(view, IdentityKind::User, name)?.suspended_until_ms,
+        None => 0,
+    };
+    Ok(row.suspended_until_ms.max(inherited))
+}
+
+/// Returns the error for a call or a credential of a suspended user.
+pub(crate) fn suspended(user: &str) -> Error {
+    Error::new(ErrorCode::PermissionDenied, format!("user `{user}` is suspended"))
+}
+
+/// Fails with `PermissionDenied` if a user is suspended.
+pub(crate) fn require_active(view: &dyn Read, user: &str, now_ms: u64) -> Result<(), CoreError> {
+    let until_ms = suspended_until_ms(view, user, &identity::get(view, IdentityKind::User, user)?)?;
+    if now_ms < until_ms { Err(suspended(user).into()) } else { Ok(()) }
+}
+
+/// Fails with `NotSupported` until all members know the fields that `feature` needs.
+pub(super) fn require_layout(tx: &Tx<'_>, feature: &str) -> Result<(), Error> {
+    if tx.stamp.layout >= USER_STATE_LAYOUT {
+        return Ok(());
+    }
+    let text = format!("{feature} needs layout version {USER_STATE_LAYOUT}; run `ozone admin upgrade finalize`");
+    Err(Error::new(ErrorCode::NotSupported, text))
+}
+
+/// Fails unless the caller could still authenticate, without the key `expiring`.
+///
+/// A connection outlives its credential by up to a second. Checking again in the order of the log keeps a deleted user
+/// from creating a new credential, and two admins from locking out each other.
+pub(crate) fn require_caller_keeps_access(tx: &Tx<'_>, expiring: &str) -> Result<(), CoreError> {
+    let (caller, now_ms) = (&tx.caller.user, tx.stamp.now_ms);
+    require_active(tx.view, caller, now_ms)?;
+    let keys = user::describe(tx.view, caller.clone(), now_ms)?.access_keys;
+    if tx.caller.uses_access_key && !keys.iter().any(|key| key.expires_ms == 0 && key.access_key != expiring) {
+        let text = match expiring {
+            "" => format!("the access key of user `{caller}` was revoked, or has been given an expiry"),
+            _ => format!("this would lock out `{caller}`, who must keep an access key that does not expire"),
+        };
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
+    Ok(())
+}
+
+/// Returns a user's name, and the names under which the user is assigned to tenants.
+fn names_of(view: &dyn Read, user: &str) -> ozone_kvstore::Result<Vec<String>> {
+    let mut names = vec![user.to_owned()];
+    for entry in view.scan(volume::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
+        let (tenant, value) = entry?;
+        if decode::<VolumeRow>(volume::TABLE, value)?.tenant {
+            let name = format!("{}${user}", String::from_utf8_lossy(&tenant));
+            if identity::get(view, IdentityKind::User, &name)?.role != 0 {
+                names.push(name);
+            }
+        }
+    }
+    Ok(names)
+}
+
+/// Changes a user, even one of whom the OM stores nothing, because a Kerberos or OpenID Connect user needs no row.
+pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<Op, CoreError> {
+    let names = names_of(tx.view, user)?;
+    if change != UserChange::Resume && names.contains(&tx.caller.user) {
+        let text = format!("user `{}` cannot suspend or delete herself; ask another admin", tx.caller.user);
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
+    let row = identity::get(tx.view, IdentityKind::User, user)?;
+    let row = match change {
+        UserChange::Suspend => {
+            require_layout(tx, "a suspension")?;
+            IdentityRow { suspended_until_ms: u64::MAX, ..row }
+        }
+        UserChange::Resume => {
+            let row = IdentityRow { suspended_until_ms: 0, ..row };
+            let is_inherited = tx.stamp.now_ms < suspended_until_ms(tx.view, user, &row)?;
+            if let Some((_, name)) = user.split_once('$').filter(|_| is_inherited) {
+                return Err(
+                    Error::invalid(format!("`{user}` is suspended because `{name}` is; resume `{name}`")).into()
+                );
+            }
+            row
+        }
+        UserChange::Delete { is_federated } => return delete(tx, &names, is_federated),
+    };
+    policy::put_identity(tx, IdentityKind::User, user, &row);
+    Ok(empty_response())
+}
+
+fn delete(tx: &mut Tx<'_>, names: &[String], is_federated: bool) -> Result<Op, CoreError> {
+    for name in names {
+        let mut row = credentials::end_all(tx, name)?;
+        if is_federated && tx.stamp.layout >= USER_STATE_LAYOUT {
+            row.suspended_until_ms = row.suspended_until_ms.max(tx.stamp.now_ms + SESSION_MAX_MS);
+        }
+        policy::remove_user(tx, name, &row)?;
+    }
+    Ok(empty_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::command::Command;
+    use crate::core::test_support::CoreFixture;
+
+    #[test]
+    fn writes_no_new_field_until_the_upgrade_is_finalized() {
+        let mut fixture = CoreFixture::new(1);
+        fixture.layout = USER_STATE_LAYOUT - 1;
+        let (user, access_key, expires_ms) = (|| "bob".to_owned(), || "bob".to_owned(), fixture.now_ms + 1_000_000);
+        fixture.run(Command::SetSecret { user: user(), secret_key: "a secret".into() }).unwrap();
+        for command in [
+            Command::ChangeUser { user: user(), change: UserChange::Suspend },
+            Command::SetKeyExpiry { user: user(), access_key: access_key(), expires_ms },
+            Command::CreateAccessKey { user: user(), access_key: "K".into(), new_secret: "new".into(), expires_ms },
+            Command::RecordKeyUses { uses: vec![(access_key(), fixture.now_ms)] },
+        ] {
+            assert_eq!(fixture.run(command).err(), Some(ErrorCode::NotSupported));
+        }
+        let change = UserChange::Delete { is_federated: true };
+        fixture.run(Command::ChangeUser { user: user(), change }).unwrap();
+        fixture.apply(0);
+        assert_eq!(identity::get(&fixture.store, IdentityKind::User, "bob").unwrap(), IdentityRow::default());
+        assert_eq!(user::describe(&fixture.store, user(), 0).unwrap().access_keys, []);
+    }
+}
