@@ -105,7 +105,7 @@ test("an admin gives a new user access through a group, and deletes her", async 
   await fill(page, `Type ${name} to confirm`, name);
   await submit(page, "Delete user");
   for (const key of [user, second]) await expectStatus(cluster, key, "GET", "access-data/in*/a", 403);
-  await expect(cluster.ozone("s3", "user", "info", name)).rejects.toThrow("no policies or memberships");
+  await expect(cluster.ozone("s3", "user", "info", name)).rejects.toThrow("no access keys, policies or memberships");
   await expect(page.getByRole("link", { name, exact: true })).toHaveCount(0);
 
   await page.goto("/groups/group?name=..");
@@ -166,6 +166,8 @@ test("a user replaces her own key, and nobody removes her own last one", async (
   for (const [caller, request, body, status] of [
     [user, "DELETE /access-keys?user=access-ann&accessKey=access-ann", undefined, 409],
     [admin, `DELETE /user?name=${admin.name}`, undefined, 409],
+    [admin, `PATCH /user?name=${admin.name}`, { isSuspended: true }, 409],
+    [admin, "PATCH /access-keys?user=access-bob&accessKey=access-bob", {}, 400],
     [admin, "DELETE /access-keys?user=access-bob&accessKey=", undefined, 404],
     [user, "DELETE /access-keys?user=access-ann&accessKey=access-bob", undefined, 404],
     [user, "DELETE /access-keys?user=access-bob&accessKey=access-bob", undefined, 403],
@@ -190,6 +192,32 @@ test("a user replaces her own key, and nobody removes her own last one", async (
   await click(page, "Delete access key");
   await expectStatus(cluster, user, "GET", "", 403);
   await expectStatus(cluster, replacement, "GET", "", 200);
+});
+
+test("an admin sees when a key was used, lets it expire, and suspends its user", async ({ page, cluster, logIn }) => {
+  const user = await cluster.createUser("access-leaver");
+  await logIn(`/users/user?name=${user.name}`);
+  await expect(rows(page, "Access keys")).toContainText([/Not recorded\s*Never/]);
+  await expectStatus(cluster, user, "GET", "", 200);
+  await click(page, `Change the expiry of ${user.accessKey}`);
+  await fill(page, "Expires in days", "30");
+  await checkPage(page, "key-expiry");
+  await submit(page, "Save expiry");
+  await expect(rows(page, "Access keys").locator("time")).toHaveCount(3);
+  const { keys } = await cluster.json<{ keys: { expiryTime: string }[] }>("s3", "user", "info", user.name);
+  expect(keys.map((key) => Math.round((Date.parse(key.expiryTime) - Date.now()) / 86_400_000))).toEqual([30]);
+  expect((await callApi(cluster, user, "POST /access-keys", { user: user.name })).status).toBe(403);
+
+  for (const [action, s3Status, apiStatus] of [
+    ["Suspend user", 403, 401],
+    ["Resume user", 200, 200],
+  ] as const) {
+    await click(page, action);
+    await submit(page, action);
+    await expect(page.getByText("Suspended", { exact: true })).toHaveCount(s3Status === 403 ? 1 : 0);
+    await expectStatus(cluster, user, "GET", "", s3Status);
+    expect((await callApi(cluster, user, "GET /session")).status).toBe(apiStatus);
+  }
 });
 
 test("the attachments of a policy come in pages", async ({ cluster }) => {

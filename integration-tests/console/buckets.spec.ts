@@ -1,4 +1,5 @@
 import { checkPage, expect, test, type Page, type User } from "./harness";
+import { callApi as callAdminApi } from "./harness/api";
 import { button, callApi, chooseAction, elements, putSetting, submit } from "./harness/storage";
 
 async function save(page: Page, name = "Save") {
@@ -71,8 +72,8 @@ test("a user sees and reaches only her own buckets, also in a tenant", async ({ 
     await save(page, "Create");
     expect(elements(await cluster.s3("GET", "", { user: dora }), "Name")).toEqual(["of-dora"]);
     await page.goto("/buckets");
-    await expect(page.getByRole("table").getByRole("link")).toHaveText(["of-dora"]);
-    await expect(page.getByLabel("Volume").getByRole("option")).toHaveText([volume, "Another volume…"]);
+    await expect(page.getByRole("table").getByRole("link", { name: /^of-/ })).toHaveText(["of-dora"]);
+    await expect(page.getByLabel("Volume").getByRole("option")).toHaveText(["All volumes", volume, "Another volume…"]);
 
     const [query, key] = [{ key: "secret" }, "secret"];
     for (const [method, path, json] of [
@@ -90,6 +91,34 @@ test("a user sees and reaches only her own buckets, also in a tenant", async ({ 
     }
     await page.goto(`/buckets/${volume}/of-erin`);
     await expect(page.getByText("You do not have access")).toBeVisible();
+  }
+});
+
+test("a user's first page shows the buckets that are shared with her", async ({ page, cluster, logIn }) => {
+  const user = await cluster.createUser("gwen");
+  await cluster.s3("PUT", "first-own", { user });
+  for (const bucket of ["first-private", "first-shared"]) await cluster.s3("PUT", bucket);
+  const Resource = "arn:aws:s3:::first-shared";
+  const Statement = { Effect: "Allow", Principal: { AWS: "gwen" }, Action: "s3:ListBucket", Resource };
+  await cluster.s3("PUT", "first-shared", { query: { policy: "" }, body: JSON.stringify({ Statement }) });
+  await cluster.ozone("sh", "volume", "create", "/team");
+  for (const bucket of ["first-closed", "first-open"]) await cluster.ozone("sh", "bucket", "create", `/team/${bucket}`);
+  await cluster.ozone("sh", "volume", "addacl", "/team", "-a", "user:gwen:rl");
+  await cluster.ozone("sh", "bucket", "addacl", "/team/first-open", "-a", "user:gwen:rl");
+  await logIn("/", user);
+  const links = page.getByRole("table").getByRole("link", { name: /first-/ });
+  await expect(links).toHaveText(["first-own", "first-shared", "team/first-open"]);
+
+  for (const limit of [1, 2, 3]) {
+    const found = [];
+    for (let after: string | null = ""; after !== null;) {
+      type Buckets = { items: { name: string }[]; next: string | null };
+      const request = `GET /buckets?prefix=first-&limit=${limit}&after=${after}` as const;
+      const list: Buckets = (await callAdminApi<Buckets>(cluster, user, request)).json;
+      found.push(...list.items.map(({ name }) => name));
+      after = list.next;
+    }
+    expect(found).toEqual(["first-own", "first-shared", "first-open"]);
   }
 });
 

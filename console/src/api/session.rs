@@ -51,7 +51,7 @@ struct Session {
     access_key: String,
     /// Whether the credential is an STS session, as it is after a login with OpenID Connect.
     is_temporary: bool,
-    /// When a temporary credential expires.
+    /// When the credential expires, if it does.
     #[schema(required = true)]
     expires: Option<Time>,
     /// The console's version.

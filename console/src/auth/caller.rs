@@ -57,7 +57,8 @@ impl Caller {
     pub(super) fn new(state: &State, origin: &Origin, credential: Arc<Credential>, login: &Login) -> Self {
         let timeout = state.config.request_timeout.duration();
         let mut context = super::context(origin, Some(login.user.as_str().into()), timeout);
-        if credential.session_token.is_some() {
+        // A key that expires has the limits of a session, so that it cannot create a credential that outlives it.
+        if credential.session_token.is_some() || login.expires_ms != 0 {
             context = context.with_session(&login.asserted_groups, Some(&login.session_policy));
         }
         Self {

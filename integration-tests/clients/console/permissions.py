@@ -12,7 +12,7 @@ from api import ADMIN, BUCKET, CONTENT, basic, call, create_examples, create_use
 PUBLIC = {"POST /session", "GET /session/options", "POST /session/oidc/start", "POST /session/oidc/finish"}
 # These concern only the caller, so their examples name nothing of the other user.
 OWN = {"GET /session", "DELETE /session", "GET /volumes", "GET /volumes/{volume}/buckets"}
-OWN |= {"GET /usage", "GET /usage/small-files"}
+OWN |= {"GET /usage", "GET /usage/small-files", "GET /buckets"}
 # As in S3, every user may create a bucket, and so learns that a name is taken.
 CREATE_BUCKET = "POST /volumes/{volume}/buckets"
 PRIVATE_WORDS = [b"photos", b"beach", b"analysts", b"acme", b"bob", CONTENT]

@@ -9,7 +9,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::keys::NewAccessKey;
-use super::{NamePrefix, locks_out, users};
+use super::{NamePrefix, locks_out, unless_gone};
 use crate::auth::{Admin, Caller};
 use crate::error::ApiError;
 use crate::extract::{Json, Path, Query};
@@ -183,7 +183,7 @@ async fn list_tenant_users(
     Ok(Json(Page { items: page.identities.into_iter().filter_map(to_user).collect(), next }))
 }
 
-pub(super) async fn change_user(
+async fn change_user(
     state: &State,
     caller: &Caller,
     tenant: &str,
@@ -267,8 +267,7 @@ async fn set_tenant_role(
 
 /// Remove a user from a tenant
 ///
-/// Revokes the user's access keys, groups and policies, and keeps her buckets. For admins and the tenant's admins. Only
-/// an admin's request also cancels the user's delegation tokens.
+/// Revokes the user's credentials, groups and policies, and keeps her buckets. For admins and the tenant's admins.
 #[utoipa::path(delete, path = "/tenants/{tenant}/users", tag = "identity", params(TenantPath, TenantUserName),
     responses((status = 204, description = "The user was removed")))]
 async fn remove_tenant_user(
@@ -278,11 +277,10 @@ async fn remove_tenant_user(
     Query(TenantUserName { user }): Query<TenantUserName>,
 ) -> Result<StatusCode, ApiError> {
     require_other(&caller, &tenant, &user)?;
-    if caller.is_admin {
-        require_tenant(&state, &caller, &tenant).await?;
-        users::delete(&state, &caller, &format!("{tenant}${user}")).await?;
-    } else {
-        change_user(&state, &caller, &tenant, &user, TenantUserChange::RevokeUser).await?;
+    let revoked = change_user(&state, &caller, &tenant, &user, TenantUserChange::RevokeUser).await;
+    match caller.is_admin {
+        true => unless_gone(revoked)?,
+        false => drop(revoked?),
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,7 +1,7 @@
-//! Lists, creates and deletes users.
+//! Lists, creates, suspends and deletes users.
 
 use http::StatusCode;
-use ozone_client::proto::om::v1::{self as om, IdentityChange, TenantRole, TenantUserChange};
+use ozone_client::proto::om::v1::{self as om, UserChange};
 use ozone_common::Error;
 use ozone_iam::is_federated_name;
 use serde::{Deserialize, Serialize};
@@ -10,8 +10,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::keys::NewAccessKey;
-use super::tenants::{self, RoleInTenant};
-use super::{IdentityKind, NamePrefix, already_exists, change, locks_out, unless_gone};
+use super::tenants::RoleInTenant;
+use super::{NamePrefix, already_exists, locks_out};
 use crate::auth::{Admin, Caller};
 use crate::error::ApiError;
 use crate::extract::{Json, Query};
@@ -20,7 +20,11 @@ use crate::state::State;
 use crate::time::Time;
 
 pub(super) fn routes() -> OpenApiRouter<State> {
-    OpenApiRouter::default().routes(routes!(list_users, create_user)).routes(routes!(get_user, delete_user))
+    OpenApiRouter::default().routes(routes!(list_users, create_user)).routes(routes!(
+        get_user,
+        update_user,
+        delete_user
+    ))
 }
 
 /// A user. No response contains the secret of an existing key.
@@ -32,6 +36,8 @@ struct User {
     is_admin: bool,
     /// Whether an OpenID Connect provider authenticates the user.
     is_federated: bool,
+    /// Whether the user's credentials and logins are refused.
+    is_suspended: bool,
     access_keys: Vec<UserAccessKey>,
     /// The policies that are attached to the user directly.
     policies: Vec<String>,
@@ -54,17 +60,30 @@ struct UserAccessKey {
     is_root: bool,
     /// Whether this request was authenticated with the key.
     is_in_use: bool,
+    /// When the key was last used, to within an hour. Null if no use is recorded.
+    #[schema(required = true)]
+    last_used: Option<Time>,
+    /// Null if the key does not expire.
+    #[schema(required = true)]
+    expires: Option<Time>,
+    is_expired: bool,
 }
 
 impl User {
     fn new(info: om::UserInfo, caller: &Caller) -> Self {
         let tenant_role = RoleInTenant::of(info.role());
-        let to_key = |om::AccessKeyInfo { access_key, created_ms, is_root }| {
-            let is_in_use = access_key == caller.credential.access_key;
-            UserAccessKey { access_key, created: Time(created_ms), is_root, is_in_use }
+        let to_key = |key: om::AccessKeyInfo| UserAccessKey {
+            is_in_use: key.access_key == caller.credential.access_key,
+            access_key: key.access_key,
+            created: Time(key.created_ms),
+            is_root: key.is_root,
+            last_used: (key.last_used_ms != 0).then_some(Time(key.last_used_ms)),
+            expires: (key.expires_ms != 0).then_some(Time(key.expires_ms)),
+            is_expired: key.is_expired,
         };
         Self {
             is_admin: info.admin,
+            is_suspended: info.is_suspended,
             is_federated: is_federated_name(&info.name),
             access_keys: info.access_keys.into_iter().map(to_key).collect(),
             policies: info.policies,
@@ -83,7 +102,7 @@ pub(super) async fn fetch(state: &State, caller: &Caller, user: &str) -> Result<
 
 /// List users
 ///
-/// A user exists if it has an access key, a policy, a group or a tenant.
+/// Lists the admins, and the users who have an access key, a policy, a group, a tenant or a suspension.
 #[utoipa::path(get, path = "/users", tag = "identity", params(NamePrefix, Paging), security(("admin" = [])),
     responses((status = 200, description = "One page of users, in the order of their names", body = Page<User>)))]
 async fn list_users(
@@ -152,47 +171,43 @@ async fn create_user(
 
 /// Delete a user
 ///
-/// Cancels the user's tokens, revokes all access keys with their sessions, and cancels the tokens again. Then removes
-/// the user from its tenant and groups, and detaches its policies. The user's buckets remain. Disable any Kerberos or
-/// OpenID Connect account first. An interrupted deletion can be repeated. An admin cannot delete herself.
+/// Atomically revokes all access keys, sessions and tokens, and removes the user's policies, groups and tenant roles.
+/// This includes every `TENANT$USER` of that name. The user's buckets and any suspension remain. An admin cannot delete
+/// herself.
 #[utoipa::path(delete, path = "/user", tag = "identity", params(UserName), security(("admin" = [])),
     responses((status = 204, description = "The user has no credentials, groups or policies")))]
 async fn delete_user(state: State, admin: Admin, Query(query): Query<UserName>) -> Result<StatusCode, ApiError> {
-    delete(&state, &admin, &query.name).await?;
+    change(&state, &admin, query.name, UserChange::DeleteUser).await
+}
+
+/// The state of a user.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct UserState {
+    #[schema(example = true)]
+    is_suspended: bool,
+}
+
+/// Suspend or resume a user
+///
+/// A suspension refuses all credentials and logins of the user, and of every `TENANT$USER` of that name. An admin
+/// cannot suspend herself.
+#[utoipa::path(patch, path = "/user", tag = "identity", params(UserName), request_body = UserState,
+    security(("admin" = [])), responses((status = 204, description = "The user has the requested state")))]
+async fn update_user(
+    state: State,
+    admin: Admin,
+    Query(query): Query<UserName>,
+    Json(UserState { is_suspended }): Json<UserState>,
+) -> Result<StatusCode, ApiError> {
+    change(&state, &admin, query.name, if is_suspended { UserChange::SuspendUser } else { UserChange::ResumeUser })
+        .await
+}
+
+async fn change(state: &State, caller: &Caller, user: String, change: UserChange) -> Result<StatusCode, ApiError> {
+    if user == caller.user && change != UserChange::ResumeUser {
+        return Err(locks_out("you cannot suspend or delete yourself; ask another admin"));
+    }
+    state.client.change_user(&caller.context(), om::ChangeUser { user, change: change.into() }).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// Revokes all of a user's credentials, and removes its permissions. The caller must be an admin.
-pub(super) async fn delete(state: &State, caller: &Caller, user: &str) -> Result<(), ApiError> {
-    if user == caller.user {
-        return Err(locks_out("you cannot delete yourself; ask another admin"));
-    }
-    let info = fetch(state, caller, user).await?;
-    // ORDER: a login can create a key, and a key can obtain a token. Permissions go last, because a user without
-    // policies may do more than one with them.
-    if !is_federated_name(user) || !info.access_keys.is_empty() {
-        cancel_tokens(state, caller, user).await?;
-        let request = om::RevokeSecret { user: user.to_owned(), access_key: String::new() };
-        unless_gone(state.client.revoke_secret(&caller.context(), request).await)?;
-        cancel_tokens(state, caller, user).await?;
-    }
-    if let Some((tenant, name)) = user.split_once('$').filter(|_| info.role() != TenantRole::NoTenant) {
-        return Ok(unless_gone(tenants::change_user(state, caller, tenant, name, TenantUserChange::RevokeUser).await)?);
-    }
-    for group in &info.groups {
-        unless_gone(change(state, caller, (IdentityKind::Group, group), IdentityChange::RemoveUser, user).await)?;
-    }
-    for policy in &info.policies {
-        unless_gone(change(state, caller, (IdentityKind::User, user), IdentityChange::DetachPolicy, policy).await)?;
-    }
-    Ok(())
-}
-
-async fn cancel_tokens(state: &State, caller: &Caller, user: &str) -> Result<(), Error> {
-    loop {
-        let request = om::CancelUserTokens { user: user.to_owned() };
-        if !state.client.cancel_user_tokens(&caller.context(), request).await?.truncated {
-            return Ok(());
-        }
-    }
 }

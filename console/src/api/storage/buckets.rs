@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::volumes::administers;
 use super::{BucketPath, NamePrefix, VolumePath};
 use crate::auth::Caller;
 use crate::error::ApiError;
@@ -20,9 +19,12 @@ use crate::time::Time;
 
 const OBJECT_STORE: &str = "OBJECT_STORE";
 const FILE_SYSTEM_OPTIMIZED: &str = "FILE_SYSTEM_OPTIMIZED";
+/// LIMIT: volumes that one page of the list of all buckets covers. Each costs a call to the OM.
+const VOLUMES_PER_PAGE_MAX: u32 = 100;
 
 pub(super) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::new()
+        .routes(routes!(list_all_buckets))
         .routes(routes!(list_buckets, create_bucket))
         .routes(routes!(get_bucket, update_bucket, delete_bucket))
         .routes(routes!(set_bucket_replication))
@@ -110,22 +112,9 @@ impl Bucket {
     }
 }
 
-/// Returns whether the caller owns a volume other than the one whose buckets belong to all of its S3 users.
-async fn owns_volume(state: &State, caller: &Caller, volume: &str) -> Result<bool, ApiError> {
-    if volume == caller.s3_volume || volume == S3_VOLUME {
-        return Ok(false);
-    }
-    match state.client.info_volume(&caller.context(), om::InfoVolume { volume: volume.to_owned() }).await {
-        Ok(info) => Ok(info.owner == caller.user),
-        // Listing a volume's buckets is a separate permission.
-        Err(error) if error.code == ErrorCode::PermissionDenied => Ok(false),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// List a volume's buckets
 ///
-/// Admins, the tenant's admins and the volume's owner get all buckets. Other users get the buckets that they own.
+/// Admins get all buckets. Other users get the buckets that they own or may describe.
 #[utoipa::path(
     get, path = "/volumes/{volume}/buckets", tag = "Buckets", params(VolumePath, NamePrefix, Paging),
     responses((status = 200, description = "The buckets, ordered by name.", body = Page<Bucket>)),
@@ -137,14 +126,13 @@ async fn list_buckets(
     Query(filter): Query<NamePrefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Bucket>>, ApiError> {
-    let sees_all = administers(&caller, &path.volume) || owns_volume(&state, &caller, &path.volume).await?;
     let is_s3_volume = path.volume == S3_VOLUME;
     let request = om::ListBuckets {
         volume: path.volume,
         prefix: filter.prefix.unwrap_or_default(),
         start_after: paging.after.unwrap_or_default(),
         limit: paging.limit,
-        owner: if sees_all { String::new() } else { caller.user.clone() },
+        ..Default::default()
     };
     let list = match state.client.list_buckets(&caller.context(), request).await {
         // The S3 volume is created together with its first bucket.
@@ -153,6 +141,51 @@ async fn list_buckets(
     };
     let items: Vec<Bucket> = list.buckets.into_iter().map(|info| Bucket::new(info, &caller)).collect();
     let next = items.last().filter(|_| list.truncated).map(|last| last.name.clone());
+    Ok(Json(Page { items, next }))
+}
+
+/// List the buckets of all volumes
+///
+/// Returns what the lists of the caller's volumes contain, including shared buckets. A page covers at most 100 volumes,
+/// so it can be empty although `next` is set.
+#[utoipa::path(
+    get, path = "/buckets", tag = "Buckets", params(NamePrefix, Paging),
+    responses((status = 200, description = "The buckets, ordered by volume and name.", body = Page<Bucket>)),
+)]
+async fn list_all_buckets(
+    state: State,
+    caller: Caller,
+    Query(filter): Query<NamePrefix>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<Bucket>>, ApiError> {
+    // A position is `VOLUME/BUCKET`, or `VOLUME` once that volume is complete.
+    let after = paging.after.unwrap_or_default();
+    let resumed = after.split_once('/');
+    let start_after = resumed.map_or(&*after, |(volume, _)| volume).to_owned();
+    let request = om::ListVolumes { start_after, limit: VOLUMES_PER_PAGE_MAX, ..Default::default() };
+    let volumes = state.client.list_volumes(&caller.context(), request).await?;
+    let mut items = Vec::new();
+    for (volume, start_after) in resumed.into_iter().chain(volumes.volumes.iter().map(|volume| (&*volume.name, ""))) {
+        let request = om::ListBuckets {
+            volume: volume.to_owned(),
+            prefix: filter.prefix.clone().unwrap_or_default(),
+            start_after: start_after.to_owned(),
+            limit: paging.limit.saturating_sub(items.len() as u32).max(1),
+            ..Default::default()
+        };
+        let list = match state.client.list_buckets(&caller.context(), request).await {
+            // Listing a volume's buckets is a separate permission.
+            Err(error) if matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::VolumeNotFound) => continue,
+            outcome => outcome?,
+        };
+        items.extend(list.buckets.into_iter().map(|info| Bucket::new(info, &caller)));
+        if list.truncated || items.len() > paging.limit as usize {
+            items.truncate(paging.limit as usize);
+            let next = items.last().map(|last| format!("{}/{}", last.volume, last.name));
+            return Ok(Json(Page { items, next }));
+        }
+    }
+    let next = volumes.volumes.last().filter(|_| volumes.truncated).map(|last| last.name.clone());
     Ok(Json(Page { items, next }))
 }
 

@@ -8,6 +8,7 @@ export interface paths {
     };
     post: operations["create_access_key"];
     delete: operations["delete_access_key"];
+    patch: operations["update_access_key"];
   };
   "/access-tests": {
     parameters: {
@@ -30,6 +31,13 @@ export interface paths {
       path?: never;
     };
     get: operations["plan_balancer"];
+  };
+  "/buckets": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_all_buckets"];
   };
   "/container-report": {
     parameters: {
@@ -254,6 +262,7 @@ export interface paths {
     };
     get: operations["get_user"];
     delete: operations["delete_user"];
+    patch: operations["update_user"];
   };
   "/users": {
     parameters: {
@@ -450,7 +459,11 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
   schemas: {
+    AccessKeyExpiry: {
+      expires: components["schemas"]["Time"] | null;
+    };
     AccessKeyOwner: {
+      expires?: components["schemas"]["Time"] | null;
       user: string;
     };
     AccessStatement: {
@@ -1074,6 +1087,7 @@ export interface components {
         groups: string[];
         isAdmin: boolean;
         isFederated: boolean;
+        isSuspended: boolean;
         name: string;
         policies: string[];
         tenant?: string | null;
@@ -1275,6 +1289,7 @@ export interface components {
       groups: string[];
       isAdmin: boolean;
       isFederated: boolean;
+      isSuspended: boolean;
       name: string;
       policies: string[];
       tenant?: string | null;
@@ -1283,8 +1298,11 @@ export interface components {
     UserAccessKey: {
       accessKey: string;
       created: components["schemas"]["Time"];
+      expires: components["schemas"]["Time"] | null;
+      isExpired: boolean;
       isInUse: boolean;
       isRoot: boolean;
+      lastUsed: components["schemas"]["Time"] | null;
     };
     UserGroup: {
       members: string[];
@@ -1295,6 +1313,9 @@ export interface components {
       memberCount: number;
       name: string;
       policies: string[];
+    };
+    UserState: {
+      isSuspended: boolean;
     };
     Volume: {
       details?: components["schemas"]["VolumeDetails"] | null;
@@ -1353,6 +1374,28 @@ export interface operations {
       path?: never;
     };
     requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  update_access_key: {
+    parameters: {
+      query: {
+        user: string;
+        accessKey: string;
+      };
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["AccessKeyExpiry"];
+      };
+    };
     responses: {
       204: {
         headers: {
@@ -1436,6 +1479,27 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Balancer"];
+        };
+      };
+    };
+  };
+  list_all_buckets: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Bucket"];
         };
       };
     };
@@ -2288,6 +2352,27 @@ export interface operations {
       path?: never;
     };
     requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  update_user: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["UserState"];
+      };
+    };
     responses: {
       204: {
         headers: {

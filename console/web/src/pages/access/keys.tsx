@@ -1,23 +1,61 @@
 // A user's access keys, and the page on which users manage their own.
 
-import { KeyRound, Plus, Trash2 } from "lucide-preact";
+import { CalendarClock, KeyRound, Plus, Trash2 } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { api, Badge, Button, Card, confirm, CopyButton, Empty, Facts, Loaded, Name, Notice, Page } from "../../kit";
-import { Table, Time, useGet, useSession, visible, type Schema } from "../../kit";
+import { FormDialog, openDialog, Table, TextField, Time, useGet, useSession, visible, type Schema } from "../../kit";
 import { showSecret } from "./parts";
 
 type User = Schema["User"];
+type Key = Schema["UserAccessKey"];
 
-function create({ name }: User) {
-  confirm({
-    title: `Create an access key for ${name}?`,
-    body: "The key has all of the user's permissions, and can be deleted separately.",
-    submit: "Create access key",
-    danger: false,
-    onSubmit: async () => showSecret(await api.post("/access-keys", { body: { user: name } })),
-  });
+const DAY_MS = 86_400_000;
+
+/** Creates a key for `user`, or changes the expiry of `existing`. */
+function KeyDialog({ user, existing, onClose }: { user: string; existing?: Key; onClose: () => void }) {
+  const [days, setDays] = useState("");
+  const submit = async () => {
+    const expires = days === "" ? null : new Date(Date.now() + Number(days) * DAY_MS).toISOString();
+    if (existing)
+      await api.patch("/access-keys", { query: { user, accessKey: existing.accessKey }, body: { expires } });
+    else showSecret(await api.post("/access-keys", { body: { user, expires } }));
+  };
+  return (
+    <FormDialog
+      title={existing ? `Change the expiry of ${existing.accessKey}` : `Create an access key for ${user}`}
+      submit={existing ? "Save expiry" : "Create access key"}
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      {!existing && <p>The key has all of the user's permissions, and can be deleted separately.</p>}
+      <TextField
+        label="Expires in days"
+        type="number"
+        min={1}
+        max={36500}
+        placeholder="Never"
+        value={days}
+        onChange={setDays}
+        hint="The key's sessions and share links end with it. A key that expires cannot create or change keys."
+      />
+    </FormDialog>
+  );
 }
 
-function remove(user: User, key: Schema["UserAccessKey"]) {
+function edit({ name }: User, existing?: Key) {
+  openDialog((close) => <KeyDialog user={name} existing={existing} onClose={close} />);
+}
+
+/** The latest use of any of the keys. */
+export function LastUse({ keys }: { keys: Key[] }) {
+  const latest = keys
+    .flatMap((key) => key.lastUsed ?? [])
+    .sort()
+    .at(-1);
+  return latest ? <Time value={latest} /> : <span class="muted">Not recorded</span>;
+}
+
+function remove(user: User, key: Key) {
   confirm({
     title: `Delete access key ${key.accessKey}?`,
     body: (
@@ -38,7 +76,8 @@ function remove(user: User, key: Schema["UserAccessKey"]) {
 }
 
 export function AccessKeys({ user }: { user: User }) {
-  const isOwnLast = useSession().user === user.name && user.accessKeys.length === 1;
+  const permanent = user.accessKeys.filter((key) => key.expires === null);
+  const ownLast = useSession().user === user.name && permanent.length === 1 ? permanent[0] : undefined;
   const whyNone = user.isFederated
     ? "A single sign-on user gets temporary credentials with ozone login."
     : "Create one to use S3 clients and the console.";
@@ -46,10 +85,10 @@ export function AccessKeys({ user }: { user: User }) {
     <Card
       flush
       title="Access keys"
-      description={isOwnLast && "You cannot delete your last key. To replace it, create another one first."}
+      description={ownLast && "You must keep a key that does not expire. To replace it, create another one first."}
       actions={
         !user.isFederated && (
-          <Button icon={Plus} onClick={() => create(user)}>
+          <Button icon={Plus} onClick={() => edit(user)}>
             Create access key
           </Button>
         )
@@ -75,22 +114,35 @@ export function AccessKeys({ user }: { user: User }) {
                 <CopyButton text={key.accessKey} label={`Copy ${visible(key.accessKey)}`} />
                 {key.isInUse && <Badge tone="info">This login</Badge>}
                 {key.isRoot && <Badge>Root</Badge>}
+                {key.isExpired && <Badge tone="danger">Expired</Badge>}
               </span>
             ),
           },
-          { header: "Created", cell: (key) => <Time value={key.created} /> },
+          { header: "Created", hideOnPhone: true, cell: (key) => <Time value={key.created} /> },
+          { header: "Last used", cell: (key) => <LastUse keys={[key]} /> },
+          { header: "Expires", cell: ({ expires }) => (expires ? <Time exact value={expires} /> : "Never") },
           {
             header: "Actions",
             kind: "actions",
             cell: (key) => (
-              <Button
-                small
-                variant="ghost"
-                icon={Trash2}
-                label={`Delete ${visible(key.accessKey)}`}
-                disabled={isOwnLast}
-                onClick={() => remove(user, key)}
-              />
+              <>
+                <Button
+                  small
+                  variant="ghost"
+                  icon={CalendarClock}
+                  label={`Change the expiry of ${visible(key.accessKey)}`}
+                  disabled={key === ownLast || key.isRoot}
+                  onClick={() => edit(user, key)}
+                />
+                <Button
+                  small
+                  variant="ghost"
+                  icon={Trash2}
+                  label={`Delete ${visible(key.accessKey)}`}
+                  disabled={key === ownLast}
+                  onClick={() => remove(user, key)}
+                />
+              </>
             ),
           },
         ]}

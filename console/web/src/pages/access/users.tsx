@@ -1,11 +1,11 @@
 // The list of users, and one user's keys, groups and policies.
 
-import { FlaskConical, Plus, Trash2, Users } from "lucide-preact";
+import { FlaskConical, Pause, Play, Plus, Trash2, Users } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api, Badge, Button, Card, confirm, Empty, formatCount, FormDialog, href, Loaded, navigate } from "../../kit";
 import { Notice, openDialog, Page, PagedTable, plural, SearchBox, Table, TextField, useGet, usePaged } from "../../kit";
 import { useQuery, useSession, type Schema } from "../../kit";
-import { AccessKeys } from "./keys";
+import { AccessKeys, LastUse } from "./keys";
 import { askForName, AttachedPolicies, NameLink, NameLinks, RemoveButton, removeMember, showSecret } from "./parts";
 
 type User = Schema["User"];
@@ -13,6 +13,7 @@ type User = Schema["User"];
 function Roles({ user }: { user: User }) {
   return (
     <>
+      {user.isSuspended && <Badge tone="danger">Suspended</Badge>}
       {user.isAdmin && <Badge tone="info">Admin</Badge>}
       {user.isFederated && <Badge>Single sign-on</Badge>}
       {user.tenantRole && <Badge>{user.tenantRole === "USER" ? "Tenant user" : "Tenant admin"}</Badge>}
@@ -43,7 +44,7 @@ export function UsersPage() {
   return (
     <Page
       title="Users"
-      description="Everybody who has an access key, a policy, a group or a tenant."
+      description="The admins, and everybody who has an access key, a policy, a group, a tenant or a suspension."
       actions={
         <>
           <SearchBox label="Find by prefix" value={prefix} onChange={setPrefix} />
@@ -76,11 +77,24 @@ export function UsersPage() {
             { header: "Groups", cell: (user) => <NameLinks kind="group" names={user.groups} /> },
             { header: "Policies", cell: (user) => <NameLinks kind="policy" names={user.policies} /> },
             { header: "Access keys", kind: "number", cell: (user) => formatCount(user.accessKeys.length) },
+            { header: "Last used", hideOnPhone: true, cell: (user) => <LastUse keys={user.accessKeys} /> },
           ]}
         />
       </Card>
     </Page>
   );
+}
+
+function toggleSuspension({ name, isSuspended }: User) {
+  confirm({
+    title: `${isSuspended ? "Resume" : "Suspend"} ${name}?`,
+    body: isSuspended
+      ? "The user's keys, sessions and tokens work again, unless they have expired."
+      : "All of the user's keys, sessions, tokens, share links and logins stop working, also in tenants. Nothing is deleted.",
+    submit: isSuspended ? "Resume user" : "Suspend user",
+    danger: !isSuspended,
+    onSubmit: () => api.patch("/user", { query: { name }, body: { isSuspended: !isSuspended } }),
+  });
 }
 
 function remove({ name, accessKeys, isAdmin }: User) {
@@ -90,11 +104,11 @@ function remove({ name, accessKeys, isAdmin }: User) {
       <>
         <p>
           This revokes {plural(accessKeys.length, "access key")} and all of the user's sessions and tokens, and removes
-          the user's groups and policies. It cannot be undone. The user's buckets remain, and would belong to a new user
-          of the same name.
+          the user's groups and policies, also in tenants. It cannot be undone. The user's buckets remain, and would
+          belong to a new user of the same name.
         </p>
         <Notice tone="warning">
-          If the user has a Kerberos or OpenID Connect account, disable it first, or she can log in again.
+          If the user has a Kerberos or OpenID Connect account, suspend her first, or she can log in again.
           {isAdmin && " Also remove the name from om.admins and scm.admins."}
         </Notice>
       </>
@@ -124,9 +138,14 @@ export function UserPage() {
               Test access
             </Button>
             {!isSelf && (
-              <Button icon={Trash2} onClick={() => remove(user)}>
-                Delete user
-              </Button>
+              <>
+                <Button icon={user.isSuspended ? Play : Pause} onClick={() => toggleSuspension(user)}>
+                  {user.isSuspended ? "Resume user" : "Suspend user"}
+                </Button>
+                <Button icon={Trash2} onClick={() => remove(user)}>
+                  Delete user
+                </Button>
+              </>
             )}
           </>
         )

@@ -6,6 +6,9 @@ import { useGet, usePaged, useQuery, useSession } from "../../kit";
 import { addressOf, browserHref, BucketBadges, LAYOUTS, Space, type Bucket } from "./common";
 import { formatReplication, NameField, ReplicationField } from "./fields";
 
+/** The choice of volume that lists the buckets of all volumes. */
+const ALL = "*";
+
 const LAYOUT_HINTS = {
   OBJECT_STORE: "A flat list of keys, with versioning and object lock. Best for S3.",
   FILE_SYSTEM_OPTIMIZED: "Real directories with atomic renames, but no versioning. Best for Hadoop and Spark.",
@@ -74,7 +77,7 @@ function OpenVolume({ onOpen, onClose }: { onOpen: (volume: string) => void; onC
       <TextField
         label="Volume name"
         required
-        hint="You will see your own buckets in it."
+        hint="You will see the buckets in it that you may use."
         value={name}
         onChange={setName}
       />
@@ -85,7 +88,9 @@ function OpenVolume({ onOpen, onClose }: { onOpen: (volume: string) => void; onC
 function VolumeChoice({ volume, onChange }: { volume: string; onChange: (volume: string) => void }) {
   const { s3Volume } = useSession();
   const listed = useGet("/volumes", { query: { limit: 1000 } }, { every: 0 }).data?.items ?? [];
-  const names = [...new Set([s3Volume, volume, ...listed.map(({ name }) => name)])].sort();
+  const names = [...new Set([s3Volume, volume, ...listed.map(({ name }) => name)])]
+    .filter((name) => name !== ALL)
+    .sort();
   const choose = (select: HTMLSelectElement) => {
     if (select.value !== "") return onChange(select.value);
     select.value = volume;
@@ -95,6 +100,7 @@ function VolumeChoice({ volume, onChange }: { volume: string; onChange: (volume:
     <label class="inline-field">
       Volume
       <select value={volume} onChange={(event) => choose(event.currentTarget)}>
+        <option value={ALL}>All volumes</option>
         {names.map((name) => (
           <option key={name}>{name}</option>
         ))}
@@ -114,12 +120,14 @@ function BucketMenu({ bucket }: { bucket: Bucket }) {
 }
 
 export function BucketsPage() {
-  const { s3Volume } = useSession();
+  const { isAdmin, s3Volume } = useSession();
   const [chosen, setVolume] = useQuery("volume");
   const [search, setSearch] = useQuery("search");
-  const volume = chosen || s3Volume;
-  const buckets = usePaged("/volumes/{volume}/buckets", { path: { volume }, query: { prefix: search } });
-  const create = () => openDialog((close) => <CreateBucket volume={volume} onClose={close} />);
+  const volume = chosen || (isAdmin ? s3Volume : ALL);
+  const [isAll, query] = [volume === ALL, { prefix: search }];
+  const ofAll = usePaged("/buckets", { query }, { enabled: isAll });
+  const ofOne = usePaged("/volumes/{volume}/buckets", { path: { volume }, query }, { enabled: !isAll });
+  const create = () => openDialog((close) => <CreateBucket volume={isAll ? s3Volume : volume} onClose={close} />);
   return (
     <Page
       title="Buckets"
@@ -137,8 +145,8 @@ export function BucketsPage() {
         </div>
         <PagedTable
           label="Buckets"
-          list={buckets}
-          rowKey={(bucket) => bucket.name}
+          list={isAll ? ofAll : ofOne}
+          rowKey={(bucket) => `${bucket.volume}/${bucket.name}`}
           empty={
             <Empty icon={Archive} title={search ? "No bucket starts with this text" : "No buckets yet"}>
               {!search && "A bucket holds objects. Create one to upload your first files."}
@@ -151,7 +159,7 @@ export function BucketsPage() {
                 <div class="row">
                   <a class="link entry" href={browserHref(addressOf(bucket))}>
                     {bucket.link ? <Link /> : <Archive />}
-                    {bucket.name}
+                    {isAll && bucket.volume !== s3Volume ? `${bucket.volume}/${bucket.name}` : bucket.name}
                   </a>
                   <BucketBadges bucket={bucket} />
                 </div>
