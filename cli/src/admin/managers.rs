@@ -7,6 +7,7 @@ use ozone_common::id::ClusterId;
 use serde::Serialize;
 
 use super::{group, open_files};
+use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
@@ -20,6 +21,15 @@ pub enum Om {
         /// Add a namespace shard for new buckets; a future release may move shards to separate OM groups
         #[arg(long)]
         add: bool,
+    },
+    /// Show whether the cluster has strict access rules, or enable them after an upgrade
+    StrictAccess {
+        /// Enable the rules for good; read the upgrade notes first
+        #[arg(long)]
+        enable: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long, requires = "enable")]
+        yes: bool,
     },
     /// List the files that are open for writing, with their clients
     #[command(name = "list-open-files", visible_alias = "lof", aliases = ["list-open-keys", "lok"])]
@@ -43,6 +53,9 @@ pub enum Scm {
 impl Om {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+        if let Self::StrictAccess { enable: true, yes: false } = self {
+            confirm("Strict access rules can take permissions away from users, and cannot be disabled again")?;
+        }
         let om = match &self {
             Self::OpenFiles(list) => list.authority(cluster)?,
             Self::Lease(lease) => lease.authority(cluster)?,
@@ -62,6 +75,15 @@ impl Om {
                 };
                 let shards = ShardsJson { shards: map.shards, version: map.version };
                 return Ok(output.show(&shards, || format!("{} (map version {})\n", shards.shards, shards.version))?);
+            }
+            if let Self::StrictAccess { enable, .. } = self {
+                let (client, context) = (&connection.client, connection.context());
+                let om::StrictAccess { enabled } = match enable {
+                    true => client.enable_strict_access(&context, om::EnableStrictAccess {}).await?,
+                    false => client.strict_access(&context, om::GetStrictAccess {}).await?,
+                };
+                let text = if enabled { "enabled\n" } else { "disabled\n" };
+                return Ok(output.show(&StrictAccessJson { enabled }, || text.to_owned())?);
             }
             match self {
                 Self::OpenFiles(list) => return list.run(&connection, output).await,
@@ -117,6 +139,12 @@ fn cluster_id(bytes: &[u8]) -> String {
 struct ShardsJson {
     shards: u32,
     version: u64,
+}
+
+/// The JSON output of `ozone admin om strict-access`.
+#[derive(Serialize)]
+struct StrictAccessJson {
+    enabled: bool,
 }
 
 /// The status of a group, which is also its JSON output.

@@ -103,6 +103,8 @@ fn every_protocol_denies_access_not_granted() {
     assert_denied(s3("carol", "s3 cp s3://private/in/two -").output().unwrap());
 
     // A bulk delete removes only the keys that the caller may delete.
+    let controls = "--ownership-controls Rules=[{ObjectOwnership=ObjectWriter}]";
+    run(&mut s3("alice", &format!("s3api put-bucket-ownership-controls --bucket private {controls}")));
     ok("sh bucket addacl /s3v/private -a user:bob:rwl");
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/bobs"));
     assert_denied(s3("bob", "s3 rm s3://private/in/one").output().unwrap());
@@ -116,4 +118,10 @@ fn every_protocol_denies_access_not_granted() {
     ok("sh prefix setacl /s3v/private/closed/ -a user:dave:rw");
     assert_denied(s3("bob", "s3 cp Cargo.toml s3://private/closed/x").output().unwrap());
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/open/x"));
+
+    // A public entry needs the block to be lifted, and then shows in the bucket's status.
+    assert_denied(shell("sh bucket addacl /s3v/private -a world::r").output().unwrap());
+    run(&mut s3("alice", "s3api delete-public-access-block --bucket private"));
+    ok("sh bucket addacl /s3v/private -a world::r");
+    assert!(run(&mut s3("alice", "s3api get-bucket-policy-status --bucket private")).contains("true"));
 }

@@ -49,8 +49,13 @@ impl Fixture {
 fn opens_and_modifies(release: &str) {
     let mut fixture = Fixture::open(release, Security::Off);
     fixture.step("change");
+    let opt_in = "admin om strict-access --enable --yes --as fixture";
+    let refused = fixture.cluster.ozone(&opt_in.split(' ').collect::<Vec<_>>()).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
     let finalized = ok(&fixture.cluster, "admin om finalizeupgrade --as fixture");
     assert!(finalized.contains("Layout version 3."), "{finalized}");
+    assert_eq!(ok(&fixture.cluster, "admin om strict-access --as fixture").trim(), "disabled");
+    ok(&fixture.cluster, opt_in);
     let inodes = |cluster: &Cluster| check_inodes(cluster, "fixture", "/.reserved/volumes/projects/tree/renamed");
     let inodes_before = inodes(&fixture.cluster);
     assert!(!inodes_before.is_empty());
@@ -58,6 +63,7 @@ fn opens_and_modifies(release: &str) {
     fixture.launch();
     fixture.step("recheck");
     assert_eq!(inodes(&fixture.cluster), inodes_before);
+    assert_eq!(ok(&fixture.cluster, "admin om strict-access --as fixture").trim(), "enabled");
 }
 
 /// Changes the cluster, loses its managers and all certificates, and then expects the contents of the backup.

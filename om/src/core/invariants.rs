@@ -533,6 +533,7 @@ impl Checker {
             counted.entries_changed_ms = row.entries_changed_ms;
             if self.parents.contains_key(&id) {
                 (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
+                (counted.admin_quota_bytes, counted.admin_quota_names) = (row.admin_quota_bytes, row.admin_quota_names);
             }
             // Entries below a detached directory are not counted. Their usage rows are freed with the directory.
             if row != counted && !self.is_detached(id) {

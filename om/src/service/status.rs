@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::{Om, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::ShardMap;
+use crate::core::identity::access_rules;
 use crate::log::Log;
 use crate::tables::{marks, restore};
 
@@ -94,6 +95,11 @@ impl<L: Log> Om<L> {
     pub(super) async fn shard_map(&self) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
         Ok(reply(self.shards()?.to_response()))
+    }
+
+    pub(super) async fn strict_access(&self) -> Result<Bytes, Error> {
+        self.log.read_barrier().await?;
+        Ok(reply(Op::StrictAccess(om::StrictAccess { enabled: access_rules::is_strict(&self.log.view())? })))
     }
 
     /// Returns the reason why the SCM cannot allocate blocks for grants, or `None` if it can.

@@ -42,6 +42,16 @@ pub struct PrefixRow {
 }
 
 impl AclRow {
+    /// Returns whether the entry is for `world` or `anonymous`.
+    pub const fn is_public(&self) -> bool {
+        self.kind >= 2
+    }
+
+    /// Returns whether the entry's subject is `world`.
+    pub const fn is_world(&self) -> bool {
+        self.kind == 2
+    }
+
     /// Returns whether this entry grants `right` to a user with these groups.
     pub fn allows(&self, user: &str, groups: &[String], right: Right) -> bool {
         let matches_subject = match self.kind {

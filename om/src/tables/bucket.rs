@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–37 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–39 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -169,6 +169,12 @@ pub struct BucketRow {
     /// [expiry index](super::expiry).
     #[prost(uint64, tag = "37")]
     pub lifecycle_revision: u64,
+    /// The space quota that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "38")]
+    pub admin_quota_bytes: Option<u64>,
+    /// The name quota that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "39")]
+    pub admin_quota_names: Option<u64>,
 }
 
 impl BucketRow {

@@ -1,7 +1,7 @@
 //! Cluster-wide counters.
 //!
-//! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens` or `deleted_bytes` → a big-endian `u64`. The per-user
-//! counters `user_grants/NAME` and `user_files/NAME` have the same form.
+//! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens`, `deleted_bytes` or `strict_access` → a big-endian
+//! `u64`. The per-user counters `user_grants/NAME` and `user_files/NAME` have the same form.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
@@ -23,6 +23,8 @@ pub enum GlobalCounter {
     Tokens,
     /// Bytes after replication of all blocks that were ever added to the queue `deleted`, since layout version 3.
     DeletedBytes,
+    /// 1 if the cluster has strict access rules.
+    StrictAccess,
 }
 
 impl GlobalCounter {
@@ -34,6 +36,7 @@ impl GlobalCounter {
             Self::Snapshots => b"snapshots",
             Self::Tokens => b"tokens",
             Self::DeletedBytes => b"deleted_bytes",
+            Self::StrictAccess => b"strict_access",
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct OpenRow {
     /// The only user who may write to the file, if the writer is a user who connected directly.
     #[prost(string, tag = "6")]
     pub user: String,
-    /// In a bucket with POSIX permissions, the user who opened the file.
+    /// The user who opened the file, if the bucket has POSIX permissions or took the ownership of the new file.
     #[prost(string, tag = "7")]
     pub opener: String,
     /// The location of the data that the writer's gateway has acknowledged but not yet synced.

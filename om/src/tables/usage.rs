@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–33 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–35 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -127,6 +127,12 @@ pub struct UsageRow {
     /// Number of keys of 4 GiB or more.
     #[prost(uint64, tag = "33")]
     pub from_4_gib: u64,
+    /// The space quota that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "34")]
+    pub admin_quota_bytes: Option<u64>,
+    /// The name quota that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "35")]
+    pub admin_quota_names: Option<u64>,
 }
 
 impl UsageRow {

@@ -11,7 +11,7 @@ use super::acl::AclRow;
 /// The table of volumes.
 pub const TABLE: Table = Table("volume");
 
-/// A volume. Tags 1–7 in use.
+/// A volume. Tags 1–9 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeRow {
     /// The user that owns the volume.
@@ -35,6 +35,12 @@ pub struct VolumeRow {
     /// Whether the volume holds the S3 buckets of the tenant with the same name.
     #[prost(bool, tag = "7")]
     pub tenant: bool,
+    /// The space quota that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "8")]
+    pub admin_quota_bytes: Option<u64>,
+    /// The maximum number of buckets that an admin has set, if the owner has set another one; 0 = none.
+    #[prost(uint64, optional, tag = "9")]
+    pub admin_quota_buckets: Option<u64>,
 }
 
 /// The table of volume usage. Only volumes with a byte quota have a row.

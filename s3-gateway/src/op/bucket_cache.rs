@@ -42,6 +42,8 @@ pub(crate) struct Bucket {
     pub owner: String,
     /// Whether native ACLs are enforced. They decide requests that the S3 rules neither allow nor deny.
     pub has_native_acls: bool,
+    /// Whether a native ACL opens the bucket to all users.
+    pub has_public_native_acl: bool,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -170,12 +172,17 @@ impl BucketCache {
     ///
     /// # Errors
     /// Same as [`BucketCache::get`], and `Overloaded` if too many anonymous lookups are in flight.
-    pub async fn get_anonymous<F>(&self, name: &str, fetch: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
+    pub async fn get_anonymous<F>(
+        &self,
+        volume: &str,
+        name: &str,
+        fetch: impl FnOnce(u64) -> F,
+    ) -> Result<Arc<Bucket>, Error>
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
     {
-        let now = self.clock.boot();
-        if self.state.lock().absent.get(name).is_some_and(|seen| now.saturating_sub(*seen) < TTL) {
+        let (now, key) = (self.clock.boot(), cache_key(volume, name));
+        if self.state.lock().absent.get(&*key).is_some_and(|seen| now.saturating_sub(*seen) < TTL) {
             return Err(Error::new(ErrorCode::BucketNotFound, "no such bucket"));
         }
         let limited_fetch = |known_settings| async move {
@@ -184,11 +191,11 @@ impl BucketCache {
             })?;
             fetch(known_settings).await
         };
-        let found = self.get(S3_VOLUME, name, limited_fetch).await;
+        let found = self.get(volume, name, limited_fetch).await;
         if found.as_ref().is_err_and(is_absent) {
             let absent = &mut self.state.lock().absent;
             evict_if_full(absent, |seen| now.saturating_sub(*seen) < TTL);
-            absent.insert(name.to_owned(), now);
+            absent.insert(key.into_owned(), now);
         }
         found
     }
@@ -216,7 +223,14 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         true => cached_settings,
         false => Arc::new(Settings::read(&name, info.settings, &found.settings)?),
     };
-    Ok(Bucket { info, name, owner: found.owner, has_native_acls: found.has_lists, settings })
+    Ok(Bucket {
+        info,
+        name,
+        owner: found.owner,
+        has_native_acls: found.has_lists,
+        has_public_native_acl: found.has_public_native_acl,
+        settings,
+    })
 }
 
 fn is_absent(error: &Error) -> bool {
@@ -315,14 +329,14 @@ mod tests {
         let fixture = Fixture::new();
         *fixture.response.borrow_mut() = Err(ErrorCode::BucketNotFound);
         for _ in 0..3 {
-            let found = fixture.cache.get_anonymous("b", |revision| fixture.fetch(revision)).await;
+            let found = fixture.cache.get_anonymous(S3_VOLUME, "b", |revision| fixture.fetch(revision)).await;
             assert_eq!(found.unwrap_err().code, ErrorCode::BucketNotFound);
         }
         assert_eq!(fixture.lookups.borrow().len(), 1);
         *fixture.response.borrow_mut() = Ok(3);
         fixture.check(Ok(3), &[0, 0]).await;
         let _all = fixture.cache.anonymous_lookups.try_acquire_many(ANONYMOUS_LOOKUPS_MAX as u32).unwrap();
-        let found = fixture.cache.get_anonymous("c", |revision| fixture.fetch(revision)).await;
+        let found = fixture.cache.get_anonymous(S3_VOLUME, "c", |revision| fixture.fetch(revision)).await;
         assert_eq!(found.unwrap_err().code, ErrorCode::Overloaded);
         fixture.check(Ok(3), &[0, 0]).await;
     }
@@ -335,7 +349,11 @@ mod tests {
         }
         *fixture.response.borrow_mut() = Err(ErrorCode::BucketNotFound);
         for number in 0..BUCKETS_MAX * 2 {
-            fixture.cache.get_anonymous(&format!("x{number}"), |revision| fixture.fetch(revision)).await.unwrap_err();
+            fixture
+                .cache
+                .get_anonymous(S3_VOLUME, &format!("x{number}"), |revision| fixture.fetch(revision))
+                .await
+                .unwrap_err();
         }
         let state = fixture.cache.state.lock();
         assert!(state.entries.len() <= BUCKETS_MAX && state.absent.len() <= BUCKETS_MAX);

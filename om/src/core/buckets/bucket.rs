@@ -6,7 +6,8 @@ use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{quota, volume};
+use super::admin_quota::QuotaRights;
+use super::{controls, quota, volume};
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
@@ -77,8 +78,6 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),
-        quota_bytes: create.quota.bytes,
-        quota_names: create.quota.names,
         acl: acl::for_new_bucket(&volume_row, create.source.is_some()),
         link: create
             .source
@@ -88,6 +87,11 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         has_notifications: !rules::parse(notification.map(|(_, document)| document))?.is_empty(),
         ..BucketRow::default()
     };
+    let rights = QuotaRights::on_bucket(tx.view, &tx.caller, volume_name.as_str(), &row)?;
+    change_quotas(&rights, &mut row, Some(create.quota.bytes), Some(create.quota.names))?;
+    if row.link.is_none() && controls::initial_block(tx.view, create)?.block_public_acls {
+        row.acl.retain(|entry| !entry.is_public());
+    }
     if let Some((_, document)) = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::Lifecycle) {
         tx.change_rules(&mut row, Some(document.clone()))?;
     }
@@ -108,6 +112,17 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     Ok(Op::Bucket(om::BucketInfo { is_encrypted, ..info }))
 }
 
+fn change_quotas(
+    rights: &QuotaRights,
+    row: &mut BucketRow,
+    bytes: Option<u64>,
+    names: Option<u64>,
+) -> Result<(), Error> {
+    row.quota_bytes = rights.change(row.quota_bytes, &mut row.admin_quota_bytes, bytes, "bytes")?;
+    row.quota_names = rights.change(row.quota_names, &mut row.admin_quota_names, names, "keys and directories")?;
+    Ok(())
+}
+
 /// Updates a bucket's properties. For a link, only the owner can be changed.
 pub(crate) fn update(
     tx: &mut Tx<'_>,
@@ -116,16 +131,19 @@ pub(crate) fn update(
     change: BucketChange,
 ) -> Result<Op, CoreError> {
     let mut row = find_bucket_or_link(tx.view, address)?;
-    caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
+    let rights = QuotaRights::on_bucket(tx.view, caller, address.volume.as_str(), &row)?;
+    let BucketChange { quota_bytes, quota_names, .. } = change;
+    if !(rights.is_admin && change == BucketChange { quota_bytes, quota_names, ..BucketChange::default() }) {
+        caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
+    }
     let only_owner = BucketChange { owner: change.owner.clone(), ..BucketChange::default() };
     if row.link.is_some() && change != only_owner {
         let text = format!("bucket `{address}` is a link: update its source bucket instead");
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     let used = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
-    row.quota_bytes = change.quota_bytes.unwrap_or(row.quota_bytes);
-    row.quota_names = change.quota_names.unwrap_or(row.quota_names);
-    if change.quota_bytes.is_some() || change.quota_names.is_some() {
+    change_quotas(&rights, &mut row, quota_bytes, quota_names)?;
+    if quota_bytes.is_some() || quota_names.is_some() {
         quota::check_new_quota(&row, &used)?;
     }
     if let Some(versioning) = change.versioning {
@@ -185,6 +203,9 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         let message = format!("bucket `{address}` still has {count} {kind}");
         return Err(Error::new(ErrorCode::BucketNotEmpty, message).into());
     }
+    let quotas = [(row.quota_bytes, row.admin_quota_bytes), (row.quota_names, row.admin_quota_names)];
+    let rights = QuotaRights::on_bucket(tx.view, &tx.caller, address.volume.as_str(), &row)?;
+    rights.check_delete(format_args!("bucket `{address}`"), quotas)?;
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
     tx.delete_usage(id, DirectoryId::ROOT);

@@ -5,6 +5,7 @@ use ozone_common::name::{S3_VOLUME, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
+use super::admin_quota::QuotaRights;
 use super::quota;
 use crate::core::CoreError;
 use crate::core::command::{Caller, Quota, VolumeChange};
@@ -29,9 +30,12 @@ pub(crate) fn create(
     if volume::get(tx.view, name.as_str())?.is_some() {
         return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` already exists")).into());
     }
-    let row = VolumeRow { quota_buckets: quota.names, tenant, ..new_row(tx, name, owner) };
+    let (mut row, rights) =
+        (VolumeRow { tenant, ..new_row(tx, name, owner) }, QuotaRights::on_volume(tx.view, &tx.caller)?);
+    row.quota_buckets = rights.change(0, &mut row.admin_quota_buckets, Some(quota.names), "buckets")?;
+    let usage =
+        VolumeUsageRow { used: 0, quota: rights.change(0, &mut row.admin_quota_bytes, Some(quota.bytes), "bytes")? };
     put(tx, name, &row);
-    let usage = VolumeUsageRow { used: 0, quota: quota.bytes };
     if usage.quota != 0 {
         tx.batch.put(volume::USAGE, volume::key(name.as_str()), encode(&usage));
     }
@@ -50,7 +54,8 @@ fn check_tenant_change(caller: &Caller, name: &VolumeName) -> Result<(), Error> 
     }
 }
 
-/// Returns the row of a new, empty volume. The ACL of the S3 volume allows every user to create buckets.
+/// Returns the row of a new, empty volume. The ACL of the S3 volume allows every user without a tenant to
+/// create buckets.
 pub(crate) fn new_row(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
     let now_ms = tx.stamp.now_ms;
     let world_entry = Entry {
@@ -76,15 +81,12 @@ pub(crate) fn update(
 ) -> Result<Op, CoreError> {
     let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| volume_not_found(name.as_str()))?;
     caller.require_owner(&row.owner, format_args!("volume `{name}`"))?;
-    if let Some(bucket_quota) = change.quota_buckets {
-        if bucket_quota != 0 && bucket_quota < row.bucket_count {
-            let text = format!(
-                "volume `{name}` already has {} buckets; a quota of {bucket_quota} is too small",
-                row.bucket_count
-            );
-            return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
-        }
-        row.quota_buckets = bucket_quota;
+    let rights = QuotaRights::on_volume(tx.view, caller)?;
+    row.quota_buckets =
+        rights.change(row.quota_buckets, &mut row.admin_quota_buckets, change.quota_buckets, "buckets")?;
+    if let Some(quota) = change.quota_buckets.filter(|quota| (1..row.bucket_count).contains(quota)) {
+        let text = format!("volume `{name}` already has {} buckets; a quota of {quota} is too small", row.bucket_count);
+        return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
     }
     if let Some(is_tenant) = change.tenant {
         check_tenant_change(caller, name)?;
@@ -99,12 +101,10 @@ pub(crate) fn update(
         (None, Some(1..)) => quota::volume_usage(tx.view, name.as_str())?,
         (tracked, _) => tracked.unwrap_or_default(),
     };
+    usage.quota = rights.change(usage.quota, &mut row.admin_quota_bytes, change.quota_bytes, "bytes")?;
     match change.quota_bytes {
         None => {}
-        Some(0) => {
-            tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
-            usage.quota = 0;
-        }
+        Some(0) => tx.batch.delete(volume::USAGE, volume::key(name.as_str())),
         Some(quota) => {
             let used = usage.used;
             if used > quota {
@@ -112,7 +112,6 @@ pub(crate) fn update(
                     format!("volume `{name}` uses {used} bytes after replication; a quota of {quota} is too small");
                 return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
             }
-            usage.quota = quota;
             tx.batch.put(volume::USAGE, volume::key(name.as_str()), encode(&usage));
         }
     }
@@ -138,6 +137,9 @@ pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, CoreError
         let text = format!("volume `{name}` belongs to a tenant: delete the tenant first");
         return Err(Error::new(ErrorCode::TenantNotEmpty, text).into());
     }
+    let quota_bytes = volume::usage(tx.view, name.as_str())?.unwrap_or_default().quota;
+    let quotas = [(quota_bytes, row.admin_quota_bytes), (row.quota_buckets, row.admin_quota_buckets)];
+    QuotaRights::on_volume(tx.view, &tx.caller)?.check_delete(format_args!("volume `{name}`"), quotas)?;
     tx.batch.delete(volume::TABLE, volume::key(name.as_str()));
     tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
     Ok(empty_response())

@@ -252,7 +252,7 @@ impl Tx<'_> {
             }
             let name = child_row_name(parent, part, true);
             let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
-            let mut row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request)) };
+            let mut row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request))? };
             if bucket.posix_permissions && trash::contains(key.as_bytes()) {
                 trash::protect_new_directory(bucket, &ancestors, &mut row);
             }
@@ -282,16 +282,17 @@ impl Tx<'_> {
         bucket: &BucketRow,
         ancestors: &[Arc<Directory>],
         attributes: Option<NewAttributes>,
-    ) -> KeyRow {
-        KeyRow {
+    ) -> Result<KeyRow, CoreError> {
+        let row = KeyRow {
             generation: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
             directory: self.next_directory_id().get(),
             attributes: inherit::for_directory(bucket, ancestors, attributes),
             owner: self.owner_for_new_row(bucket),
-            acl: acl::for_new_directory(bucket, ancestors),
+            acl: acl::for_new_directory(self.view, bucket, ancestors)?,
             ..KeyRow::default()
-        }
+        };
+        self.with_enforced_owner(bucket, row)
     }
 }
 

@@ -13,6 +13,8 @@ use super::path::{
     Entry, EntryLocation, Path, child_row_name, find, innermost, require_ancestors, resolve_directories,
 };
 use super::{times, trash};
+use crate::core::buckets::admin_quota::QuotaRights;
+use crate::core::buckets::link;
 use crate::core::command::{Address, NewAttributes, Rename};
 use crate::core::keys::condition::key_not_found;
 use crate::core::maintenance::purge::next_rows;
@@ -88,7 +90,7 @@ pub(crate) fn create_directory(
     let (location, existing) = tx.prepare_location(&bucket, &KeyName::new(name)?, false, entry)?;
     match existing {
         None => {
-            let row = tx.new_directory(&bucket, &location.ancestors, attributes);
+            let row = tx.new_directory(&bucket, &location.ancestors, attributes)?;
             tx.create_entry(id, &location, &row)?;
             tx.enqueue_directory_event(&bucket, EventType::Put, path, &row)?;
         }
@@ -115,12 +117,15 @@ pub struct UpdateDirectory {
     pub snapshottable: Option<bool>,
 }
 
-/// Updates a directory's quotas and whether it is snapshottable. The caller must own the bucket. As in HDFS, a new
-/// quota may be below the current usage.
+/// Updates a directory's quotas and whether it is snapshottable. The caller must own or administer the bucket. As in
+/// HDFS, a new quota may be below the current usage.
 pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, CoreError> {
     let UpdateDirectory { address, path, .. } = update;
     let bucket = tx.bucket(address)?;
-    if !(bucket.posix_permissions && tx.caller.superuser) {
+    let (source, _) = link::follow(tx.view, address)?;
+    let rights =
+        QuotaRights::on_bucket(tx.view, &tx.caller, source.as_ref().unwrap_or(address).volume.as_str(), &bucket)?;
+    if !rights.is_admin {
         tx.caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
     }
     require_fso_layout(&bucket, address)?;
@@ -137,8 +142,8 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     // An implicit directory would be removed with its last key and lose these properties.
     tx.make_explicit(id, &location.name, &row)?;
     let usage = tx.usage(id, directory)?;
-    usage.quota_bytes = update.quota_bytes.unwrap_or(usage.quota_bytes);
-    usage.quota_names = update.quota_names.unwrap_or(usage.quota_names);
+    usage.quota_bytes = rights.change(usage.quota_bytes, &mut usage.admin_quota_bytes, update.quota_bytes, "bytes")?;
+    usage.quota_names = rights.change(usage.quota_names, &mut usage.admin_quota_names, update.quota_names, "names")?;
     Ok(empty_response())
 }
 
@@ -325,7 +330,7 @@ pub(crate) fn put_directory_marker(
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
     let KeyRow { directory, owner, acl, attributes, .. } = match &existing {
-        None => tx.new_directory(bucket, &location.ancestors, None),
+        None => tx.new_directory(bucket, &location.ancestors, None)?,
         Some(row) => row.clone(),
     };
     let (id, row) = (BucketId(bucket.id), KeyRow { directory, owner, acl, attributes, ..marker });

@@ -7,6 +7,7 @@ use ozone_proto::inode::ACCESSED_AT_EPOCH;
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
+use crate::core::buckets::controls;
 use crate::core::command::SetAttributes;
 use crate::core::directories::path::{Entry, EntryLocation};
 use crate::core::directories::tree::find_file_or_directory;
@@ -38,7 +39,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         }
     };
     if tx.settings.acl_enabled && !tx.caller.admin && !bucket.posix_permissions {
-        let is_owner = tx.caller.user == if entry.row.owner.is_empty() { &*bucket.owner } else { &*entry.row.owner };
+        let is_owner = tx.caller.user == controls::effective_owner(tx.view, &bucket, &entry.row)?;
         if owner.is_some() || set.group.is_some() && !is_owner {
             let text = format!("user `{}` may not change the owner or group of `{path}`", tx.caller.user);
             return Err(Error::new(ErrorCode::PermissionDenied, text).into());

@@ -98,12 +98,15 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 attributes: inherit::for_file(&bucket, &location.ancestors, metadata.attributes),
                 ..KeyRow::default()
             };
+            let row = tx.with_enforced_owner(&bucket, row)?;
             tx.put_key(&bucket, &location, existing.as_ref(), row.clone())?;
             (location.name, row)
         }
     };
     let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles)?);
-    let opener = if bucket.posix_permissions { tx.caller.user.clone() } else { String::new() };
+    // A writer whose new file belongs to the bucket's owner may have no other permission to finish it.
+    let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && tx.caller.user != bucket.owner;
+    let opener = if bucket.posix_permissions || is_given_away { tx.caller.user.clone() } else { String::new() };
     let opened =
         OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user, opener, stream: None };
     tx.lease_holder(&opened.holder)?.files += 1;

@@ -12,6 +12,11 @@
 //! A request that a policy allows skips the ACLs of the bucket and key. It must still pass the volume's
 //! ACL, so that a bucket owner cannot override an admin's decision about the whole volume.
 //!
+//! Outside the tenant's volume, a tenant's user is an *outsider*. The `world` entries of volumes and buckets give an
+//! outsider nothing but the passage through a volume, to a bucket that is shared with the user in another way.
+//!
+//! A bucket's public access block and object ownership limit the entries and owners in it (see [`controls`]).
+//!
 //! Admins have all permissions. Owners have all permissions on their volume or bucket and everything in it. Renaming or
 //! deleting a whole directory needs a permission only on the directory, because the change is a single step regardless
 //! of the directory's size.
@@ -27,7 +32,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::tenant;
-use crate::core::buckets::link;
+use crate::core::buckets::{controls, link};
 use crate::core::command::{Address, Caller, RequiredAccess, VersionId};
 use crate::core::directories::path::Directory;
 use crate::core::directories::{trash, tree};
@@ -83,8 +88,25 @@ pub(crate) fn is_owner(caller: &Caller, owner: &str) -> bool {
     !caller.user.is_empty() && caller.user == owner
 }
 
-fn has_permission(caller: &Caller, owner: &str, entries: &[AclRow], right: Right) -> bool {
-    is_owner(caller, owner) || entries.iter().any(|row| row.allows(&caller.user, &caller.groups, right))
+/// Returns whether the caller is `owner` or has `right` in `entries`. For an outsider, `world` entries are ignored.
+fn is_admitted(caller: &Caller, ignores_world: bool, owner: &str, entries: &[AclRow], right: Right) -> bool {
+    let allows = |row: &AclRow| !(ignores_world && row.is_world()) && row.allows(&caller.user, &caller.groups, right);
+    is_owner(caller, owner) || entries.iter().any(allows)
+}
+
+/// Like [`is_admitted`], for the ACL of `bucket` or of a prefix or key in it, whose public entries may be blocked.
+fn has_permission_in(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    caller: &Caller,
+    (owner, entries): (&str, &[AclRow]),
+    right: Right,
+) -> Result<bool, CoreError> {
+    let mut matching = entries.iter().filter(|row| row.allows(&caller.user, &caller.groups, right)).peekable();
+    let has_match = matching.peek().is_some();
+    Ok(is_owner(caller, owner)
+        || matching.any(|row| !row.is_public())
+        || has_match && !controls::public_access_block(view, bucket)?.ignore_public_acls)
 }
 
 /// Returns whether the caller has `right` on a volume. A tenant's users implicitly have READ, WRITE and LIST on the
@@ -92,11 +114,12 @@ fn has_permission(caller: &Caller, owner: &str, entries: &[AclRow], right: Right
 fn volume_allows(
     view: &dyn Read,
     caller: &Caller,
+    ignores_world: bool,
     name: &str,
     row: &VolumeRow,
     right: Right,
 ) -> Result<bool, CoreError> {
-    if has_permission(caller, &row.owner, &row.acl, right) {
+    if is_admitted(caller, ignores_world, &row.owner, &row.acl, right) {
         return Ok(true);
     }
     let is_tenant_right = row.tenant && matches!(right, Right::Read | Right::Write | Right::List);
@@ -115,6 +138,8 @@ pub(crate) struct ReachedBucket {
     pub bucket: BucketRow,
     /// Whether the caller owns the bucket's volume.
     owns_volume: bool,
+    /// Whether ACLs are enabled, and the caller is a tenant's user and the bucket is outside the tenant.
+    is_outsider: bool,
 }
 
 /// Finds the bucket of a target. If `is_enabled`, also checks the ACLs of the volumes and links on the way. Returns
@@ -134,7 +159,11 @@ pub(crate) fn reach_bucket(
         AclTarget::Volume(name) => {
             let is_allowed = match volume::get(view, name.as_str())? {
                 None => right != Right::Create,
-                Some(row) => volume_allows(view, caller, name.as_str(), &row, right)?,
+                Some(row) => {
+                    let ignores_world =
+                        !required.is_reach_only && tenant::is_outsider(view, &caller.user, name.as_str())?;
+                    volume_allows(view, caller, ignores_world, name.as_str(), &row, right)?
+                }
             };
             return if is_allowed { Ok(None) } else { Err(denied(caller, right, &required.target)) };
         }
@@ -146,10 +175,17 @@ pub(crate) fn reach_bucket(
     let applies_to_link = is_bucket && matches!(right, Right::Delete | Right::ReadAcl | Right::WriteAcl);
     loop {
         let mut owns_volume = false;
+        let is_outsider = is_enabled && tenant::is_outsider(view, &caller.user, address.volume.as_str())?;
         if is_enabled {
-            let Some(volume) = volume::get(view, address.volume.as_str())? else { return Ok(None) };
+            let ignores_world = is_outsider && creates_bucket;
+            let volume = match volume::get(view, address.volume.as_str())? {
+                Some(volume) => volume,
+                // The S3 volume is created with its first bucket, and then has only a `world` entry.
+                None if ignores_world => VolumeRow::default(),
+                None => return Ok(None),
+            };
             let volume_right = if creates_bucket { Right::Write } else { Right::Read };
-            if !volume_allows(view, caller, address.volume.as_str(), &volume, volume_right)? {
+            if !volume_allows(view, caller, ignores_world, address.volume.as_str(), &volume, volume_right)? {
                 return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume)));
             }
             owns_volume = is_owner(caller, &volume.owner);
@@ -157,12 +193,12 @@ pub(crate) fn reach_bucket(
         let bucket = bucket::get(view, address.volume.as_str(), address.bucket.as_str())?;
         let Some(bucket) = bucket.filter(|_| !creates_bucket) else { return Ok(None) };
         let Some(link_target) = link::target(&bucket)?.filter(|_| !applies_to_link) else {
-            return Ok(Some(ReachedBucket { address, bucket, owns_volume }));
+            return Ok(Some(ReachedBucket { address, bucket, owns_volume, is_outsider }));
         };
         if is_enabled
             && !caller.is_allowed_by_policy()
             && !owns_volume
-            && !has_permission(caller, &bucket.owner, &bucket.acl, Right::Read)
+            && !is_admitted(caller, is_outsider, &bucket.owner, &bucket.acl, Right::Read)
         {
             return Err(denied(caller, Right::Read, &AclTarget::Bucket(address)));
         }
@@ -181,17 +217,34 @@ fn parent_right(right: Right) -> Right {
 }
 
 impl ReachedBucket {
+    /// Returns whether the caller owns the bucket, or its ACL gives the caller `right`.
+    fn allows(&self, view: &dyn Read, caller: &Caller, right: Right) -> Result<bool, CoreError> {
+        let BucketRow { owner, acl, .. } = &self.bucket;
+        Ok(is_admitted(caller, self.is_outsider, owner, acl, right)
+            && has_permission_in(view, &self.bucket, caller, (owner, acl), right)?)
+    }
+
+    /// Returns whether the caller is an outsider whom the bucket's ACL does not admit for this access.
+    pub fn excludes_outsider(
+        &self,
+        view: &dyn Read,
+        caller: &Caller,
+        required: &RequiredAccess,
+    ) -> Result<bool, CoreError> {
+        Ok(self.is_outsider && !self.allows(view, caller, parent_right(required.right))?)
+    }
+
     /// Checks the ACLs of the bucket, and of the prefix or key in it.
     ///
     /// # Errors
     /// `PermissionDenied`, which names the missing permission and its target.
     pub fn check(&self, view: &NamespaceView<'_>, caller: &Caller, required: &RequiredAccess) -> Result<(), CoreError> {
-        let (Self { address, bucket, owns_volume }, right) = (self, required.right);
+        let (Self { address, bucket, owns_volume, .. }, right) = (self, required.right);
         // A volume's owner owns the buckets in the volume, but not the targets of its links.
         if *owns_volume || caller.is_allowed_by_policy() || is_owner(caller, &bucket.owner) {
             return Ok(());
         }
-        let check_bucket = |right| match has_permission(caller, &bucket.owner, &bucket.acl, right) {
+        let check_bucket = |right| match self.allows(view, caller, right)? {
             true => Ok(()),
             false => Err(denied(caller, right, &AclTarget::Bucket(address.clone()))),
         };
@@ -200,7 +253,7 @@ impl ReachedBucket {
             AclTarget::Prefix(_, prefix) => {
                 check_bucket(parent_right(right))?;
                 match acl::get(view, BucketId(bucket.id), prefix.as_bytes())? {
-                    Some(row) if !has_permission(caller, &row.owner, &row.acl, right) => {
+                    Some(row) if !has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)? => {
                         Err(denied(caller, right, &required.target))
                     }
                     Some(_) => Ok(()),
@@ -220,7 +273,8 @@ impl ReachedBucket {
                     Right::Create => Right::Write,
                     right => right,
                 };
-                match has_permission(caller, owner_of(&row, bucket), &row.acl, right) {
+                let owner = controls::effective_owner(view, bucket, &row)?;
+                match has_permission_in(view, bucket, caller, (owner, &row.acl), right)? {
                     true => Ok(()),
                     false => Err(denied(caller, right, &required.target)),
                 }
@@ -237,7 +291,7 @@ impl ReachedBucket {
         required: &RequiredAccess,
     ) -> Result<bool, CoreError> {
         let (bucket, right) = (&self.bucket, parent_right(required.right));
-        if !bucket.is_shared() && !has_permission(caller, &bucket.owner, &bucket.acl, right) {
+        if !bucket.is_shared() && !self.allows(view, caller, right)? {
             return Ok(false);
         }
         match &required.target {
@@ -315,7 +369,8 @@ fn prefix_allows(
         path.push(b'/');
     }
     let allows = |path: &[u8]| -> Result<bool, CoreError> {
-        Ok(longest_prefix(view, bucket, path)?.is_none_or(|row| has_permission(caller, &row.owner, &row.acl, right)))
+        let Some(row) = longest_prefix(view, bucket, path)? else { return Ok(true) };
+        has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)
     };
     if bucket.layout() == Layout::FileSystemOptimized
         && let Some((home, original_path)) = trash::split(&path)
@@ -354,6 +409,20 @@ fn inherited_entries(entries: &[AclRow], to_directory: bool) -> Vec<AclRow> {
     inherited
 }
 
+/// Like [`inherited_entries`], for a child in `bucket`. It inherits no public entry while the bucket blocks new ones.
+fn inherited_in(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    entries: &[AclRow],
+    to_directory: bool,
+) -> Result<Vec<AclRow>, CoreError> {
+    let mut inherited = inherited_entries(entries, to_directory);
+    if inherited.iter().any(AclRow::is_public) && controls::public_access_block(view, bucket)?.block_public_acls {
+        inherited.retain(|row| !row.is_public());
+    }
+    Ok(inherited)
+}
+
 /// Returns the initial ACL of a new bucket. A link is readable by all authenticated users, because the ACL of its
 /// target decides what they may do.
 pub(crate) fn for_new_bucket(volume: &VolumeRow, is_link: bool) -> Vec<AclRow> {
@@ -370,8 +439,12 @@ pub(crate) fn for_filesystem_volume() -> Vec<AclRow> {
 }
 
 /// Returns the initial ACL of a new directory, inherited from its parent directory or, at the top level, the bucket.
-pub(crate) fn for_new_directory(bucket: &BucketRow, ancestors: &[Arc<Directory>]) -> Vec<AclRow> {
-    inherited_entries(ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), true)
+pub(crate) fn for_new_directory(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    ancestors: &[Arc<Directory>],
+) -> Result<Vec<AclRow>, CoreError> {
+    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), true)
 }
 
 /// Returns the initial ACL of a new key. It is inherited from the longest prefix that has an ACL, else from the parent
@@ -388,9 +461,9 @@ pub(crate) fn for_new_key(
         Layout::FileSystemOptimized => ancestors.iter().flat_map(|directory| &directory.name[8..]).copied().collect(),
     };
     if let Some(prefix) = longest_prefix(view, bucket, &path)? {
-        return Ok(inherited_entries(&prefix.acl, false));
+        return inherited_in(view, bucket, &prefix.acl, false);
     }
-    Ok(inherited_entries(ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), false))
+    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), false)
 }
 
 /// Returns whether `entry` is an ACCESS entry for the owner, who has all permissions anyway.
@@ -456,7 +529,7 @@ pub(crate) fn get(view: &NamespaceView<'_>, target: &AclTarget) -> Result<om::Ac
         AclTarget::Key(address, key, version) => {
             let bucket = find_bucket(view, address)?;
             let row = find_row(view, &bucket, key, *version)?.ok_or_else(|| key_not_found(key))?;
-            Ok(acl_info(owner_of(&row, &bucket), &row.acl, false))
+            Ok(acl_info(controls::effective_owner(view, &bucket, &row)?, &row.acl, false))
         }
         AclTarget::Prefix(address, prefix) => {
             let bucket = find_bucket(view, address)?;
@@ -467,8 +540,28 @@ pub(crate) fn get(view: &NamespaceView<'_>, target: &AclTarget) -> Result<om::Ac
     }
 }
 
+/// Refuses a public entry in a bucket that blocks public ACLs. The ACL of a volume or link opens no bucket by itself.
+fn check_public_entries(view: &dyn Read, target: &AclTarget, change: &AclChange) -> Result<(), CoreError> {
+    let (AclChange::Add(entries) | AclChange::Set(entries)) = change else { return Ok(()) };
+    let Some(entry) = entries.iter().find(|entry| AclRow::from(*entry).is_public()) else { return Ok(()) };
+    let bucket = match target {
+        AclTarget::Volume(_) => return Ok(()),
+        AclTarget::Bucket(address) => find_bucket_or_link(view, address)?,
+        AclTarget::Key(address, ..) | AclTarget::Prefix(address, _) => find_bucket(view, address)?,
+    };
+    if bucket.link.is_some() || !controls::public_access_block(view, &bucket)?.block_public_acls {
+        return Ok(());
+    }
+    let text = format!(
+        "cannot grant `{entry}` on {target}: the bucket blocks public access; name users or groups, or change its \
+         public access block in the console or over S3"
+    );
+    Err(Error::new(ErrorCode::PermissionDenied, text).into())
+}
+
 /// Changes the ACL of a target and returns the resulting ACL.
 pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) -> Result<Op, CoreError> {
+    check_public_entries(tx.view, target, change)?;
     let reply = match target {
         AclTarget::Volume(name) => {
             let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| volume_not_found(name.as_str()))?;
@@ -488,7 +581,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
             let entry = tree::find_file_or_directory(tx.view, &bucket, key.as_bytes(), None)?
                 .ok_or_else(|| key_not_found(key))?;
             let mut entries = entry.row.acl.clone();
-            let owner = owner_of(&entry.row, &bucket);
+            let owner = controls::effective_owner(tx.view, &bucket, &entry.row)?;
             let changed = apply(&mut entries, owner, change)?;
             let reply = acl_info(owner, &entries, changed);
             if changed {

@@ -6,8 +6,7 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use crate::core::command::Caller;
-use crate::core::identity::acl::{is_owner, owner_of};
-use crate::tables::bucket::BucketRow;
+use crate::core::identity::acl::is_owner;
 use crate::tables::key::KeyRow;
 
 /// Permission to read a file or to list a directory.
@@ -32,12 +31,12 @@ pub(super) struct Inode<'a> {
 }
 
 impl<'a> Inode<'a> {
-    pub fn new(bucket: &'a BucketRow, row: &'a KeyRow) -> Self {
+    pub fn new(owner: &'a str, row: &'a KeyRow) -> Self {
         let (attributes, is_directory) = (row.attributes.as_ref(), row.is_directory());
         let acl = attributes.and_then(|row| row.extended.iter().find(|attribute| attribute.name == POSIX_ACL));
         let default_mode = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
         Self {
-            owner: owner_of(row, bucket),
+            owner,
             group: attributes.map(|row| row.group.as_str()).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_GROUP),
             mode: attributes.and_then(|row| row.mode.checked_sub(1)).unwrap_or(default_mode),
             is_directory,
@@ -55,9 +54,9 @@ impl<'a> Inode<'a> {
 
     /// Returns whether the caller has all permissions in `wanted`.
     ///
-    /// The first class that matches the caller decides: the owner, a named user, the groups, and others. Among the
-    /// groups, one entry must have all permissions.
-    pub fn allows(&self, caller: &Caller, wanted: u32) -> bool {
+    /// The first class that matches the caller decides: the owner, a named user, the groups, and others, which do not
+    /// include an outsider. Among the groups, one entry must have all permissions.
+    pub fn allows(&self, caller: &Caller, is_outsider: bool, wanted: u32) -> bool {
         let covers = |bits: u32| bits & wanted == wanted;
         if self.is_owned_by(caller) {
             return covers(self.mode >> 6);
@@ -79,7 +78,7 @@ impl<'a> Inode<'a> {
         if !has_entries && is_member(self.group.as_bytes()) {
             return covers(group_bits);
         }
-        groups_allow.unwrap_or_else(|| covers(self.mode))
+        groups_allow.unwrap_or_else(|| covers(if is_outsider { 0 } else { self.mode }))
     }
 }
 

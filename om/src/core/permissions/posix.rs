@@ -9,8 +9,9 @@ use super::Extent;
 use super::mode::{EXECUTE, Inode, READ, WRITE, access_name};
 use super::resolve::Resolved;
 use super::subtree::TreeAccess;
+use crate::core::buckets::controls;
 use crate::core::command::Caller;
-use crate::core::identity::acl::is_owner;
+use crate::core::identity::acl::{is_owner, owner_of};
 use crate::core::snapshots::snapshot;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
@@ -74,6 +75,10 @@ pub(crate) struct Permissions<'a> {
     pub(super) has_grant: bool,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
+    /// Whether the entries without a mode belong to the bucket's owner, whoever wrote them.
+    pub(super) is_owner_enforced: bool,
+    /// Whether the caller is a tenant's user outside the tenant, to whom the permissions of others do not apply.
+    pub(super) is_outsider: bool,
 }
 
 fn denied(text: String) -> CoreError {
@@ -90,7 +95,8 @@ fn listed_directory(prefix: &[u8]) -> &[u8] {
 
 impl Permissions<'_> {
     pub(super) fn inode<'r>(&'r self, row: &'r KeyRow) -> Inode<'r> {
-        Inode::new(&self.bucket, row)
+        let is_overridden = self.is_owner_enforced && !controls::needs_own_owner(&self.bucket, row);
+        Inode::new(if is_overridden { &self.bucket.owner } else { owner_of(row, &self.bucket) }, row)
     }
 
     /// Returns whether the caller's grant takes the place of the entry's mode. A grant is a permission on the bucket,
@@ -104,7 +110,7 @@ impl Permissions<'_> {
     pub(super) fn mode_allows(&self, row: &KeyRow, wanted: u32) -> bool {
         let inode = self.inode(row);
         let is_withheld = self.is_private && !row.has_mode() && wanted != EXECUTE && !inode.is_owned_by(self.caller);
-        !is_withheld && inode.allows(self.caller, wanted)
+        !is_withheld && inode.allows(self.caller, self.is_outsider, wanted)
     }
 
     fn allows(&self, row: &KeyRow, wanted: u32) -> bool {
@@ -263,7 +269,8 @@ impl Permissions<'_> {
 
     fn denial(&self, row: &KeyRow, wanted: u32, path: &str) -> CoreError {
         let (user, access, inode) = (&self.caller.user, access_name(wanted), self.inode(row));
-        let hint = match inode.allows(self.caller, wanted) {
+        let hint = match inode.allows(self.caller, false, wanted) {
+            true if self.is_outsider => " (the permissions of others do not apply outside the user's tenant)",
             true => " (the bucket is private until its owner sets the mode of its root)",
             false => "",
         };

@@ -17,6 +17,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
 use super::history::{directory_path, row_at};
+use crate::core::buckets::controls;
 use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
 use crate::core::directories::path::{Directory, Entry, EntryLocation, child_row_name};
 use crate::core::directories::stat;
@@ -93,7 +94,8 @@ impl Snapshottable {
             tx.check_access(&required.on_path(path.into(), [Operation::Own]))?;
         }
         let (directory, name) = Self::from_snapshot_name(tx.view, bucket, full_name)?;
-        if !(is_owner(caller, &directory.row.owner) || bucket.posix_permissions && caller.superuser) {
+        let owner = controls::effective_owner(tx.view, bucket, &directory.row)?;
+        if !(is_owner(caller, owner) || bucket.posix_permissions && caller.superuser) {
             caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
         }
         Ok((directory, name))

@@ -72,7 +72,7 @@ pub(crate) fn find(
 impl Tx<'_> {
     /// Stores `row` as the key's latest version. An overwrite keeps the existing ACL. Over S3 the writer becomes the
     /// owner. So does the writer of a file, as in HDFS, unless only ownership grants rights. Otherwise the owner is
-    /// kept.
+    /// kept. The bucket's object ownership overrides all of this.
     pub fn put_key(
         &mut self,
         bucket: &BucketRow,
@@ -90,6 +90,7 @@ impl Tx<'_> {
         };
         let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
         let row = KeyRow { owner, acl, ..self.prepare_new_version(bucket, location, existing, row)? };
+        let row = self.with_enforced_owner(bucket, row)?;
         if let Some(existing) = existing {
             self.unindex_entry(BucketId(bucket.id), existing)?;
         }
@@ -124,6 +125,7 @@ impl Tx<'_> {
         if bucket.versioning() == Versioning::Off {
             return Ok(om::KeyDeleted::default());
         }
+        let marker = self.with_enforced_owner(bucket, marker)?;
         self.usage(id, DirectoryId::ROOT)?.add_version(&marker);
         let version = VersionId::of(&marker).to_string();
         let key = past::key(id, &location.name, marker.generation);
