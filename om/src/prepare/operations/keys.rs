@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
-use ozone_common::limits::{DELETE_KEYS_MAX, STAT_KEYS_MAX};
+use ozone_common::limits::{DELETE_KEYS_MAX, PART_NUMBER_MAX, STAT_KEYS_MAX};
 use ozone_iam::Action as A;
 
 use super::NO_LIST;
@@ -118,7 +118,11 @@ declare! { |r|
         native: access::key(&r.bucket, &r.key, Right::Write, Create { replace: false }),
     }
     ListParts = "LIST_MULTIPART_UPLOAD_PARTS", Read, Data, key(&r.bucket, &r.key), NO_LIST => {
-        s3: needs::bucket(&r.bucket)?.grant(A::ListMultipartUploadParts, upload(&r.key, &r.upload)),
+        // A request that can return no part reads only the settings with which parts are written.
+        s3: match r.after_part >= PART_NUMBER_MAX {
+            true => needs::bucket(&r.bucket)?.put(&r.key, None),
+            false => needs::bucket(&r.bucket)?.grant(A::ListMultipartUploadParts, upload(&r.key, &r.upload)),
+        },
         native: access::key(&r.bucket, &r.key, Right::Write, Create { replace: false }),
     }
     ListUploads = "LIST_MULTIPART_UPLOADS", SelfCheckedRead, Data, bucket(&r.bucket), NO_LIST => {
