@@ -29,6 +29,8 @@ def example(schema: dict[str, Any]) -> Any:
             return schema[field][0]
     if "example" in schema:
         return schema["example"]
+    if "oneOf" in schema:
+        return example(next(choice for choice in schema["oneOf"] if choice.get("type") != "null"))
     if schema["type"] == "object":
         fields = schema["properties"].items()
         is_shown = {name: "example" in field or "examples" in field for name, field in fields}
