@@ -11,7 +11,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::TenantRole;
 use parking_lot::Mutex;
 
-use crate::core::identity::{policy, tenant};
+use crate::core::identity::{policy, tenant, user_state};
 use crate::tables::identity::{self, IdentityKind};
 
 /// Time for which a principal is cached. A change takes effect at once on the OM that makes it, and within this time on
@@ -31,6 +31,10 @@ pub(crate) struct Principal {
     pub policies: Option<Vec<Policy>>,
     /// Whether the user has an owner's permissions on all buckets of the tenant.
     pub is_tenant_admin: bool,
+    /// Whether the name belongs to a tenant that has revoked the user, or has never assigned the user.
+    pub is_unassigned: bool,
+    /// The time until which the user is suspended, or 0.
+    pub suspended_until_ms: u64,
     is_tenant_user: bool,
 }
 
@@ -46,6 +50,8 @@ impl Principal {
             user: user.to_owned(),
             policies: has_policies.then(|| documents.iter().map(parse).collect()),
             is_tenant_admin: row.role >= TenantRole::TenantAdmin as u32,
+            is_unassigned: tenant::is_unassigned(view, user)?,
+            suspended_until_ms: user_state::suspended_until_ms(view, user, &row)?,
             is_tenant_user: row.role != 0,
             groups: BTreeSet::from_iter(external_groups.into_iter().chain(row.memberships)).into_iter().collect(),
         })

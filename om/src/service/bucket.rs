@@ -7,7 +7,7 @@ use ozone_common::tag::BUCKET_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Durability;
 use ozone_proto::inode::DIRECTORY_MODE;
-use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::setting::initial_setting;
 use super::{Context, Om, reply};
@@ -102,9 +102,14 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Volume(info)))
     }
 
-    pub(super) async fn list_volumes(&self, request: om::ListVolumes) -> Result<Bytes, Error> {
-        let page = self.read_blocking(move |view| list::volumes(view, &request)).await?;
-        Ok(reply(Op::Volumes(page)))
+    pub(super) async fn list_volumes(&self, context: &Context<'_>, request: om::ListVolumes) -> Result<Bytes, Error> {
+        let rights = self.caller_rights(context).await?;
+        let page = self.read_blocking(move |view| {
+            list::volumes(view, &request, &|name, owner| {
+                rights.may_see(view, owner, &om_request::Op::InfoVolume(om::InfoVolume { volume: name.to_owned() }))
+            })
+        });
+        Ok(reply(Op::Volumes(page.await?)))
     }
 
     pub(super) async fn update_volume(&self, context: &Context<'_>, request: om::UpdateVolume) -> Result<Bytes, Error> {
@@ -186,10 +191,20 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Bucket(info)))
     }
 
-    pub(super) async fn list_buckets(&self, request: om::ListBuckets) -> Result<Bytes, Error> {
+    pub(super) async fn list_buckets(&self, context: &Context<'_>, request: om::ListBuckets) -> Result<Bytes, Error> {
         let (inline_max, members) = (self.inline_max_setting(), self.member_count());
         VolumeName::new(request.volume.clone())?;
-        let mut page = self.read_blocking(move |view| list::buckets(view, &request, inline_max, members)).await?;
+        // In S3, the permission `ListAllMyBuckets` alone decides which buckets are listed.
+        let is_s3 = context.identity.has_passed_policies();
+        let rights = if is_s3 { None } else { Some(self.caller_rights(context).await?) };
+        let page = self.read_blocking(move |view| {
+            list::buckets(view, &request, inline_max, members, &|name, owner| {
+                let Some(rights) = &rights else { return Ok(true) };
+                let address = Some(om::BucketAddress { volume: request.volume.clone(), bucket: name.to_owned() });
+                rights.may_see(view, owner, &om_request::Op::InfoBucket(om::InfoBucket { address }))
+            })
+        });
+        let mut page = page.await?;
         page.buckets.iter_mut().for_each(|info| self.inline_limit.apply(info));
         Ok(reply(Op::Buckets(page)))
     }

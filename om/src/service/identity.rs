@@ -26,7 +26,7 @@ pub fn check_policy(document: &str) -> Result<(), Error> {
         )));
     }
     Policy::parse_identity_policy(document)
-        .and_then(Policy::reject_ambiguous)
+        .and_then(Policy::validate_new)
         .map(|_| ())
         .map_err(|error| malformed(error.to_string()))
 }
@@ -84,7 +84,7 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let caller = context.caller();
         let page = self.read_blocking(move |view| {
-            let tenant = tenant::tenant_of(&request.prefix).filter(|_| !request.groups);
+            let tenant = request.prefix.split_once('$').map(|(tenant, _)| tenant).filter(|_| !request.groups);
             let is_allowed =
                 caller.admin || tenant.map_or(Ok(false), |tenant| tenant::is_admin(view, &caller, tenant))?;
             match is_allowed {

@@ -46,8 +46,8 @@ struct VolumeDetails {
     quota_buckets: u64,
 }
 
-/// Returns whether the caller sees a volume's figures and all of its buckets, regardless of the volume's owner.
-pub(super) fn administers(caller: &Caller, volume: &str) -> bool {
+/// Returns whether the caller sees a volume's figures, regardless of the volume's owner.
+fn administers(caller: &Caller, volume: &str) -> bool {
     caller.is_admin || caller.is_tenant_admin && caller.s3_volume == volume
 }
 

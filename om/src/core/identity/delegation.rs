@@ -58,7 +58,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreErr
         }
         TokenChange::Renew(request) => renew(tx, request),
         TokenChange::Cancel(request) => cancel(tx, &request),
-        TokenChange::CancelAll(owner) => cancel_all(tx, &owner),
+        TokenChange::CancelAll(owner) => cancel_tokens(tx, &owner, |tx| tx.is_full()).map(Op::TokensCancelled),
     }
 }
 
@@ -69,6 +69,8 @@ fn issue(
     password: NewSecret<Bytes>,
     is_login: bool,
 ) -> Result<Op, CoreError> {
+    // A connection outlives its credential by up to a second, and must not get a token in that time.
+    super::tenant::require_assigned(tx.view, &tx.caller.user)?;
     check_user_limit(tx)?;
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
@@ -130,10 +132,15 @@ fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
     Ok(empty_response())
 }
 
-fn cancel_all(tx: &mut Tx<'_>, owner: &str) -> Result<Op, CoreError> {
+/// Cancels the tokens of `owner`, until none is left or `should_stop`.
+pub(super) fn cancel_tokens(
+    tx: &mut Tx<'_>,
+    owner: &str,
+    should_stop: impl Fn(&Tx<'_>) -> bool,
+) -> Result<om::TokensCancelled, CoreError> {
     let (view, mut cancelled) = (tx.view, om::TokensCancelled::default());
     for row in view.scan_prefix(rows::TABLE, &Identifier::owner_prefix(owner), Bound::Unbounded)? {
-        if tx.is_full() {
+        if should_stop(tx) {
             cancelled.truncated = true;
             break;
         }
@@ -141,9 +148,11 @@ fn cancel_all(tx: &mut Tx<'_>, owner: &str) -> Result<Op, CoreError> {
         rows::delete(&mut tx.batch, &identifier, decode::<TokenRow>(rows::TABLE, value)?.expires_ms);
         cancelled.count += 1;
     }
+    // The command may also have cancelled the tokens of other owners, which the view does not show.
+    let deleted = tx.batch.ops.iter().filter(|op| op.table() == rows::TABLE).count() as u64;
     let count = meta::get(view, GlobalCounter::Tokens)?;
-    meta::put(&mut tx.batch, GlobalCounter::Tokens, count.saturating_sub(cancelled.count));
-    Ok(Op::TokensCancelled(cancelled))
+    meta::put(&mut tx.batch, GlobalCounter::Tokens, count.saturating_sub(deleted));
+    Ok(cancelled)
 }
 
 /// Returns a valid token and its row, or `InvalidToken` if the token is expired, canceled or unknown.

@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{TenantRole, om_response::Op};
 
-use super::{policy, secret};
+use super::{credentials, policy, secret};
 use crate::core::CoreError;
 use crate::core::command::{Caller, NewSecret, TenantChange};
 use crate::core::transaction::Tx;
@@ -19,9 +19,21 @@ const USER: u32 = TenantRole::TenantUser as u32;
 const ADMIN: u32 = TenantRole::TenantAdmin as u32;
 const DELEGATED_ADMIN: u32 = TenantRole::TenantDelegatedAdmin as u32;
 
-/// Returns the tenant of a user name of the form `TENANT$USER`.
+/// Returns the first part of a user name of the form `TENANT$USER`. Active Directory's `NAME$` is not of that form.
 pub(crate) fn tenant_of(user: &str) -> Option<&str> {
-    user.split_once('$').map(|(tenant, _)| tenant)
+    user.split_once('$').filter(|(_, name)| !name.is_empty()).map(|(tenant, _)| tenant)
+}
+
+/// Returns whether `user` is the name of a tenant's user, and `volume` is not that tenant's. The user need not be
+/// assigned, so that revoking a user allows nothing new.
+pub(crate) fn is_outsider(view: &dyn Read, user: &str, volume: &str) -> ozone_kvstore::Result<bool> {
+    tenant_of(user).filter(|tenant| *tenant != volume).map_or(Ok(false), |tenant| is_tenant(view, tenant))
+}
+
+/// Returns whether `user` is named `TENANT$USER` after an existing tenant, but was revoked or never assigned.
+pub(crate) fn is_unassigned(view: &dyn Read, user: &str) -> ozone_kvstore::Result<bool> {
+    let Some(tenant) = tenant_of(user) else { return Ok(false) };
+    Ok(rows::get(view, IdentityKind::User, user)?.role == 0 && is_tenant(view, tenant)?)
 }
 
 fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bool> {
@@ -29,13 +41,9 @@ fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bool> {
 }
 
 /// Rejects a name `TENANT$USER` if the tenant exists and the user is not assigned to it. A tenant's users get their
-/// secrets only by assignment.
+/// credentials only while they are assigned.
 pub(super) fn require_assigned(view: &dyn Read, user: &str) -> Result<(), CoreError> {
-    let Some(tenant) = tenant_of(user) else { return Ok(()) };
-    if is_tenant(view, tenant)? && rows::get(view, IdentityKind::User, user)?.role == 0 {
-        return Err(user_not_assigned(user));
-    }
-    Ok(())
+    if is_unassigned(view, user)? { Err(user_not_assigned(user)) } else { Ok(()) }
 }
 
 fn user_not_assigned(user: &str) -> CoreError {
@@ -100,19 +108,20 @@ pub(crate) fn change(
         )
         .into()),
         TenantChange::Assign => {
+            // The credentials of an earlier user of the same name must not admit their holder to the tenant.
+            let row = credentials::end_all(tx, &access_key)?;
             policy::put_identity(tx, IdentityKind::User, &access_key, &IdentityRow { role: USER, ..row });
-            // This replaces any secret that a user of the same name had before the tenant was created.
-            Ok(secret::set(tx, &access_key, new_secret))
+            secret::set(tx, &access_key, new_secret)
         }
         _ if row.role == 0 => Err(user_not_assigned(&access_key)),
         TenantChange::Secret => secret::get(tx, &access_key, true, new_secret),
-        TenantChange::SetSecret(chosen) => Ok(secret::set(tx, &access_key, chosen)),
+        TenantChange::SetSecret(chosen) => secret::set(tx, &access_key, chosen),
         TenantChange::Role(role) => {
             policy::put_identity(tx, IdentityKind::User, &access_key, &IdentityRow { role, ..row });
             Ok(secret::reply_without_secret(access_key))
         }
         TenantChange::Revoke => {
-            secret::remove(tx, std::iter::once(&access_key).chain(&row.access_keys));
+            let row = credentials::end_all(tx, &access_key)?;
             policy::remove_user(tx, &access_key, &row)?;
             Ok(secret::reply_without_secret(access_key))
         }

@@ -327,19 +327,32 @@ pub(crate) fn parts(
     Ok(page)
 }
 
+/// Returns whether the caller may see the volume or bucket with this name and owner.
+///
+/// A page ends only at a visible entry, because clients continue after its last name, and any other position would
+/// reveal a hidden one. LIMIT: a page can thus examine all volumes, which only admins create, or 100,000 buckets.
+pub(crate) type IsVisible<'a> = &'a dyn Fn(&str, &str) -> Result<bool, CoreError>;
+
 /// Returns one page of volumes.
-pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::VolumeList, CoreError> {
+pub(crate) fn volumes(
+    view: &dyn Read,
+    request: &om::ListVolumes,
+    is_visible: IsVisible<'_>,
+) -> Result<om::VolumeList, CoreError> {
     let limit = page_limit(request.limit);
     let mut page = om::VolumeList::default();
     let after = Bound::Excluded(request.start_after.as_bytes());
     for entry in scan_from(view, volume::TABLE, request.prefix.as_bytes(), after)? {
+        let (name, value) = entry?;
+        let row: VolumeRow = decode(volume::TABLE, value)?;
+        let name = String::from_utf8_lossy(&name);
+        if !is_visible(&name, &row.owner)? {
+            continue;
+        }
         if page.volumes.len() == limit {
             page.truncated = true;
             break;
         }
-        let (name, value) = entry?;
-        let row: VolumeRow = decode(volume::TABLE, value)?;
-        let name = String::from_utf8_lossy(&name);
         page.volumes.push(volume_info(&name, &row, &quota::volume_usage(view, &name)?));
     }
     Ok(page)
@@ -351,6 +364,7 @@ pub(crate) fn buckets(
     request: &om::ListBuckets,
     inline_setting: u32,
     members: u32,
+    is_visible: IsVisible<'_>,
 ) -> Result<om::BucketList, CoreError> {
     if volume::get(view, &request.volume)?.is_none() {
         return Err(volume_not_found(&request.volume).into());
@@ -362,14 +376,14 @@ pub(crate) fn buckets(
     for entry in scan_from(view, bucket::TABLE, &prefix, Bound::Excluded(&after))? {
         let (row_key, value) = entry?;
         let row: BucketRow = decode(bucket::TABLE, value)?;
-        if !request.owner.is_empty() && request.owner != row.owner {
+        let (volume, name) = bucket::split(&row_key)?;
+        if !request.owner.is_empty() && request.owner != row.owner || !is_visible(name, &row.owner)? {
             continue;
         }
         if page.buckets.len() == limit {
             page.truncated = true;
             break;
         }
-        let (volume, name) = bucket::split(&row_key)?;
         let usage = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
         page.buckets.push(bucket_info(volume, name, &row, &usage, inline_max(inline_setting, &row, members)));
     }

@@ -18,6 +18,7 @@ use super::needs::{Need, Needs, Scope, Target};
 use crate::core::buckets::link;
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::files::file::find_open_file;
+use crate::core::identity::access_rules;
 use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
@@ -122,6 +123,8 @@ pub(super) struct Evaluator<'a> {
     bucket: Option<Bucket>,
     /// Whether the caller's S3 requests can address the bucket by the name in the request or by that of its source.
     is_in_account: bool,
+    /// Whether native ACLs outside the caller's S3 volume give no more than the caller's identity policies allow.
+    is_confined: bool,
     observer: Option<Observer<'a>>,
 }
 
@@ -144,11 +147,22 @@ impl<'a> Evaluator<'a> {
         cache: &BucketRulesCache,
     ) -> Result<Option<Self>, CoreError> {
         let account = subject.principal.volume();
+        let is_confined = is_federated_name(&subject.principal.user)
+            || account != S3_VOLUME && subject.principal.policies.is_some() && access_rules::is_strict(view)?;
         let address = match &needs.scope {
             Scope::Bucket(address) => address,
             Scope::Volume(volume, name) => {
                 let (name, is_in_account) = (name.clone(), volume == account);
-                return Ok(Some(Self { view, subject, needs, name, bucket: None, is_in_account, observer: None }));
+                return Ok(Some(Self {
+                    view,
+                    subject,
+                    needs,
+                    name,
+                    bucket: None,
+                    is_in_account,
+                    is_confined,
+                    observer: None,
+                }));
             }
         };
         let (source, mut row) = found(link::follow(view, address))?.unzip();
@@ -171,6 +185,7 @@ impl<'a> Evaluator<'a> {
             name,
             bucket,
             is_in_account: is_named_in_account || is_home,
+            is_confined,
             observer: None,
         }))
     }
@@ -405,6 +420,7 @@ impl<'a> Evaluator<'a> {
         Conditions {
             subject: self.subject,
             bucket_owner: self.bucket.as_ref().map_or(&self.subject.principal.user, |bucket| &bucket.row.owner),
+            change: &self.needs.change,
             request_tags: &self.needs.tags,
             existing_tags: query.row.and_then(|row| row.meta.as_ref()).map_or(&[][..], |meta| &meta.tags),
             listing: query.listing,
@@ -463,8 +479,8 @@ impl<'a> Evaluator<'a> {
             None if reason == Reason::SessionPolicy => Verdict::OutsideSession,
             None if self.is_in_account => Verdict::Unmatched,
             // Identity policies describe the user's own S3 volume. In other volumes, native ACLs decide.
-            None if !is_federated_name(request.requester.user) => Verdict::Undecided,
-            // A federated user has no access without a policy, not even that of a `world` entry.
+            None if !self.is_confined => Verdict::Undecided,
+            // A federated user has no access without a policy, and a tenant's user cannot leave her policies behind.
             None => {
                 let bucket = rules.bucket.map(|bucket| ozone_iam::Bucket { is_cross_account: false, ..bucket });
                 match authorize(request, &Rules { bucket, ..*rules }) {
