@@ -4,16 +4,24 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use metrics::gauge;
+use ozone_common::Error;
+use ozone_common::delegation::verify_secret;
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::telemetry::Collector;
-use ozone_kvstore::{Read, Result};
+use ozone_common::peer::read_private;
+use ozone_common::telemetry::{Collector, Scraper};
+use ozone_kvstore::Read;
+use ozone_rpc::status_http::TokenCheck;
 use tokio_util::sync::CancellationToken;
 
+use crate::Config;
+use crate::core::CoreError;
 use crate::core::buckets::quota::bucket_used_bytes;
+use crate::core::identity::access_rules;
 use crate::core::statistics::space;
 use crate::log::Log;
 use crate::service::Om;
@@ -24,6 +32,8 @@ use crate::tables::{decode, usage};
 const LARGEST_MAX: usize = 50;
 /// LIMIT: buckets that have series because they are nearest to a quota.
 const FULLEST_MAX: usize = 100;
+/// LIMIT: bytes in `om.metrics_token_file`.
+const TOKEN_FILE_MAX: u64 = 4 << 10;
 
 /// The usage of one bucket, in the units of its quotas.
 #[derive(Clone, Default)]
@@ -45,9 +55,9 @@ impl Sample {
 
 /// Reports the metrics until `shutdown` is cancelled.
 pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    let _collector = Collector::register(move || {
+    let _collector = Collector::register_by_scraper(move |scraper| {
         if om.log.state().leader
-            && let Err(error) = report(&om.log.view())
+            && let Err(error) = report(&om.log.view(), &om.config, scraper).map_err(Error::from)
         {
             tracing::warn!(%error, "failed to read the usage of buckets for the metrics");
         }
@@ -55,7 +65,35 @@ pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     shutdown.cancelled().await;
 }
 
-fn report(view: &dyn Read) -> Result<()> {
+/// Reads the token in `om.metrics_token_file`.
+pub(crate) fn read_token(file: &Path) -> Result<String, Error> {
+    let invalid = |reason: String| Error::invalid(format!("om.metrics_token_file: {reason}"));
+    let text = read_private(file, TOKEN_FILE_MAX).map_err(|error| invalid(error.to_string()))?;
+    match text.trim() {
+        "" => Err(invalid(format!("`{}` is empty", file.display()))),
+        token => Ok(token.to_owned()),
+    }
+}
+
+/// Returns the check of a scrape's bearer token against the content of `file`.
+pub(crate) fn token_check(file: PathBuf) -> TokenCheck {
+    Arc::new(move |token: &[u8]| match read_token(&file) {
+        Ok(expected) => verify_secret(expected.as_bytes(), token).is_ok(),
+        Err(error) => {
+            tracing::warn!(%error, "failed to verify the token of a scrape");
+            false
+        }
+    })
+}
+
+/// Returns whether `scraper` gets the series that name buckets. An upgraded cluster serves them to all clients until an
+/// admin opts in, so that its quota alerts do not fall silent.
+fn shows_names(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<bool, CoreError> {
+    let needs_token = config.metrics_token_file.is_some() || config.security_enabled && access_rules::is_strict(view)?;
+    Ok(scraper == Scraper::Authenticated || !needs_token)
+}
+
+fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), CoreError> {
     let (mut samples, mut keys, mut bytes) = (Vec::new(), 0.0, 0.0);
     let mut split = space::of_deleted_blocks(view)?;
     for entry in view.scan_prefix(bucket::TABLE, &[], Bound::Unbounded)? {
@@ -77,6 +115,9 @@ fn report(view: &dyn Read) -> Result<()> {
     gauge!("ozone_om_used_bytes").set(samples.iter().map(|sample| sample.used_bytes as f64).sum::<f64>());
     for (kind, bytes) in space::by_kind(&split) {
         gauge!("ozone_om_space_bytes", "kind" => kind).set(bytes as f64);
+    }
+    if !shows_names(view, config, scraper)? {
+        return Ok(());
     }
     for index in select(&samples) {
         let sample = &samples[index];
@@ -113,7 +154,33 @@ fn select(samples: &[Sample]) -> BTreeSet<usize> {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::mem_disk::MemDisk;
+    use ozone_kvstore::mem::MemStore;
+    use ozone_kvstore::{Batch, Store};
+
     use super::*;
+    use crate::tables::TABLES;
+    use crate::tables::meta::{self, GlobalCounter};
+
+    #[test]
+    fn names_need_the_token_if_it_is_set_or_a_secure_cluster_is_strict() {
+        let store = MemStore::new(Arc::new(MemDisk::new()), TABLES);
+        for (security_enabled, is_strict, has_token, is_public) in [
+            (false, true, false, true),
+            (true, false, false, true),
+            (true, true, false, false),
+            (false, false, true, false),
+        ] {
+            let mut batch = Batch::new();
+            meta::put(&mut batch, GlobalCounter::StrictAccess, u64::from(is_strict));
+            store.write(&batch).unwrap();
+            let metrics_token_file = has_token.then(PathBuf::new);
+            let config = Config { security_enabled, metrics_token_file, ..Config::default() };
+            let shown =
+                [Scraper::Anonymous, Scraper::Authenticated].map(|by| shows_names(&store, &config, by).unwrap());
+            assert_eq!(shown, [is_public, true], "{security_enabled} {is_strict} {has_token}");
+        }
+    }
 
     #[test]
     fn selects_the_largest_and_the_fullest_buckets() {

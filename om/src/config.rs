@@ -31,6 +31,9 @@ pub struct Config {
     pub host: String,
     /// Address of the HTTP server for metrics and health checks.
     pub http_bind: String,
+    /// File with the bearer token that a scrape of `/metrics` needs to get the series that name buckets. The file is read
+    /// at each such scrape. If unset, a secure cluster with strict access rules serves these series to nobody.
+    pub metrics_token_file: Option<PathBuf>,
     /// Directory in which the OM stores its data.
     pub data: PathBuf,
     /// Advertised addresses of the OMs in the group, which they use to find each other. A single OM needs none.
@@ -128,6 +131,7 @@ impl Default for Config {
             rpc_bind: "127.0.0.1:9862".into(),
             host: String::new(),
             http_bind: "127.0.0.1:9874".into(),
+            metrics_token_file: None,
             data: PathBuf::from("om"),
             members: Vec::new(),
             scm_addresses: vec!["127.0.0.1:9860".into()],

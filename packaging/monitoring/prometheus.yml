@@ -10,6 +10,8 @@ rule_files:
 
 scrape_configs:
   - job_name: ozone-om
+    # A secure cluster serves the series of buckets only with the token in `om.metrics_token_file`.
+    # authorization: {credentials_file: /etc/prometheus/ozone.token}
     static_configs:
       - targets: ["h1:9874", "h2:9874", "h3:9874"]
         labels: {cluster: main}

@@ -258,6 +258,7 @@ impl Settings {
             ("cluster.certificate_file", self.cluster.certificate_file.as_mut()),
             ("cluster.key_file", self.cluster.key_file.as_mut()),
             ("om.data", Some(&mut self.om.data)),
+            ("om.metrics_token_file", self.om.metrics_token_file.as_mut()),
             ("scm.data", Some(&mut self.scm.data)),
             ("datanode.data", Some(&mut self.datanode.data)),
             ("backup.key_file", Some(&mut self.backup.key_file)),

@@ -34,7 +34,7 @@ HA = REQUIRED | {
     "apply": "[buckets.declared]",
     "backup": {"claimName": "backups"},
     "datanode": {"disks": {"count": 2}},
-    "serviceMonitor": {"enabled": True},
+    "serviceMonitor": {"enabled": True, "tokenKey": "metrics-token"},
 }
 cached_client = functools.cache(lambda endpoint: client(endpoint, ROOT_KEYS))
 

@@ -13,13 +13,14 @@ from pathlib import Path
 import pytest
 from clients.hdfs_writers import NameNode, RemoteError
 
+from harness.host import STATUS_PORTS, fetch
 from harness.machine import mount_tmpfs
 from harness.objects import Objects
 from harness.roles import RoleCluster
 from harness.tools import self_signed_certificate, tool
 from harness.wait import wait_for
 from suites.deployment.monitoring_files import catalog, dashboards, load, metrics_in, promtool, queries, rules
-from suites.deployment.prometheus import Prometheus, scrape
+from suites.deployment.prometheus import METRICS_TOKEN, Prometheus, scrape
 
 BODY = random.Random(1).randbytes(200_000)
 DISK_BYTES = 512 << 20
@@ -38,6 +39,9 @@ def start(cluster: RoleCluster, directory: Path) -> None:
     key_file = cluster.admin("backup keygen")["file"]
     for host in cluster.hosts:
         host.configure("om", f'disk_reserve = "16MiB"\nwebhooks.unused = "http://{host.address}:9/"')
+        (host.directory / "metrics.token").touch(0o600)
+        (host.directory / "metrics.token").write_text(f"{METRICS_TOKEN}\n")
+        host.configure("om", 'metrics_token_file = "metrics.token"')
         host.configure("datanode", 'reserved = "16MiB"')
         host.configure("backup", f'target = "{backups}"\nkey_file = "{key_file}"')
     self_signed_certificate(first.directory / "https", first.address)
@@ -103,7 +107,9 @@ class Clients:
 def pages(cluster: RoleCluster) -> Iterator[tuple[str, str]]:
     for host in cluster.hosts:
         for role in host.processes:
-            page = host.status(role, "/metrics")
+            assert 'bucket="' not in (host.status(role, "/metrics") or ""), f"{role} names a bucket without the token"
+            url = f"http://{host.address}:{STATUS_PORTS[role]}/metrics"
+            page = fetch(urllib.request.Request(url, headers={"Authorization": f"Bearer {METRICS_TOKEN}"}))
             assert page, f"{role} on {host.address} serves no metrics"
             yield role, page
 

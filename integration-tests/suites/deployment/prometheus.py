@@ -16,6 +16,8 @@ from harness.tools import tool
 from harness.wait import wait_for
 from suites.deployment.monitoring_files import load, rules
 
+METRICS_TOKEN = "only-for-this-test"
+
 
 class Prometheus:
     def __init__(self, address: str) -> None:
@@ -60,6 +62,8 @@ def write_configuration(directory: Path, hosts: list[Host]) -> Path:
     for job in config["scrape_configs"]:
         (group,) = job["static_configs"]
         role, ports = job["job_name"].removeprefix("ozone-"), dict(target.split(":") for target in group["targets"])
+        if role == "om":
+            job["authorization"] = {"credentials": METRICS_TOKEN}
         group["targets"] = [f"{host.address}:{ports[host.directory.name]}" for host in hosts if role in host.processes]
     (directory / "alerts.yml").write_text(yaml.safe_dump(alerts))
     (directory / "prometheus.yml").write_text(yaml.safe_dump(config))

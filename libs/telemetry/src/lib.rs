@@ -23,6 +23,6 @@ pub use log::{
     DefaultAudit, LogFormat, LogSettings, TelemetryConfig, TelemetryError, init, init_with, print_stderr, reopen_logs,
     set_log_filter,
 };
-pub use metrics::{Collector, describe_metrics, install_metrics, render_metrics};
+pub use metrics::{Collector, Scraper, describe_metrics, install_metrics, render_metrics, render_metrics_for};
 pub use rate::RateLimit;
 pub use trace::{Span, install_tracer};

@@ -44,7 +44,16 @@ static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 static HELP: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
 static COLLECTORS: Mutex<Vec<Arc<Collect>>> = Mutex::new(Vec::new());
 
-type Collect = dyn Fn() + Send + Sync;
+type Collect = dyn Fn(Scraper) + Send + Sync;
+
+/// The client for which metrics are rendered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scraper {
+    /// A client without a credential.
+    Anonymous,
+    /// An admin's monitoring, which may see the names of buckets and tenants.
+    Authenticated,
+}
 
 /// A function that reports metrics at each scrape, until this handle is dropped.
 #[must_use = "dropping a collector unregisters it"]
@@ -59,6 +68,11 @@ impl Collector {
     /// but must not wait for the network. A metric is reported either by collectors or through the global recorder,
     /// never by both.
     pub fn register(collect: impl Fn() + Send + Sync + 'static) -> Self {
+        Self::register_by_scraper(move |_| collect())
+    }
+
+    /// Like [`Collector::register`], for series that not every client may see.
+    pub fn register_by_scraper(collect: impl Fn(Scraper) + Send + Sync + 'static) -> Self {
         let collect: Arc<Collect> = Arc::new(collect);
         COLLECTORS.lock().push(collect.clone());
         Self { collect }
@@ -112,8 +126,13 @@ pub fn install_metrics() {
 
 /// Renders all metrics, including those of the collectors and the process's CPU time, memory, threads and open files.
 pub fn render_metrics() -> String {
+    render_metrics_for(Scraper::Anonymous)
+}
+
+/// Like [`render_metrics`], with the series that the collectors report to `scraper`.
+pub fn render_metrics_for(scraper: Scraper) -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
-    text.push_str(&render_collectors());
+    text.push_str(&render_collectors(scraper));
     let stats = process_stats();
     for (name, kind, value) in [
         ("process_cpu_seconds_total", "counter", stats.cpu_seconds),
@@ -130,12 +149,12 @@ pub fn render_metrics() -> String {
 }
 
 /// Runs the collectors against an empty recorder, and renders that recorder.
-fn render_collectors() -> String {
+fn render_collectors(scraper: Scraper) -> String {
     let collectors = COLLECTORS.lock().clone();
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
         for collect in &collectors {
-            collect();
+            collect(scraper);
         }
     });
     recorder.handle().render()

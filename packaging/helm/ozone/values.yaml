@@ -50,6 +50,8 @@ serviceMonitor:
   interval: 30s
   labels: {}
   relabelings: []
+  # A key of the Secret with the token that Prometheus needs to get the metrics of buckets.
+  tokenKey: ""
 
 # Keeps the pods of one component in different failure domains. Set `required` to false only for tests.
 antiAffinity:

@@ -40,7 +40,8 @@ pub(super) const OM: &[Metric] = &[
     gauge(
         "ozone_om_bucket_used_bytes",
         "Bytes of a bucket after replication, with versions, snapshots and uploads; leader only. Only the 50 largest \
-         buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series.",
+         buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series. A secure cluster \
+         serves the series of buckets only with `om.metrics_token_file`.",
     )
     .by(&["volume", "bucket"]),
     gauge("ozone_om_bucket_keys", "Keys and directories of a bucket, as its quota counts them.")

@@ -12,6 +12,10 @@ spec:
     - port: status-{{ $role }}
       path: /metrics
       interval: {{ $.Values.serviceMonitor.interval }}
+      {{- if and (eq $role "om") $.Values.serviceMonitor.tokenKey }}
+      authorization:
+        credentials: {name: {{ quote $.Values.secretName }}, key: {{ quote $.Values.serviceMonitor.tokenKey }}}
+      {{- end }}
       # The default job is the Service, which may cover several roles.
       relabelings:
         - {action: replace, targetLabel: job, replacement: ozone-{{ $role }}}

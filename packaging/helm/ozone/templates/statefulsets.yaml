@@ -104,6 +104,9 @@ spec:
             {{- if $manager }}
             - {name: OZONE_ROOT_ACCESS_KEY_FILE, value: /run/secrets/ozone/root-access-key}
             - {name: OZONE_ROOT_SECRET_KEY_FILE, value: /run/secrets/ozone/root-secret-key}
+            {{- with $.Values.serviceMonitor.tokenKey }}
+            - {name: OZONE__OM__METRICS_TOKEN_FILE, value: {{ printf "/run/secrets/ozone/%s" . | quote }}}
+            {{- end }}
             {{- if $.Values.apply }}
             - {name: OZONE__CLUSTER__APPLY, value: /etc/ozone/apply.toml}
             {{- end }}
