@@ -9,21 +9,23 @@ use ring::{digest, hmac};
 use super::SecretFetcher;
 
 pub(crate) const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
-pub(super) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
+pub(crate) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 /// The timestamp of AWS's published examples.
 pub(crate) const DATE: &str = "20130524T000000Z";
 /// [`DATE`] in milliseconds since the Unix epoch.
 pub(crate) const NOW_MS: u64 = 1_369_353_600_000;
 pub(crate) const SCOPE: &str = "20130524/us-east-1/s3/aws4_request";
 
-/// Returns a fake OM lookup that has one access key, owned by `alice`.
+/// Returns a fake OM lookup with an access key of `alice` and one of the tenant `acme`, which share a secret.
 pub(crate) fn lookup() -> SecretFetcher {
     Box::new(|LookupSecret { access_key, .. }| {
         Box::pin(async move {
-            match access_key == ACCESS_KEY {
-                true => Ok(Secret { access_key, secret_key: SECRET.into(), user: "alice".into(), ..Secret::default() }),
-                false => Err(Error::new(ErrorCode::SecretNotFound, "no such key")),
-            }
+            let (user, tenant) = match &*access_key {
+                ACCESS_KEY => ("alice".into(), String::new()),
+                "acme$bob" => ("acme$bob".into(), "acme".into()),
+                _ => return Err(Error::new(ErrorCode::SecretNotFound, "no such key")),
+            };
+            Ok(Secret { access_key, secret_key: SECRET.into(), user, tenant, ..Secret::default() })
         })
     })
 }

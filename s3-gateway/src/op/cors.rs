@@ -185,8 +185,14 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Looks up a bucket for a browser request, without authenticating the user.
-    pub(super) async fn bucket_for_browser(&self, id: &Arc<str>, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
-        self.bucket_for_anonymous(&CallContext::new(id.clone(), None, self.timeout()), bucket).await
+    pub(super) async fn bucket_for_browser(
+        &self,
+        id: &Arc<str>,
+        volume: &str,
+        bucket: &BucketName,
+    ) -> S3Result<Arc<Bucket>> {
+        let (ctx, name) = (CallContext::new(id.clone(), None, self.timeout()), bucket.as_str());
+        Ok(self.buckets.get_anonymous(volume, name, |revision| self.fetch_bucket(&ctx, volume, name, revision)).await?)
     }
 
     /// Handles a CORS preflight request. [`Gateway::add_cors_headers`] adds the headers later, as for any other
@@ -196,7 +202,7 @@ impl<B: Backend> Gateway<B> {
         id: &Arc<str>,
         headers: &HeaderMap,
         cross_origin: Option<&CrossOrigin>,
-        bucket: Option<&BucketName>,
+        (volume, bucket): (&str, Option<&BucketName>),
     ) -> S3Result<Response> {
         let insufficient = |name: &str| {
             Err(S3Error::new(S3Code::BadRequest, format!("insufficient information: {name} request header needed")))
@@ -206,17 +212,19 @@ impl<B: Backend> Gateway<B> {
             return insufficient("Access-Control-Request-Method");
         }
         let bucket = match bucket {
-            Some(bucket) => self.bucket_for_browser(id, bucket).await,
+            Some(bucket) => self.bucket_for_browser(id, volume, bucket).await,
             None => Err(S3Code::NoSuchBucket.into()),
         };
         let reason = match bucket.as_ref().map(|bucket| &bucket.settings.cors) {
             Ok(Some(cors)) if cross_origin.matching_rule(cors).is_some() => return Ok(Response::ok()),
+            Err(error) if error.code != S3Code::NoSuchBucket => return Err(error.clone()),
+            // The sender has proved nothing, and must not learn which buckets a tenant has.
+            _ if volume != S3_VOLUME => "the bucket does not exist, or none of its CORS rules allows this request",
             Ok(Some(_)) => {
                 "this CORS request is not allowed: no rule of the bucket matches its origin, method and headers"
             }
             Ok(None) => "CORS is not enabled for this bucket",
-            Err(error) if error.code == S3Code::NoSuchBucket => "bucket not found",
-            Err(error) => return Err(error.clone()),
+            Err(_) => "bucket not found",
         };
         Err(S3Error::new(S3Code::AccessForbidden, format!("CORSResponse: {reason}")))
     }
@@ -238,14 +246,7 @@ impl<B: Backend> Gateway<B> {
         (volume, bucket): (&str, &BucketName),
         out: &mut HeaderMap,
     ) {
-        let found = if volume == S3_VOLUME {
-            self.bucket_for_browser(id, bucket).await
-        } else {
-            let (ctx, name) = (CallContext::new(id.clone(), None, self.timeout()), bucket.as_str());
-            let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
-            self.buckets.get(volume, name, fetch).await.map_err(S3Error::from)
-        };
-        match found {
+        match self.bucket_for_browser(id, volume, bucket).await {
             Ok(bucket) => {
                 if let Some(cors) = &bucket.settings.cors {
                     cross_origin.add_response_headers(cors, out);

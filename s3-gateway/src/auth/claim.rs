@@ -1,0 +1,52 @@
+//! Finds the tenant of a request whose signature is not verified: a CORS preflight, or a request that failed.
+//!
+//! The result selects only a bucket's CORS rules and its access log. It never authorizes anything.
+
+use std::sync::Arc;
+
+use super::Authenticator;
+
+/// The credential that a request names.
+#[derive(Default)]
+pub(crate) struct ClaimedKey<'a> {
+    access_key: Option<&'a str>,
+    token: Option<&'a [u8]>,
+}
+
+impl<'a> ClaimedKey<'a> {
+    /// Finds the credential among the names and values of query parameters, headers or form fields.
+    pub fn find(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        let without_scope = |credential: &'a str| credential.split('/').next();
+        let mut found = Self::default();
+        for (name, value) in fields {
+            let (is, text) = (|wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes()), str::from_utf8(value).ok());
+            if is("x-amz-security-token") {
+                found.token = Some(value);
+            } else if is("x-amz-credential") {
+                found.access_key = text.and_then(without_scope);
+            } else if is("awsaccesskeyid") {
+                found.access_key = text;
+            } else if is("authorization") {
+                found.access_key = text.and_then(|text| match text.split_once("Credential=") {
+                    Some((_, credential)) => without_scope(credential),
+                    None => Some(text.strip_prefix("AWS ")?.rsplit_once(':')?.0),
+                });
+            }
+        }
+        found
+    }
+}
+
+impl Authenticator {
+    /// Returns the volume of the user who owns a credential, or `None` if there is no such user.
+    pub async fn claimed_volume(&self, claimed: ClaimedKey<'_>) -> Option<Arc<str>> {
+        // No session has expired at time 0. A page must be able to read the error `ExpiredToken`.
+        match self.resolve_access_key(claimed.access_key?, claimed.token, 0).await {
+            Ok(owner) => Some(owner.account.volume.clone()),
+            Err(error) => {
+                tracing::debug!(%error, "failed to find the tenant of an unverified request");
+                None
+            }
+        }
+    }
+}
