@@ -1,0 +1,140 @@
+"""Compares a secure cluster's access decisions with the model, and checks two properties of the cluster itself.
+
+`OZONE_TEST_SEED` repeats a run.
+"""
+
+import os
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+
+import pytest
+
+from harness.dev import dev_cluster
+from suites.access_model.model import Request, Rules, apply
+from suites.access_model.protocols import PROTOCOLS, Refused
+from suites.access_model.scenario import READS, WRITES, Scenario
+from suites.access_model.testbed import Testbed
+
+SEED = os.environ.get("OZONE_TEST_SEED", "1")
+# The scenarios of a batch share each wait for a change to take effect.
+BATCH = 5
+# Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
+REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
+ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete"]
+# The negative control: each of these replaces one rule with a wrong one, and must disagree with the cluster.
+WRONG_RULES = {
+    "is_denied": lambda *_: False,
+    "volume_admits": lambda *_: True,
+    "needs_allow": lambda *_: False,
+    "bucket_policy_allows": lambda *_: False,
+    "ignores_public_acls": lambda *_: False,
+    "native_allows": lambda *_: False,
+}
+WRONG_MODELS = {name: type("WrongRules", (Rules,), {name: rule})() for name, rule in WRONG_RULES.items()}
+
+
+@dataclass
+class Comparison:
+    testbed: Testbed
+    # The number of decisions by protocol and result.
+    decisions: Counter = field(default_factory=Counter)
+    unnoticed: dict = field(default_factory=WRONG_MODELS.copy)
+
+    def decide(self, scenario, request):
+        """Sends a request and compares the result with the model. Returns the data that it read, or None if refused."""
+        try:
+            data, refusal = self.testbed.send(request), None
+        except Refused as error:
+            data, refusal = None, error
+        except Exception as error:
+            raise AssertionError(report(scenario, request, "failed")) from error
+        is_allowed = refusal is None
+        outcome = "is allowed" if is_allowed else f"is refused ({refusal})"
+        if Rules().allows(request) != is_allowed:
+            pytest.fail(report(scenario, request, f"{outcome}, unlike in the model"))
+        self.decisions[request.protocol, is_allowed] += 1
+        self.unnoticed = {name: wrong for name, wrong in self.unnoticed.items() if wrong.allows(request) == is_allowed}
+        if not is_allowed:
+            return None
+        if data is not None and data != request.address.bucket.objects[request.key].data:
+            pytest.fail(report(scenario, request, f"returned {data}"))
+        apply(request)
+        return data or b""
+
+    def readable(self, scenario, user):
+        """Returns the markers in all data that the user can read, each with a request that reads it."""
+        found = {}
+        for address in scenario.addresses:
+            # The other two clients do not fetch blocks.
+            protocols = [name for name in scenario.protocols(user, address, "read") if name not in ("hdfs", "grpc")]
+            for key in address.bucket.objects:
+                request = Request(scenario.random.choice(protocols), user, "read", address, key)
+                found |= dict.fromkeys(markers(self.decide(scenario, request) or b""), request)
+        return found
+
+    def check_writes_reveal_nothing(self, scenario):
+        user = scenario.random.choice(scenario.users)
+        known, done = set(self.readable(scenario, user)), []
+        for _ in range(USER_WRITES):
+            request = scenario.request(WRITES, user)
+            if self.decide(scenario, request) is not None:
+                done.append(request)
+                known |= markers(request.data)
+                # The permission to change an object's ACL is meant to include sharing it with oneself.
+                if request.operation in ("set_s3_acl", "add_native_acl"):
+                    known |= markers(request.address.bucket.objects[request.key].data)
+        for marker, request in self.readable(scenario, user).items():
+            assert marker in known, report(scenario, request, f"reveals {marker} after {done}")
+
+    def check_removals_allow_nothing(self, scenarios, source):
+        refused = {}
+        for scenario in scenarios:
+            probes = [scenario.request(READS) for _ in range(PROBES)]
+            refused[scenario] = [(probe, self.decide(scenario, probe) is None) for probe in probes]
+        removed = {}
+        for scenario, ending in zip(scenarios, ENDINGS, strict=True):
+            removed[scenario] = [self.testbed.remove_grant(scenario) for _ in range(REMOVALS)]
+            is_member = ending == "revoke from tenant"
+            user = scenario.random.choice([user for user in scenario.users if bool(user.tenant) == is_member])
+            ended = self.testbed.end_credentials(scenario, user, ending)
+            # Few requests may have an invalid credential, because failed logins are throttled.
+            refused[scenario] = [pair for pair in refused[scenario] if pair[0].user not in ended]
+            refused[scenario] += [(scenario.request(READS, user, protocol), False) for protocol in PROTOCOLS]
+            removed[scenario].append(f"{ending} {user.name}")
+        self.testbed.reconnect(source)
+        for scenario in scenarios:
+            for probe, was_refused in refused[scenario]:
+                is_refused = self.decide(scenario, probe) is None
+                assert is_refused or not was_refused, report(scenario, probe, f"is allowed without {removed[scenario]}")
+
+
+def markers(data):
+    return set(re.findall(rb"<\d+>", data))
+
+
+def report(scenario, request, problem):
+    return f"{scenario}\nOZONE_TEST_SEED={SEED}, scenario {scenario.name} (above): `{request}` {problem}"
+
+
+@pytest.mark.parametrize("decisions", [1_000, pytest.param(100_000, marks=pytest.mark.soak)])
+def test_all_protocols_agree_with_the_model(directory, cleanup, loopback, decisions):
+    cluster = cleanup.enter_context(
+        dev_cluster(directory, "--secure", "--datanodes=1", settings=["om.replication=RATIS/ONE"])
+    )
+    comparison, batch = Comparison(testbed := Testbed(cluster, cleanup)), 0
+    while comparison.decisions.total() < decisions:
+        scenarios = [Scenario(SEED, batch * BATCH + number, testbed.admin) for number in range(BATCH)]
+        # Failed logins count against their address.
+        source, batch = f"{loopback}.{batch % 250 + 1}", batch + 1
+        for scenario in scenarios:
+            testbed.create(scenario)
+        testbed.reconnect(source)
+        for scenario in scenarios:
+            comparison.check_writes_reveal_nothing(scenario)
+            for _ in range(REQUESTS):
+                comparison.decide(scenario, scenario.request(READS * 3 + WRITES))
+        comparison.check_removals_allow_nothing(scenarios, source)
+    print(f"{comparison.decisions.total()} decisions: {sorted(comparison.decisions.items())}")
+    assert len(comparison.decisions) == 2 * len(PROTOCOLS), "a protocol allowed or refused everything"
+    assert not comparison.unnoticed, "the requests do not tell these wrong models from the right one"

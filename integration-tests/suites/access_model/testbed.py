@@ -1,0 +1,219 @@
+"""Creates scenarios in a secure cluster, removes their grants, and sends their requests."""
+
+import json
+import time
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from botocore.credentials import Credentials
+
+from harness import s3
+from suites.access_model.model import S3_VOLUME, Entry, is_public
+from suites.access_model.protocols import S3, Console, Grpc, Hdfs, Login, Om, WebHdfs, basic, bucket_address, s3_acl
+from suites.access_model.scenario import DIRECTORIES
+
+# The manual's limit on the time until a change takes effect, in seconds.
+PROPAGATION = 1.0
+
+
+def document(statements):
+    def principal(name):
+        tenant, _, user = name.rpartition("$")
+        return f"arn:aws:iam::{tenant}:user/{user}" if tenant else name
+
+    def element(statement):
+        actions = [f"s3:{action}" for action in statement.actions]
+        resources = [f"arn:aws:s3:::{resource}" for resource in statement.resources]
+        result = {"Effect": statement.effect, "Action": actions, "Resource": resources}
+        if statement.principal:
+            result["Principal"] = {"AWS": principal(statement.principal)}
+        if statement.unless_user:
+            result["Condition"] = {"StringNotEquals": {"aws:username": statement.unless_user}}
+        return result
+
+    return json.dumps({"Version": "2012-10-17", "Statement": [element(statement) for statement in statements]})
+
+
+class Testbed:
+    __test__ = False
+
+    def __init__(self, cluster, cleanup):
+        self.environment, self.cleanup, self.clients = cluster.environment, cleanup, {}
+        certificates = Path(self.environment["OZONE_CERTIFICATES"])
+        connect = partial(Om, cluster.roles["om"].address, (certificates / "ca.pem").read_bytes())
+        self.om, self.users_om = connect((certificates / "identity.pem").read_bytes()), connect()
+        for om in (self.om, self.users_om):
+            cleanup.callback(om.channel.close)
+        login = self.log_in(self.environment["AWS_ACCESS_KEY_ID"], self.environment["AWS_SECRET_ACCESS_KEY"])
+        self.admin = self.users_om.call("GetCaller", [("authorization", basic(login.key))]).user
+        self.logins = {self.admin: login}
+
+    def reconnect(self, source):
+        """Waits until all changes are in effect. Then opens new connections, because HDFS rechecks tokens rarely."""
+        time.sleep(PROPAGATION)
+        endpoints = {"s3": (S3, "S3_ENDPOINT"), "hdfs": (Hdfs, "HDFS_URI"), "console": (Console, "CONSOLE_ENDPOINT")}
+        for name, (client, variable) in (endpoints | {"webhdfs": (WebHdfs, "WEBHDFS_ENDPOINT")}).items():
+            if name in self.clients:
+                self.clients[name].close()
+            created = client(self.environment[f"OZONE_{variable}"], source)
+            self.clients[name] = self.cleanup.enter_context(closing(created))
+        self.clients["grpc"] = Grpc(self.users_om)
+
+    def send(self, request):
+        return getattr(self.clients[request.protocol], request.operation)(request, self.logins[request.user.name])
+
+    def log_in(self, access_key, secret):
+        key = Credentials(access_key, secret)
+        token = self.users_om.call("IssueToken", [("authorization", basic(key))])
+        return Login(key, (token.identifier, token.password))
+
+    def create(self, scenario):
+        call = self.om.call
+        for volume in scenario.volumes:
+            call("CreateVolume", volume=volume.name, owner=volume.owner, tenant=volume.is_tenant)
+        for user in scenario.users:
+            self.create_user(user)
+        # These entries let the objects' owners write them.
+        writers = [Entry(f"user:{user.name}", "a") for user in scenario.users]
+        for volume in scenario.volumes:
+            self.change_acl({"volume": volume.name}, "SET", writers)
+        for bucket in scenario.buckets:
+            self.create_bucket(bucket, writers)
+        for link in scenario.links:
+            call("CreateBucket", address=bucket_address(link), source=bucket_address(link.bucket))
+        for volume in scenario.volumes:
+            self.change_acl({"volume": volume.name}, "SET", volume.acl)
+        for holder in scenario.users + scenario.groups:
+            if holder.policy:
+                self.put_identity_policy(holder)
+                identity = {"name": holder.name, "group": holder in scenario.groups}
+                call("ChangeIdentity", **identity, change="ATTACH_POLICY", what=policy_name(holder))
+
+    def create_user(self, user):
+        if user.tenant:
+            secret = self.change_tenant_user(user, "ASSIGN_USER")
+        else:
+            secret = self.om.call("GetSecret", user=user.name, create=True)
+        if user.is_tenant_admin:
+            self.change_tenant_user(user, "ASSIGN_ADMIN")
+        for group in user.groups:
+            self.om.call("ChangeIdentity", name=group.name, group=True, change="ADD_USER", what=user.name)
+        self.logins[user.name] = login = self.log_in(secret.access_key, secret.secret_key)
+        if user.session_policy:
+            keys = s3.key_pair(secret.access_key, secret.secret_key)
+            with closing(s3.client(self.environment["OZONE_S3_ENDPOINT"], keys, "sts")) as sts:
+                role = {"RoleArn": "arn:aws:iam::000000000000:role/any", "RoleSessionName": "model"}
+                issued = sts.assume_role(**role, Policy=document(user.session_policy))["Credentials"]
+            login.session = Credentials(issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"])
+
+    def create_bucket(self, bucket, writers):
+        call, address = self.om.call, bucket_address(bucket)
+        layout = "FILE_SYSTEM_OPTIMIZED" if bucket.has_directories else "OBJECT_STORE"
+        properties = {"owner": bucket.owner, "layout": layout, "inline": "INLINE_POLICY_ALWAYS"}
+        call("CreateBucket", address=address, create_volume=bucket.volume.name == S3_VOLUME, **properties)
+        self.put_controls(bucket, "OBJECT_WRITER", frozenset())
+        self.change_acl(address, "SET", writers + [entry for entry in bucket.acl if entry.is_default])
+        if bucket.has_directories:
+            call("UpdateBucket", address=address, posix_permissions=False)
+            for directory in DIRECTORIES:
+                call("CreateDirectory", bucket=address, path=directory.encode())
+        for key, stored in bucket.objects.items():
+            data = {"length": len(stored.data), "inline": stored.data, "is_inline": True}
+            meta = {"acl": s3_acl(stored.grants)}
+            call("CommitKey", [("ozone-user", stored.owner)], bucket=address, key=key.encode(), meta=meta, **data)
+            self.change_acl({**address, "key": key.encode()}, "SET", stored.acl)
+        for prefix, acl in bucket.prefixes.items():
+            self.change_acl({**address, "key": prefix.encode(), "prefix": True}, "SET", acl)
+        self.change_acl(address, "SET", bucket.acl)
+        self.put_sharing(bucket)
+
+    def change_tenant_user(self, user, change):
+        return self.om.call("ChangeTenantUser", tenant=user.tenant, user=user.name.split("$")[1], change=change)
+
+    def change_acl(self, target, mode, entries):
+        self.om.call("ChangeAcl", object=target, mode=f"ACL_MODE_{mode}", entries=[repr(entry) for entry in entries])
+
+    def put_identity_policy(self, holder):
+        self.om.call("PutPolicy", name=policy_name(holder), document=document(holder.policy))
+
+    def put_setting(self, bucket, kind, content):
+        self.om.call("PutSetting", address=bucket_address(bucket), kind=f"SETTING_KIND_{kind}", document=content)
+
+    def put_controls(self, bucket, ownership, block):
+        owners = ownership and self.om.encode("OwnershipControls", ownership=f"OBJECT_OWNERSHIP_{ownership}")
+        self.put_setting(bucket, "OWNERSHIP_CONTROLS", owners)
+        flags = None if block is None else self.om.encode("PublicAccessBlock", **dict.fromkeys(block, True))
+        self.put_setting(bucket, "PUBLIC_ACCESS_BLOCK", flags)
+
+    def put_sharing(self, bucket):
+        """Stores the policy and the S3 ACL, and then the controls, which might refuse them."""
+        self.put_setting(bucket, "POLICY", document(bucket.policy).encode() if bucket.policy else None)
+        self.put_setting(bucket, "ACL", self.om.encode("S3Acl", **s3_acl(bucket.grants)))
+        self.put_controls(bucket, bucket.ownership, bucket.public_access_block)
+
+    def remove_grant(self, scenario):
+        """Removes a random grant from the model and the cluster, unless that is documented to allow more."""
+        candidates = []
+
+        def offer(items, store, is_grant=lambda item: True):
+            candidates.extend((items, item, store) for item in items if is_grant(item))
+
+        def offer_acl(acl, target):
+            # Directories keep the DEFAULT entries that they inherited.
+            offer(acl, lambda entry: self.change_acl(target, "REMOVE", [entry]), lambda entry: not entry.is_default)
+
+        def store_sharing(bucket, _):
+            self.put_controls(bucket, "OBJECT_WRITER", frozenset())
+            self.put_sharing(bucket)
+
+        def leave(user, group):
+            self.om.call("ChangeIdentity", name=group.name, group=True, change="REMOVE_USER", what=user.name)
+
+        def is_allow(statement):
+            return statement.effect == "Allow"
+
+        for volume in scenario.volumes:
+            offer_acl(volume.acl, {"volume": volume.name})
+        for bucket in scenario.buckets:
+            offer_acl(bucket.acl, bucket_address(bucket))
+            offer(bucket.grants, partial(store_sharing, bucket))
+            # A policy that is no longer public is no longer restricted.
+            if not (is_public(bucket.policy) and bucket.blocks_s3("restrict_public_buckets")):
+                offer(bucket.policy, partial(store_sharing, bucket), is_allow)
+            for prefix, acl in bucket.prefixes.items():
+                # A prefix without entries protects nothing.
+                if len(acl) > 1:
+                    offer_acl(acl, {**bucket_address(bucket), "key": prefix.encode(), "prefix": True})
+        for holder in scenario.users + scenario.groups:
+            # A user's last policy also takes permissions away.
+            if len(holder.policy) > 1:
+                offer(holder.policy, lambda _, holder=holder: self.put_identity_policy(holder), is_allow)
+        for user in scenario.users:
+            offer(user.groups, partial(leave, user), lambda group: not group.policy)
+        items, item, store = scenario.random.choice(candidates)
+        items.remove(item)
+        store(item)
+        return item
+
+    def end_credentials(self, scenario, user, how):
+        """Returns the users who lose a credential."""
+        match how:
+            case "revoke key":
+                self.om.call("RevokeSecret", user=user.name)
+            case "cancel tokens":
+                self.om.call("CancelUserTokens", user=user.name)
+            case "revoke from tenant":
+                self.change_tenant_user(user, "REVOKE_USER")
+            case "suspend" | "delete":
+                self.om.call("ChangeUser", user=user.name, change=f"{how.upper()}_USER")
+        # A suspension or deletion also covers the same name in every tenant.
+        names = (user.name, f"{scenario.tenant}${user.name}") if how in ("suspend", "delete") else (user.name,)
+        ended = [other for other in scenario.users if other.name in names]
+        for other in ended:
+            other.has_key, other.has_token = how == "cancel tokens", how == "revoke key"
+        return ended
+
+
+def policy_name(holder):
+    return holder.name.replace("$", "-")
