@@ -162,7 +162,13 @@ pub fn rename(request: &om::RenameKey) -> Required {
     // A superuser empties the trash, so moving a tree there requires the permissions to delete it.
     let removal = if is_trash(to) && !is_trash(from) { Operation::Delete } else { Operation::Unlink };
     let addition = Operation::RenameTo { replace: *replace };
-    Ok([key(bucket, from, Right::Delete, removal)?, key(bucket, to, Right::Create, addition)?].concat())
+    Ok([
+        key(bucket, from, Right::Delete, removal)?,
+        // A policy or a prefix ACL may let the caller read the new name.
+        key(bucket, from, Right::Read, Operation::Stat)?,
+        key(bucket, to, Right::Create, addition)?,
+    ]
+    .concat())
 }
 
 /// Splits a snapshot's name `DIR/NAME` into `DIR/` and `NAME`.

@@ -69,7 +69,7 @@ fn permission_table() -> Vec<(&'static str, Op)> {
         ("VrBrPrKr", check(acl(&bucket, b"a/b", false), true, false)),
         ("VrBwPwKw", check(acl(&bucket, b"a/b", false), false, true)),
         (
-            "VrBrwPrwKd",
+            "VrBrwPrwKrd",
             Op::RenameKey(om::RenameKey { bucket: address, from: key, to: "a/c".into(), ..Default::default() }),
         ),
     ]
