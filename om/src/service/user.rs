@@ -53,7 +53,7 @@ impl<L: Log> Om<L> {
             _ => return Err(Error::invalid(format!("unknown user change {}", request.change))),
         };
         if change == UserChange::Suspend && user == context.identity.real_user {
-            return Err(denied(format!("user `{user}` cannot suspend herself; ask another admin")));
+            return Err(denied(format!("user `{user}` cannot suspend their own account; ask another admin")));
         }
         self.propose_change(context, Command::ChangeUser { user, change }).await
     }

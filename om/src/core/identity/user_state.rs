@@ -101,7 +101,7 @@ fn names_of(view: &dyn Read, user: &str) -> ozone_kvstore::Result<Vec<String>> {
 pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<Op, CoreError> {
     let names = names_of(tx.view, user)?;
     if change != UserChange::Resume && names.contains(&tx.caller.user) {
-        let text = format!("user `{}` cannot suspend or delete herself; ask another admin", tx.caller.user);
+        let text = format!("user `{}` cannot suspend or delete their own account; ask another admin", tx.caller.user);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     let row = identity::get(tx.view, IdentityKind::User, user)?;
