@@ -72,6 +72,12 @@ pub fn root(address: &Bucket, right: Right, operation: Operation) -> Required {
     in_bucket(address, right, Bytes::new(), operation)
 }
 
+/// Requires READ or WRITE on a bucket, and permission to traverse its root directory.
+pub fn reader_or_writer(address: &Bucket) -> Required {
+    let required = RequiredAccess::new(AclTarget::Bucket(convert::address(address.clone())?), Right::Read);
+    Ok(vec![RequiredAccess { admits_writers: true, ..required.on_path(Bytes::new(), [Operation::Access(EXECUTE)]) }])
+}
+
 /// Requires `right` and `operation` on a key. An empty key is the bucket's root directory, which requires `right` on
 /// the bucket.
 pub fn key(address: &Bucket, key: &Bytes, right: Right, operation: Operation) -> Required {

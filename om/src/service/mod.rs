@@ -61,9 +61,9 @@ mod setting;
 mod snapshot;
 mod status;
 #[cfg(test)]
-pub(crate) mod test_support;
-#[cfg(test)]
 mod tenant_test;
+#[cfg(test)]
+pub(crate) mod test_support;
 #[cfg(test)]
 mod time_test;
 mod tree;

@@ -249,6 +249,7 @@ impl ReachedBucket {
             false => Err(denied(caller, right, &AclTarget::Bucket(address.clone()))),
         };
         match &required.target {
+            AclTarget::Bucket(_) if required.admits_writers && self.allows(view, caller, Right::Write)? => Ok(()),
             AclTarget::Volume(_) | AclTarget::Bucket(_) => check_bucket(right),
             AclTarget::Prefix(_, prefix) => {
                 check_bucket(parent_right(right))?;

@@ -51,7 +51,7 @@ fn permission_table() -> Vec<(&'static str, Op)> {
         ("Vx", read(acl("", b"", false))),
         ("Vy", change(acl("", b"", false))),
         ("Vw", Op::CreateBucket(om::CreateBucket { address: address.clone(), ..Default::default() })),
-        ("VrBr", Op::InfoBucket(om::InfoBucket { address: address.clone() })),
+        ("VrBr", Op::GetSetting(om::GetSetting { address: address.clone(), kind: om::SettingKind::Policy as i32 })),
         ("VrBd", Op::DeleteBucket(om::DeleteBucket { address: address.clone() })),
         ("VrBx", read(acl(&bucket, b"", false))),
         ("VrBy", change(acl(&bucket, b"", false))),
@@ -155,6 +155,25 @@ fn each_operation_requires_exactly_its_permissions() {
     }
     let create_volume = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
     assert!(!is_allowed(&mut fixture, &bob, &create_volume), "only admins may create volumes");
+}
+
+#[test]
+fn read_or_write_on_a_bucket_allows_the_calls_that_precede_an_upload() {
+    let mut fixture = setup();
+    let (volume, bucket) = bucket_path();
+    let address = Some(om::BucketAddress { volume, bucket });
+    let info = Op::InfoBucket(om::InfoBucket { address: address.clone() });
+    let keys = Op::IssueSegmentKeys(om::IssueSegmentKeys { bucket: address, ..Default::default() });
+    let bob = Caller { user: "bob".into(), ..Caller::default() };
+    for (on_volume, on_bucket, expected) in
+        [("r", "r", true), ("r", "w", true), ("r", "cldxy", false), ("wcldxy", "rw", false)]
+    {
+        set_acl(&mut fixture, 'V', &[format!("user:bob:{on_volume}")]);
+        set_acl(&mut fixture, 'B', &[format!("user:bob:{on_bucket}")]);
+        for op in [&info, &keys] {
+            assert_eq!(is_allowed(&mut fixture, &bob, op), expected, "{on_volume} {on_bucket} {op:?}");
+        }
+    }
 }
 
 /// A bucket's owner can grant access over S3, but that does not override the volume's ACL.

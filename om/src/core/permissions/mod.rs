@@ -55,12 +55,14 @@ pub struct RequiredAccess {
     pub posix: Option<(Bytes, Vec<Operation>)>,
     /// Whether only the ACLs of the volumes and links on the way to the target apply, and not those of its bucket.
     pub(crate) is_reach_only: bool,
+    /// Whether WRITE on the target, which is a bucket, can take the place of `right`.
+    pub(crate) admits_writers: bool,
 }
 
 impl RequiredAccess {
     /// Requires `right` on `target`.
     pub fn new(target: AclTarget, right: Right) -> Self {
-        Self { target, right, posix: None, is_reach_only: false }
+        Self { target, right, posix: None, is_reach_only: false, admits_writers: false }
     }
 
     /// Requires only that the volumes and links on the way to a bucket admit the caller.

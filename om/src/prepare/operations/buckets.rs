@@ -42,7 +42,7 @@ declare! { |r|
     // Writers need the bucket's replication and default encryption.
     InfoBucket = "INFO_BUCKET", Read, Data, bucket(&r.address), NO_LIST => {
         s3: needs::bucket(&r.address)?.grant(A::ListBucket, Target::Status(Bytes::new())),
-        native: access::root(&r.address, Right::Read, Access(EXECUTE)),
+        native: access::reader_or_writer(&r.address),
     }
     ListBuckets = "LIST_BUCKETS", Read, Data, Volume(r.volume.clone()), NO_LIST => {
         s3: Needs::new(Scope::Volume(r.volume.clone(), String::new())).veto(A::ListAllMyBuckets, Target::Bucket),

@@ -23,7 +23,7 @@ declare! { |r|
     // The keys protect only data that does not exist yet, and its commit is authorized separately.
     IssueSegmentKeys = "ISSUE_SEGMENT_KEYS", Read, User, bucket(&r.bucket), NO_LIST => {
         s3: needs::bucket(&r.bucket)?.grant(A::ListBucket, Target::Status(Bytes::new())),
-        native: access::root(&r.bucket, Right::Read, Access(EXECUTE)),
+        native: access::reader_or_writer(&r.bucket),
     }
 
     // The handler applies the declaration of the operation inside.
