@@ -707,6 +707,31 @@ async fn a_connection_beyond_the_limit_waits_for_a_request_and_replaces_an_idle_
 }
 
 #[tokio::test]
+async fn a_full_port_spares_the_anonymous_transfers_that_a_policy_allows() {
+    let server = Server::start(|config| (config.connections_max, config.block_public_access) = (1, false)).await;
+    let policy = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*"}}"#;
+    // The object is larger than the socket buffers of both sides.
+    let big = call("PUT", "/bucket/big").body(vec![b'x'; 16 << 20]);
+    for (setup, status) in [(big, 200), (call("PUT", "/bucket?policy").body(policy), 204)] {
+        assert_eq!(server.connect().await.round_trip(&setup.bytes()).await.status, status);
+    }
+    for (request, status_line) in [
+        ("GET /bucket/big HTTP/1.1", "HTTP/1.1 200"),
+        ("PUT /bucket/k HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 5", "HTTP/1.1 100"),
+    ] {
+        let mut first = server.connect().await;
+        first.send(format!("{request}\r\nhost: localhost\r\n\r\n").as_bytes()).await;
+        assert!(first.read_head().await.unwrap().starts_with(status_line), "{request}");
+        let mut second = server.connect().await;
+        second.send(&call("HEAD", "/bucket").bytes()).await;
+        assert!(timeout(Duration::from_millis(200), second.read_more()).await.is_err(), "{request}");
+        drop(first);
+        assert_eq!(second.try_read_response(true).await.unwrap().status, 200);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn shutdown_lets_in_flight_requests_finish() {
     let server = Server::start(|_| ()).await;
     let mut idle = server.connect().await;

@@ -122,6 +122,11 @@ pub(crate) async fn handle_request<B: Backend>(
             Response { body: Payload::Full(sts::error_document(&error, &id)), ..error_response(error, "", &id, true) }
         }
     });
+    // A full port must not cut off the download of a public object or page, which needs no signature.
+    let is_download = method == Method::GET && info.bucket.is_some() && info.op.is_none_or(|op| op == Op::GetObject);
+    if is_download && response.status.is_success() {
+        connection.set_authenticated();
+    }
     if error_code.is_some() && expects_continue {
         // The client may or may not still send the body, so the next request could be mistaken for it (RFC 9110
         // §10.1.1).

@@ -1,5 +1,6 @@
 //! Tests of the requests that the gateway has the OM check before it executes them.
 
+use ozone_client::proto::om::v1 as om;
 use ozone_common::config::ByteSize;
 use ozone_common::{Error, ErrorCode};
 
@@ -56,6 +57,21 @@ async fn refused_uploads_open_no_writer() {
     fixture.backend.state.lock().fail_authorize = None;
     fixture.send(call("PUT", "/bucket/new").body("x").user("bob")).await.assert_status(403, "AccessDenied");
     assert_eq!(writers(), before);
+}
+
+/// Otherwise a user who may not replace an existing object gets 403, and not the 412 that tells of a lost race.
+#[tokio::test]
+async fn check_of_a_conditional_write_has_its_condition() {
+    let (fixture, _) = fixture_with_acls().await;
+    fixture.backend.state.lock().native_acl_users = Some(vec!["bob"]);
+    allow_bob(&fixture, "bucket", &["GetObject"]).await;
+    let copy = call("PUT", "/bucket/copy").header("x-amz-copy-source", "bucket/k");
+    for request in [call("PUT", "/bucket/new").body("x"), copy] {
+        fixture.send(request.header("if-none-match", "*").user("bob")).await.ok();
+        let checked = fixture.backend.state.lock().last_authorized.take();
+        let Some(om::authorize::Op::CommitKey(commit)) = &checked else { panic!("{checked:?}") };
+        assert!(commit.conditions.as_ref().is_some_and(|conditions| conditions.if_absent));
+    }
 }
 
 #[tokio::test]

@@ -261,7 +261,7 @@ impl<B: Backend> Gateway<B> {
                 decision => admit(request, bucket, action, decision)?,
             };
         // As for a native client, the ACLs that allow the write also allow its metadata.
-        self.settle(request, admission, self.target_object(request)?.planned_commit("", false)).await
+        self.settle(request, admission, self.target_object(request)?.planned_commit("", None, false)).await
     }
 
     /// Authorizes an additional action that reads `version` of an object that has already been looked up.
@@ -389,6 +389,10 @@ impl<B: Backend> Gateway<B> {
             Target::Object(..) => self.authorize_object_request(request, &bucket, action).await?,
             _ => self.authorize_action(request, &bucket, action, bucket.name.as_bytes(), ExtraContext::default())?,
         };
+        // A full port must not cut off an anonymous upload that the bucket allows.
+        if request.identity.user().is_empty() && matches!(request.op, Op::PutObject | Op::UploadPart) {
+            request.connection.set_authenticated();
+        }
         Ok(())
     }
 

@@ -289,7 +289,8 @@ impl<B: Backend> Gateway<B> {
         let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
         let (gateway, version) = (self.clone(), assigned_version.clone());
         let work = async move {
-            let (commit, key) = (destination.planned_commit(&meta.replication, false), lock.as_ref());
+            let commit = destination.planned_commit(&meta.replication, conditions.clone(), false);
+            let key = lock.as_ref();
             let stored =
                 gateway.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
             meta.encryption = stored.encryption(lock.as_ref());

@@ -53,6 +53,8 @@ pub(crate) struct State {
     pub fail_commit: Option<Error>,
     /// If set, every `Authorize` fails with this error.
     pub fail_authorize: Option<Error>,
+    /// The operation of the last `Authorize`.
+    pub last_authorized: Option<om::authorize::Op>,
     /// If set, another client creates an empty object at the same key just before the next commit.
     pub race_next_commit: bool,
     /// The number of calls so far, by method name.
@@ -216,8 +218,9 @@ pub(crate) fn common_prefix(name: &[u8], prefix: &[u8], delimiter: &[u8]) -> Opt
 }
 
 impl Cluster for FakeBackend {
-    async fn authorize(&self, ctx: &CallContext, _: om::authorize::Op) -> Result<(), Error> {
+    async fn authorize(&self, ctx: &CallContext, op: om::authorize::Op) -> Result<(), Error> {
         let mut state = self.state.lock();
+        state.last_authorized = Some(op);
         state.fail_authorize.clone().map_or(Ok(()), Err)?;
         state.check_call(ctx, "authorize")
     }
