@@ -277,10 +277,18 @@ async fn remove_tenant_user(
     Query(TenantUserName { user }): Query<TenantUserName>,
 ) -> Result<StatusCode, ApiError> {
     require_other(&caller, &tenant, &user)?;
+    let name = format!("{tenant}${user}");
+    if name == caller.user {
+        return Err(locks_out("you cannot remove yourself from your tenant; ask another admin"));
+    }
     let revoked = change_user(&state, &caller, &tenant, &user, TenantUserChange::RevokeUser).await;
-    match caller.is_admin {
-        true => unless_gone(revoked)?,
-        false => drop(revoked?),
+    if caller.is_admin {
+        unless_gone(revoked)?;
+        // An OM of 0.1.1 keeps the tokens of a revoked user.
+        let request = om::CancelUserTokens { user: name };
+        while state.client.cancel_user_tokens(&caller.context(), request.clone()).await?.truncated {}
+    } else {
+        revoked?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

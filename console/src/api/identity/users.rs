@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use ozone_client::proto::om::v1::{self as om, UserChange};
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_iam::is_federated_name;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -208,6 +208,31 @@ async fn change(state: &State, caller: &Caller, user: String, change: UserChange
     if user == caller.user && change != UserChange::ResumeUser {
         return Err(locks_out("you cannot suspend or delete yourself; ask another admin"));
     }
-    state.client.change_user(&caller.context(), om::ChangeUser { user, change: change.into() }).await?;
+    let request = om::ChangeUser { user, change: change.into() };
+    state.client.change_user(&caller.context(), request).await.map_err(advise_on_upgrade)?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Tells the admin how to lock out a user while the OM is older than the console, or the upgrade is not finalized.
+fn advise_on_upgrade(mut error: Error) -> Error {
+    if error.code == ErrorCode::NotSupported {
+        error.message.push_str(
+            "; nothing was changed. Try again after the upgrade, or end the user's credentials now with \
+             `ozone s3 revokesecret -u USER` and then `ozone sh token cancel-all -u USER`",
+        );
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_refusal_of_an_older_om_names_the_commands_to_use_instead() {
+        for (code, has_advice) in [(ErrorCode::NotSupported, true), (ErrorCode::PermissionDenied, false)] {
+            let error = advise_on_upgrade(Error::new(code, "refused"));
+            assert_eq!((error.code, error.message.contains("revokesecret")), (code, has_advice));
+        }
+    }
 }
