@@ -56,7 +56,7 @@ pub(crate) struct Authenticator {
 impl Authenticator {
     pub fn new(config: &crate::Config, env: &ozone_common::env::Env) -> Result<Self, Error> {
         let provider = Provider::load(&config.oidc, env)?;
-        let throttle = LoginThrottle::new("console", env.clock.clone()).with_low_address_limit();
+        let throttle = LoginThrottle::new("console", env.clock.clone()).interactive();
         Ok(Self { sessions: Sessions::new(config, env.clone()), provider, throttle })
     }
 }

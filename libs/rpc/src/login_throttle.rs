@@ -5,7 +5,10 @@
 //!
 //! 1. Its connection, if the key has logged in on it. Other clients at the same address cannot use up this limit.
 //! 2. The pair of its address and its key, if the key has logged in from that address.
-//! 3. That pair, the address and the key. The pair's limit is the lowest, so one client exhausts neither of the others.
+//! 3. That pair and the address. The pair's limit is lower, so the guesses at one key do not exhaust the address.
+//!
+//! Only the console also limits the failures with a key from all addresses. Elsewhere, that would let a stranger block
+//! the key's new clients and its presigned URLs.
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::IpAddr;
@@ -82,7 +85,7 @@ pub struct LoginThrottle {
     tables: Mutex<Tables>,
     hasher: RandomState,
     clock: Arc<dyn Clock>,
-    address_rate: Rate,
+    is_interactive: bool,
     failures: Counter,
     refusals: Counter,
 }
@@ -101,16 +104,17 @@ impl LoginThrottle {
             tables: Mutex::new(Tables { cleared_at: LruCache::unbounded(), familiar: LruCache::unbounded() }),
             hasher: RandomState::new(),
             clock,
-            address_rate: ADDRESS_RATE,
+            is_interactive: false,
             failures: metrics::counter!("ozone_rpc_login_failures_total", "server" => server),
             refusals: metrics::counter!("ozone_rpc_logins_throttled_total", "server" => server),
         }
     }
 
-    /// Allows an address no more failures with all keys than with one. This suits a server with few clients per host.
+    /// Selects the limits for logins that people type: an address gets no more failures with all keys than with one,
+    /// and each key has a limit for all addresses from which it has not logged in.
     #[must_use]
-    pub fn with_low_address_limit(self) -> Self {
-        Self { address_rate: PAIR_RATE, ..self }
+    pub fn interactive(self) -> Self {
+        Self { is_interactive: true, ..self }
     }
 
     /// Runs `verify`, which checks the secret of `key`, unless too many attempts have failed. `is_wrong` tells a wrong
@@ -149,7 +153,7 @@ impl LoginThrottle {
         // ORDER: check again, because any number of concurrent attempts may have passed the first check.
         self.admit(&mut tables, pair)?;
         if has_failed {
-            tables.subjects(pair).for_each(|subject| self.count_failure(&mut tables, subject));
+            self.subjects(&tables, pair).for_each(|subject| self.count_failure(&mut tables, subject));
         } else if outcome.is_ok() {
             put(&mut tables.familiar, pair, ());
             if let Some(connection) = client.connection {
@@ -160,7 +164,7 @@ impl LoginThrottle {
     }
 
     fn admit(&self, tables: &mut Tables, pair: Pair) -> Result<(), Throttled> {
-        let wait = tables.subjects(pair).map(|subject| self.wait(tables, subject)).max().unwrap_or_default();
+        let wait = self.subjects(tables, pair).map(|subject| self.wait(tables, subject)).max().unwrap_or_default();
         if wait.is_zero() {
             return Ok(());
         }
@@ -183,15 +187,14 @@ impl LoginThrottle {
     const fn rate(&self, subject: Subject) -> Rate {
         match subject {
             Subject::Connection(_) | Subject::Pair(_) => PAIR_RATE,
-            Subject::Network(_) => self.address_rate,
+            Subject::Network(_) if self.is_interactive => PAIR_RATE,
+            Subject::Network(_) => ADDRESS_RATE,
             Subject::Key(_) => KEY_RATE,
         }
     }
-}
 
-impl Tables {
-    fn subjects(&self, pair: Pair) -> impl Iterator<Item = Subject> + use<> {
-        let count = if self.familiar.contains(&pair) { 1 } else { 3 };
+    fn subjects(&self, tables: &Tables, pair: Pair) -> impl Iterator<Item = Subject> + use<> {
+        let count = if tables.familiar.contains(&pair) { 1 } else { 2 + usize::from(self.is_interactive) };
         [Subject::Pair(pair), Subject::Network(pair.network), Subject::Key(pair.key)].into_iter().take(count)
     }
 }
@@ -238,12 +241,13 @@ mod tests {
         assert_eq!(count_guesses(&throttle, |_| (host(1), "ann")), 20);
         assert!(!log_in(&throttle, host(1), "ann", true), "a right guess is hidden too");
         assert_eq!(count_guesses(&throttle, |n| (host(2), n)), 100);
-        assert_eq!(count_guesses(&throttle, |n| (host(100 + n), "bob")), 60);
         let address = |n| Some(Ipv6Addr::from_bits((1 << 100) + u128::from(n)).into());
         assert_eq!(count_guesses(&throttle, |n| (Client { address: address(n), connection: None }, "eve")), 20);
         clock.advance(12_000);
         assert_eq!(count_guesses(&throttle, |_| (host(1), "ann")), 2);
-        assert_eq!(count_guesses(&throttle.with_low_address_limit(), |n| (host(3), n + 200)), 20);
+        let throttle = throttle.interactive();
+        assert_eq!(count_guesses(&throttle, |n| (host(3), n + 200)), 20);
+        assert_eq!(count_guesses(&throttle, |n| (host(100 + n), "bob")), 60);
     }
 
     #[test]
@@ -269,7 +273,7 @@ mod tests {
         assert!(log_in(&throttle, host(1), "bob", true), "one client exhausts no address");
         count_guesses(&throttle, |n| (host(100 + n), "bob"));
         count_guesses(&throttle, |n| (host(1), n));
-        assert!(!log_in(&throttle, host(4), "bob", true));
+        assert!(log_in(&throttle, host(4), "bob", true), "many clients exhaust no key");
         assert_eq!(count_guesses(&throttle, |_| (host(1), "bob")), 20, "a familiar address has its own limit");
     }
 

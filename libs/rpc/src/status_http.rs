@@ -18,6 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::{Scraper, render_metrics_for};
@@ -25,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::connections::ConnectionHandle;
 use crate::listener;
 
 // LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
@@ -61,17 +63,27 @@ pub fn serve_with_warnings(
 pub fn serve_checks(listener: TcpListener, checks: Checks, shutdown: CancellationToken) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
     let router = router(checks);
-    tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream, _| {
-        serve_connection(stream, router.clone(), shutdown.clone())
+    tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream, handle| {
+        serve_connection(stream, handle, router.clone(), shutdown.clone())
     }))
 }
 
-async fn serve_connection(stream: TcpStream, router: Router, shutdown: CancellationToken) {
+async fn serve_connection(stream: TcpStream, handle: ConnectionHandle, router: Router, shutdown: CancellationToken) {
+    // The endpoints need no credential, so a full port spares every connection whose request is being handled.
+    handle.set_authenticated();
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let (open, response) = (handle.open_request(), router.call(request));
+        async move {
+            let _open = open;
+            response.await
+        }
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(16 << 10)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+        .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let result = tokio::time::timeout(CONNECTION_TIMEOUT, async {
         tokio::select! {
@@ -194,6 +206,33 @@ mod tests {
             let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
             assert_eq!((status, String::from_utf8_lossy(&body).contains("ozone_test_private")), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_full_port_spares_a_running_scrape() {
+        let (started_sender, mut started) = tokio::sync::mpsc::unbounded_channel();
+        let (finish, finished) = std::sync::mpsc::channel::<()>();
+        let finished = Mutex::new(finished);
+        let token: TokenCheck =
+            Arc::new(move |_: &[u8]| started_sender.send(()).is_ok() && finished.lock().recv().is_ok());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: Some(token) };
+        let server = serve_checks(listener, checks, shutdown.clone());
+        let request = "GET /metrics HTTP/1.1\r\nhost: x\r\nauthorization: Bearer x\r\nconnection: close\r\n\r\n";
+        let scrape = tokio::spawn(send_request(address, request));
+        started.recv().await.unwrap();
+        let mut idle = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        let live = send_request(address, "GET /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        assert!(live.starts_with("HTTP/1.1 200"), "{live}");
+        finish.send(()).unwrap();
+        assert!(scrape.await.unwrap().starts_with("HTTP/1.1 200"));
+        drop(idle);
+        shutdown.cancel();
+        server.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
