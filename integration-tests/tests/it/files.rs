@@ -41,8 +41,11 @@ fn synced_data_survives_killed_writer() {
     assert!(!rejected.status.success() && is_lease_error, "{rejected:?}");
     ok(&format!("admin om lease recover --path {path}"));
     assert_eq!(open_files(), Value::Array(Vec::new()));
+    // The OM may have committed the writer's last sync after the first read. The recovery fixes the length.
+    let recovered = count_records(0);
+    assert!((synced..=synced + 1).contains(&recovered), "{synced} records became {recovered}");
     ok(&append);
-    assert_eq!(count_records(5), synced + 5);
+    assert_eq!(count_records(5), recovered + 5);
     assert_eq!(open_files(), Value::Array(Vec::new()), "the load generator must close its files");
 }
 
