@@ -330,8 +330,9 @@ def apply(request):
     stored = bucket.objects.get(request.key)
 
     def create(key, data):
-        old, by_s3_rules = bucket.objects.get(key), Rules().s3_grants(request.steps[-1])
-        owner = old.owner if old and not (by_s3_rules and request.protocol == "s3") else user
+        old = bucket.objects.get(key)
+        by_s3_rules = request.protocol == "s3" and Rules().s3_grants(request.steps[-1])
+        owner = old.owner if old and not by_s3_rules else user
         keeps_owner = bucket.has_s3_acls if by_s3_rules else bucket.writers_own
         # The scenarios' prefixes have no DEFAULT entries.
         inherited = [] if bucket.prefix_acl(key) else bucket.inherited
