@@ -9,13 +9,14 @@
 //! - Values are copied once, from the pinned block into [`Bytes`]. Returning pinned values would let callers prevent
 //!   cache eviction.
 
-mod database;
 mod garbage;
 mod options;
 mod read_only;
 mod reads;
 mod resident;
 mod sorted;
+#[cfg(target_env = "gnu")]
+mod static_destructors;
 mod threads;
 mod verify;
 
@@ -30,7 +31,6 @@ use rocksdb::{
     ReadTier, SnapshotWithThreadMode, WriteBatch, WriteOptions, checkpoint::Checkpoint, properties,
 };
 
-use database::Database;
 use garbage::Garbage;
 use options::{db_options, table_options};
 use reads::{ReadMetrics, skipped_deletes};
@@ -54,7 +54,7 @@ const DELETE_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
 /// A store that is backed by a RocksDB database.
 pub struct RocksStore {
-    db: Database,
+    db: DB,
     path: PathBuf,
     tables: Vec<Table>,
     write_options: WriteOptions,
@@ -91,8 +91,7 @@ impl RocksStore {
             .chain(unused.iter().map(|name| (name.as_str(), TableOptions::Rows)))
             .map(|(name, kind)| ColumnFamilyDescriptor::new(name, table_options(kind, &options.memory)));
         let threads = threads::ThreadReservation::reserve().map_err(|e| convert_error(attempted(), &e))?;
-        let db = Database::open(|| DB::open_cf_descriptors(&db_options, path, families))
-            .map_err(|e| convert_error(attempted(), &e))?;
+        let db = DB::open_cf_descriptors(&db_options, path, families).map_err(|e| convert_error(attempted(), &e))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let mut store = Self {
@@ -176,7 +175,7 @@ fn first_with_rows<'a>(path: &Path, families: &'a [String]) -> std::result::Resu
     if families.is_empty() {
         return Ok(None);
     }
-    let db = Database::open(|| DB::open_cf_for_read_only(&rocksdb::Options::default(), path, families, false))?;
+    let db = DB::open_cf_for_read_only(&rocksdb::Options::default(), path, families, false)?;
     for name in families {
         let Some(family) = db.cf_handle(name) else { return Ok(Some(name)) };
         if db.iterator_cf(family, rocksdb::IteratorMode::Start).next().transpose()?.is_some() {
@@ -293,7 +292,7 @@ impl Store for RocksStore {
     fn checkpoint(&self, path: &Path) -> Result<()> {
         self.flush()?;
         let attempted = format!("create checkpoint `{}` of the tables", path.display());
-        Checkpoint::new(&*self.db)
+        Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
             .map_err(|e| self.error(&attempted, &e))
     }

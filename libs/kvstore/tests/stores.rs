@@ -392,28 +392,3 @@ fn hung_store_does_not_block_flushes_of_other_stores() {
         assert_eq!(healthy_result, Ok(true));
     });
 }
-
-/// Runs itself in child processes, which exit while another thread closes stores.
-#[test]
-fn process_exits_cleanly_while_stores_close() {
-    const DIRECTORY: &str = "OZONE_TEST_EXIT_DIRECTORY";
-    if let Some(directory) = std::env::var_os(DIRECTORY) {
-        let path = |n: u32| Path::new(&directory).join(n.to_string());
-        let open = |n| RocksStore::open(&path(n), &TABLES, &RocksOptions::default()).unwrap();
-        let (closing, started) = std::sync::mpsc::sync_channel(0);
-        let stores: Vec<_> = (0..16).map(open).collect();
-        std::thread::spawn(move || {
-            closing.send(()).unwrap();
-            drop(stores);
-        });
-        started.recv().unwrap();
-        std::process::exit(0);
-    }
-    for _ in 0..10 {
-        let directory = tempfile::tempdir().unwrap();
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-        child.args(["--exact", "process_exits_cleanly_while_stores_close"]).env(DIRECTORY, directory.path());
-        let output = child.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
-}

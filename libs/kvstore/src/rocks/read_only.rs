@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, IteratorMode, Options};
 
-use super::database::Database;
 use super::{DEFAULT_FAMILY, convert_error, copy_value};
 use crate::{Direction, Error, Read, Result, Rows, Table};
 
@@ -15,7 +14,7 @@ const OPEN_ATTEMPTS: u32 = 5;
 
 /// The rows that a store had flushed when it was opened.
 pub struct ReadOnlyStore {
-    db: Database,
+    db: DB,
     path: PathBuf,
     tables: Vec<String>,
 }
@@ -31,7 +30,7 @@ impl ReadOnlyStore {
             // An open file stays readable after a compaction has removed it.
             options.set_max_open_files(-1);
             let mut tables = DB::list_cf(&options, path)?;
-            let db = Database::open(|| DB::open_cf_for_read_only(&options, path, &tables, false))?;
+            let db = DB::open_cf_for_read_only(&options, path, &tables, false)?;
             tables.retain(|name| name != DEFAULT_FAMILY);
             tables.sort_unstable();
             Ok::<_, rocksdb::Error>(Self { db, path: path.to_path_buf(), tables })

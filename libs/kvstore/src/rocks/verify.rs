@@ -5,7 +5,6 @@ use std::path::Path;
 use rocksdb::{ColumnFamilyDescriptor, DB, Options, ReadOptions};
 
 use super::convert_error;
-use super::database::Database;
 use super::options::{MemoryBudget, table_options};
 use crate::{Result, TableOptions};
 
@@ -27,7 +26,7 @@ pub fn verify(path: &Path, is_cancelled: impl Fn() -> bool) -> Result<bool> {
     let names = DB::list_cf(&options, path).map_err(failed)?;
     let families =
         names.iter().map(|name| ColumnFamilyDescriptor::new(name, table_options(TableOptions::Rows, &memory)));
-    let db = Database::open(|| DB::open_cf_descriptors_read_only(&options, path, families, false)).map_err(failed)?;
+    let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(failed)?;
     for family in names.iter().filter_map(|name| db.cf_handle(name)) {
         let mut read_options = ReadOptions::default();
         read_options.fill_cache(false);
