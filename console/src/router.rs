@@ -7,6 +7,8 @@ use axum::routing::get;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, StatusCode, Uri};
+use ozone_rpc::keep_alive::announce_close;
+use tokio_util::sync::CancellationToken;
 
 use crate::error::ApiError;
 use crate::state::State;
@@ -15,8 +17,8 @@ use crate::{api, assets, auth, exchange, openapi};
 /// The path under which the API is served.
 pub(crate) const API_ROOT: &str = "/api/v1";
 
-/// Returns the service for all requests.
-pub(crate) fn build(state: State) -> Router {
+/// Returns the service for all requests. `draining` is cancelled when the console begins to shut down.
+pub(crate) fn build(state: State, draining: CancellationToken) -> Router {
     let document = Bytes::from(openapi::document().to_string());
     let describe = move || std::future::ready(([(CONTENT_TYPE, "application/json")], document.clone()));
     let (authenticated, _) = api::routes().split_for_parts();
@@ -30,6 +32,7 @@ pub(crate) fn build(state: State) -> Router {
         .method_not_allowed_fallback(async || method_not_allowed())
         .fallback(outside_api)
         .layer(from_fn_with_state(state.clone(), exchange::handle))
+        .layer(from_fn_with_state(draining, announce_close))
         .with_state(state)
 }
 

@@ -125,8 +125,8 @@ async fn start_services(
     }
     let (config, closing) = (state.config.clone(), drain.closing.clone());
     let (connections_max, is_loopback) = (config.connections_max, address.ip().is_loopback());
-    let endpoint =
-        Arc::new(Endpoint { router: router::build(state.clone()), config, certificate, is_loopback, closing });
+    let router = router::build(state.clone(), drain.requested.clone());
+    let endpoint = Arc::new(Endpoint { router, config, certificate, is_loopback, closing });
     let serve = move |stream, handle| endpoint.clone().serve(stream, handle);
     drain.servers.spawn(listener::accept(service, connections_max, "console", drain.closing.clone(), serve));
     tasks.spawn(drain.run(shutdown.clone(), Duration::ZERO));

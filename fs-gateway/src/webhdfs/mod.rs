@@ -9,7 +9,6 @@ mod body;
 mod browser;
 mod delegation;
 mod json;
-mod keep_alive;
 mod login;
 mod operation;
 mod parameters;
@@ -37,6 +36,7 @@ use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::{Span, traffic};
 use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::Certificate;
+use ozone_rpc::keep_alive::announce_close;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
 use parking_lot::Mutex;
@@ -106,7 +106,7 @@ pub(crate) enum Reply {
 
 /// Builds the router that all WebHDFS connections share.
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
-    let keep_alive = axum::middleware::from_fn_with_state(gateway.drain.requested.clone(), keep_alive::announce_close);
+    let keep_alive = axum::middleware::from_fn_with_state(gateway.drain.requested.clone(), announce_close);
     // The `op` parameter selects the operation, and a wrong method gets a `RemoteException` instead of status 405.
     routes(any(handle_operation)).with_state(gateway).layer(keep_alive)
 }

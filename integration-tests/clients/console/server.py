@@ -6,7 +6,7 @@ import socket
 import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in, ozone
 
@@ -51,6 +51,17 @@ def sizes_are_limited() -> None:
     with socket.create_connection((URL.hostname, URL.port), timeout=60) as connection:
         connection.sendall(b"GET / HTTP/1.1\r\nx-padding: ".ljust(32 << 10, b"x"))
         assert connection.recv(100).startswith(b"HTTP/1.1 431")
+
+
+def an_early_response_announces_the_close() -> None:
+    """The body is withheld, so the connection closes. A client that is not told would send its next request on it."""
+    upload = "/api/v1/volumes/s3v/buckets/missing/object/upload?key=a"
+    for path, headers, status in [(upload, {}, 401), (upload, basic(*ADMIN), 404), ("/", {}, 405)]:
+        with closing(connect()) as connection:
+            connection.request("PUT", path, headers={**headers, "Content-Length": "4"})
+            response = connection.getresponse()
+            assert (response.status, response.headers["Connection"]) == (status, "close"), response.read()
+    assert "Connection" not in call("POST", "/users", basic(*ADMIN), {}, expect=400).headers
 
 
 def diffs_of_any_size_are_paged() -> None:
@@ -121,6 +132,7 @@ silent, stalled = socket.create_connection((URL.hostname, URL.port), timeout=60)
 stalled.request("POST", "/api/v1/session", b"{", {"Content-Type": "application/json", "Content-Length": "100"})
 every_response_has_the_security_headers()
 sizes_are_limited()
+an_early_response_announces_the_close()
 diffs_of_any_size_are_paged()
 failed_logins_are_limited()
 idle_connections_make_room()

@@ -13,6 +13,7 @@
 //! - [`address_range`]: ranges of IP addresses in settings.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
 //! - [`https`]: the reloadable certificate of a gateway's HTTPS endpoint.
+//! - [`keep_alive`]: tells an HTTP client when its connection will be closed.
 //! - [`rate_limit`]: request and bandwidth limits per user and per bucket.
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: the socket options of TCP connections that carry data.
@@ -36,6 +37,7 @@ pub mod frame;
 mod fuzz_test;
 pub mod grpc;
 pub mod https;
+pub mod keep_alive;
 pub mod listener;
 pub mod login_throttle;
 pub mod membership;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::{HeaderMap, Method, StatusCode, header};
@@ -27,6 +28,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::connections::ConnectionHandle;
+use crate::keep_alive::announce_close;
 use crate::listener;
 
 // LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
@@ -62,7 +64,7 @@ pub fn serve_with_warnings(
 /// Like [`serve`], with all callbacks.
 pub fn serve_checks(listener: TcpListener, checks: Checks, shutdown: CancellationToken) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
-    let router = router(checks);
+    let router = router(checks).layer(from_fn_with_state(shutdown.clone(), announce_close));
     tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream, handle| {
         serve_connection(stream, handle, router.clone(), shutdown.clone())
     }))
@@ -273,6 +275,8 @@ mod tests {
             unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD are allowed\n"),
             "{unknown}"
         );
+        let unread = send_request(address, "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\n").await;
+        assert!(unread.contains("connection: close\r\n"), "{unread}");
         let head = send_request(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
         assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{head}");

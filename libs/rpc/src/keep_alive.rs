@@ -15,13 +15,9 @@ use http::{HeaderValue, header};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio_util::sync::CancellationToken;
 
-/// Adds `Connection: close` to a response if the gateway is `draining`, or if the request's body was not read to its
-/// end, as before a redirect.
-pub(super) async fn announce_close(
-    State(draining): State<CancellationToken>,
-    request: Request,
-    next: Next,
-) -> Response {
+/// Middleware that adds `Connection: close` to a response if the server is `draining`, or if the request's body was not
+/// read to its end, as before a redirect or a refusal.
+pub async fn announce_close(State(draining): State<CancellationToken>, request: Request, next: Next) -> Response {
     let (mut response, is_read);
     if request.body().is_end_stream() {
         (response, is_read) = (next.run(request).await, true);
