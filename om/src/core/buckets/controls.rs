@@ -17,14 +17,15 @@ use crate::core::CoreError;
 use crate::core::command::CreateBucket;
 use crate::core::identity::access_rules::is_strict;
 use crate::core::identity::acl::owner_of;
+use crate::core::identity::tenant::is_tenant;
 use crate::core::transaction::Tx;
 use crate::tables::acl::AclRow;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::KeyRow;
-use crate::tables::{setting, volume};
+use crate::tables::setting;
 
 fn is_s3_volume(view: &dyn Read, name: &str) -> Result<bool, CoreError> {
-    Ok(name == S3_VOLUME || volume::get(view, name)?.is_some_and(|row| row.tenant))
+    Ok(name == S3_VOLUME || is_tenant(view, name)?)
 }
 
 fn is_s3_bucket(view: &dyn Read, row: &BucketRow) -> Result<bool, CoreError> {

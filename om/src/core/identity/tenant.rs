@@ -36,7 +36,8 @@ pub(crate) fn is_unassigned(view: &dyn Read, user: &str) -> ozone_kvstore::Resul
     Ok(rows::get(view, IdentityKind::User, user)?.role == 0 && is_tenant(view, tenant)?)
 }
 
-fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bool> {
+/// Returns whether the volume `name` exists and is a tenant's.
+pub(crate) fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bool> {
     Ok(volume::get(view, name)?.is_some_and(|row| row.tenant))
 }
 
