@@ -18,6 +18,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode, Uri};
 use ozone_common::Error;
 use ozone_common::env::Env;
+use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_http_client::{BodyLimit, Client};
 use ozone_rpc::https::read_pem;
 use quick_xml::events::Event;
@@ -208,12 +209,14 @@ impl Provider {
     /// Exchanges an ID token for an STS session. The gateway's address comes from the settings, never from a request.
     async fn assume_role(&self, config: &Config, id_token: &str) -> Result<Credential, ApiError> {
         let endpoint = config.gateway_for_logins();
+        let (min, max) = STS_SESSION_SECONDS.into_inner();
+        let seconds = config.session_lifetime.duration().as_secs().clamp(min, max);
         let body = form(&[
             ("Action", "AssumeRoleWithWebIdentity"),
             ("Version", "2011-06-15"),
             ("RoleArn", "arn:aws:iam:::role/console"),
             ("RoleSessionName", "console"),
-            ("DurationSeconds", &config.session_lifetime.duration().as_secs().clamp(900, 43_200).to_string()),
+            ("DurationSeconds", &seconds.to_string()),
             ("WebIdentityToken", id_token),
         ]);
         let request = Request::post(format!("{}/", endpoint.trim_end_matches('/')));

@@ -65,6 +65,8 @@ pub const SESSION_CALLS_MAX: usize = 4096;
 pub const SESSION_SPAN_MAX: usize = 4 * SESSION_CALLS_MAX;
 /// Maximum tolerated difference between the clocks of a cluster's machines, in milliseconds.
 pub const CLOCK_SKEW_MS: u64 = 30_000;
+/// The valid range of an STS session's duration in seconds, as in AWS.
+pub const STS_SESSION_SECONDS: std::ops::RangeInclusive<u64> = 900..=43_200;
 
 const _: () = assert!(SMALL_BLOCK_MAX <= FRAME_PAYLOAD_MAX);
 const _: () = assert!(FRAME_PAYLOAD_MAX as u64 <= BLOCK_LENGTH_MAX);

@@ -15,6 +15,7 @@ mod oidc_test;
 
 use std::net::IpAddr;
 
+use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_iam::Policy;
 
@@ -39,8 +40,6 @@ const VERSION: &str = "2011-06-15";
 const REQUEST_MAX: usize = 64 << 10;
 /// LIMIT: maximum length of a session policy, as in STS.
 pub(crate) const POLICY_LENGTH_MAX: usize = 2048;
-/// The valid range of a session's duration in seconds, as in STS.
-const DURATION_RANGE: std::ops::RangeInclusive<u64> = 900..=43_200;
 const DURATION_DEFAULT: u64 = 3600;
 
 /// Returns whether a request is for STS: a form that is posted to the root path, which is not an S3 operation.
@@ -111,13 +110,15 @@ impl SessionRequest {
         }
         let seconds = match form.get("DurationSeconds")? {
             None => DURATION_DEFAULT,
-            Some(text) => text.parse().ok().filter(|seconds| DURATION_RANGE.contains(seconds)).ok_or_else(|| {
-                invalid(format!(
-                    "DurationSeconds must be a number from {} to {}",
-                    DURATION_RANGE.start(),
-                    DURATION_RANGE.end()
-                ))
-            })?,
+            Some(text) => {
+                text.parse().ok().filter(|seconds| STS_SESSION_SECONDS.contains(seconds)).ok_or_else(|| {
+                    invalid(format!(
+                        "DurationSeconds must be a number from {} to {}",
+                        STS_SESSION_SECONDS.start(),
+                        STS_SESSION_SECONDS.end()
+                    ))
+                })?
+            }
         };
         let policy = form.get("Policy")?.unwrap_or_default();
         if policy.len() > POLICY_LENGTH_MAX {

@@ -5,6 +5,7 @@
 
 use std::ops::Bound;
 
+use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::om_response::Op;
@@ -15,9 +16,6 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{USER_STATE_LAYOUT, decode};
-
-/// The longest lifetime of an STS session.
-const SESSION_MAX_MS: u64 = 12 * 3_600_000;
 
 /// A change to a user, and to every `TENANT$USER` of that name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,7 +128,7 @@ fn delete(tx: &mut Tx<'_>, names: &[String], is_federated: bool) -> Result<Op, C
     for name in names {
         let mut row = credentials::end_all(tx, name)?;
         if is_federated && tx.stamp.layout >= USER_STATE_LAYOUT {
-            row.suspended_until_ms = row.suspended_until_ms.max(tx.stamp.now_ms + SESSION_MAX_MS);
+            row.suspended_until_ms = row.suspended_until_ms.max(tx.stamp.now_ms + STS_SESSION_SECONDS.end() * 1000);
         }
         policy::remove_user(tx, name, &row)?;
     }
