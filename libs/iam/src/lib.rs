@@ -7,8 +7,8 @@
 //!   object ownership ───────────┤
 //!   requester, action, resource ┘
 //! ```
-//! Each user of the cluster corresponds to a separate AWS account. docs/internals/decisions/0007-s3-access.md explains
-//! the design.
+//! The S3 gateway and the OM call it through [`Evaluator`], which adds tenants, links, snapshots and the trash. Each user
+//! of the cluster corresponds to a separate AWS account. docs/internals/decisions/0007-s3-access.md explains the design.
 //!
 //! Sources:
 //! - IAM User Guide: "Policy evaluation logic" and "IAM JSON policy elements".
@@ -23,6 +23,7 @@ mod condition;
 mod condition_key;
 mod date;
 mod document;
+mod evaluator;
 mod explain;
 mod form;
 mod glob;
@@ -45,8 +46,9 @@ pub use authorize::{
 pub use condition::{EmptyContext, RequestContext};
 pub use condition_key::{ConditionKey, remaining_retention_days};
 pub use date::parse_zone;
+pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
-pub use principal::{account_of, federated_prefix, is_federated_name};
+pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, short_name};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};

@@ -1,5 +1,7 @@
 //! The principals to which a statement applies (IAM User Guide, "AWS JSON policy elements: Principal").
 
+use ozone_common::name::S3_VOLUME;
+
 use crate::policy::PolicyError;
 
 /// Returns the prefix of the users and groups of an OpenID Connect provider: `oidc:` for the unnamed provider, and
@@ -17,6 +19,20 @@ pub fn is_federated_name(name: &str) -> bool {
 pub fn account_of(user: &str) -> &str {
     let tenant = user.split_once('$').filter(|(tenant, name)| !tenant.is_empty() && !name.is_empty());
     tenant.filter(|_| !is_federated_name(user)).map_or(user, |(tenant, _)| tenant)
+}
+
+/// Returns the name without the tenant of a user whose S3 buckets are in `volume`.
+pub fn short_name<'a>(user: &'a str, volume: &str) -> &'a str {
+    let name = user.strip_prefix(volume).and_then(|rest| rest.strip_prefix('$'));
+    name.filter(|_| volume != S3_VOLUME).unwrap_or(user)
+}
+
+/// Returns the ARN by which policies know a user whose S3 buckets are in `volume`.
+pub fn arn_of(user: &str, volume: &str) -> String {
+    match short_name(user, volume) {
+        name if name.len() < user.len() => format!("arn:aws:iam::{volume}:user/{name}"),
+        name => format!("arn:aws:iam::{name}:root"),
+    }
 }
 
 /// Returns whether `arn` names a role, a role's session or a user of `GetFederationToken`. O3 has none of them.

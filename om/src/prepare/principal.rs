@@ -6,18 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::name::S3_VOLUME;
-use ozone_iam::{Policy, is_federated_name, stored_identity_policy};
+use ozone_iam::{Policy, is_federated_name, plain_name, stored_identity_policy};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::TenantRole;
 use parking_lot::Mutex;
 
+use crate::core::command::Member;
 use crate::core::identity::{policy, tenant, user_state};
 use crate::tables::identity::{self, IdentityKind};
 
 /// Time for which a principal is cached. A change takes effect at once on the OM that makes it, and within this time on
 /// an OM that takes over.
 const TTL: Duration = Duration::from_secs(1);
-/// LIMIT: number of cached principals, and of cached session policies. A full cache is emptied.
+/// LIMIT: number of entries in each cache. A full cache is emptied.
 const ENTRIES_MAX: usize = 4096;
 
 /// A user's groups and permissions.
@@ -35,6 +36,8 @@ pub(crate) struct Principal {
     pub is_unassigned: bool,
     /// The time until which the user is suspended, or 0.
     pub suspended_until_ms: u64,
+    /// The names under which a tenant's user is one user in the tenant, if the access rules are strict.
+    pub member: Option<Arc<Member>>,
     is_tenant_user: bool,
 }
 
@@ -46,6 +49,11 @@ impl Principal {
         let parse = |document: &String| stored_identity_policy(user, document);
         // A federated user has no default permissions.
         let has_policies = !documents.is_empty() || is_federated_name(user);
+        let groups = Vec::from_iter(BTreeSet::from_iter(external_groups.iter().chain(&row.memberships).cloned()));
+        let member = tenant::tenant_of(user).filter(|_| row.role != 0).and_then(|tenant| {
+            let (name, qualified_name) = (plain_name(user, tenant)?.to_owned(), user.to_owned());
+            Some(Arc::new(Member { tenant: tenant.to_owned(), name, qualified_name, groups: groups.clone() }))
+        });
         Ok(Self {
             user: user.to_owned(),
             policies: has_policies.then(|| documents.iter().map(parse).collect()),
@@ -53,7 +61,8 @@ impl Principal {
             is_unassigned: tenant::is_unassigned(view, user)?,
             suspended_until_ms: user_state::suspended_until_ms(view, user, &row)?,
             is_tenant_user: row.role != 0,
-            groups: BTreeSet::from_iter(external_groups.into_iter().chain(row.memberships)).into_iter().collect(),
+            groups,
+            member,
         })
     }
 
@@ -65,34 +74,61 @@ impl Principal {
     pub fn volume(&self) -> &str {
         self.tenant().unwrap_or(S3_VOLUME)
     }
+}
 
-    /// Returns the user's name without the tenant.
-    pub fn short_name(&self) -> &str {
-        &self.user[self.tenant().map_or(0, |tenant| tenant.len() + 1)..]
+/// Values that were read from the rows within the last [`TTL`].
+pub(crate) struct Recent<T>(Mutex<Entries<T>>);
+
+struct Entries<T> {
+    /// Each value with the time at which its lookup started.
+    values: HashMap<String, (Duration, T)>,
+    /// The number of invalidations. A lookup that overlaps one is not cached.
+    generation: u64,
+}
+
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Self(Mutex::new(Entries { values: HashMap::new(), generation: 0 }))
+    }
+}
+
+impl<T: Clone> Recent<T> {
+    /// Returns the value of `key` if it is valid at `now`, and otherwise the generation to pass to [`Self::insert`].
+    fn get(&self, key: &str, now: Duration) -> Result<T, u64> {
+        let entries = self.0.lock();
+        let valid = entries.values.get(key).filter(|(started, _)| now.saturating_sub(*started) < TTL);
+        valid.map(|(_, value)| value.clone()).ok_or(entries.generation)
     }
 
-    /// Returns the ARN that identifies the user in policies.
-    pub fn arn(&self) -> String {
-        match self.tenant() {
-            Some(tenant) => format!("arn:aws:iam::{tenant}:user/{}", self.short_name()),
-            None => format!("arn:aws:iam::{}:root", self.user),
+    fn insert(&self, key: &str, now: Duration, generation: u64, value: T) -> T {
+        let mut entries = self.0.lock();
+        if entries.generation == generation {
+            if entries.values.len() >= ENTRIES_MAX {
+                entries.values.clear();
+            }
+            entries.values.insert(key.to_owned(), (now, value.clone()));
         }
+        value
+    }
+
+    /// Returns the value of `key`. Calls `load` unless the cache has one that is valid at `now`.
+    pub fn get_or_load<E>(&self, key: &str, now: Duration, load: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        self.get(key, now).or_else(|generation| Ok(self.insert(key, now, generation, load()?)))
+    }
+
+    /// Discards all values.
+    pub fn invalidate(&self) {
+        let mut entries = self.0.lock();
+        entries.values.clear();
+        entries.generation += 1;
     }
 }
 
 /// Recently used principals and session policies.
 #[derive(Default)]
 pub(crate) struct PrincipalCache {
-    principals: Mutex<Principals>,
+    principals: Recent<Arc<Principal>>,
     sessions: Mutex<HashMap<String, Arc<Policy>>>,
-}
-
-#[derive(Default)]
-struct Principals {
-    /// Each principal with the time at which its lookup started.
-    entries: HashMap<String, (Duration, Arc<Principal>)>,
-    /// The number of invalidations. A lookup that overlaps one is not cached.
-    generation: u64,
 }
 
 impl PrincipalCache {
@@ -109,29 +145,15 @@ impl PrincipalCache {
             true => user.into(),
             false => format!("{user:?}{asserted_groups:?}").into(),
         };
-        let generation = {
-            let principals = self.principals.lock();
-            match principals.entries.get(&*key) {
-                Some((started, principal)) if now.saturating_sub(*started) < TTL => return Ok(principal.clone()),
-                _ => principals.generation,
-            }
-        };
-        let principal = Arc::new(load.await?);
-        let mut principals = self.principals.lock();
-        if principals.generation == generation {
-            if principals.entries.len() >= ENTRIES_MAX {
-                principals.entries.clear();
-            }
-            principals.entries.insert(key.into_owned(), (now, principal.clone()));
+        match self.principals.get(&key, now) {
+            Ok(principal) => Ok(principal),
+            Err(generation) => Ok(self.principals.insert(&key, now, generation, Arc::new(load.await?))),
         }
-        Ok(principal)
     }
 
     /// Discards all principals, after a change to a policy, a group or a tenant.
     pub fn invalidate(&self) {
-        let mut principals = self.principals.lock();
-        principals.entries.clear();
-        principals.generation += 1;
+        self.principals.invalidate();
     }
 
     /// Returns the parsed form of the policy that restricts a session of `user`.

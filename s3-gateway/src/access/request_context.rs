@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use http::{HeaderMap, header};
-use ozone_iam::{ConditionKey, RequestContext, account_of, remaining_retention_days};
+use ozone_iam::{ConditionKey, RequestContext, remaining_retention_days};
 
 use crate::auth::AuthMethod;
 use crate::object_meta;
@@ -35,19 +35,14 @@ pub(crate) struct NewBucket {
 }
 
 /// A request and its target resource, against which policy conditions are evaluated.
-#[derive(Clone, Copy)]
 pub(crate) struct S3RequestContext<'a> {
     pub request: &'a Request,
     /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The gateway's region.
     pub region: &'a str,
-    /// The bucket owner.
-    pub owner: &'a str,
     /// The object's current tags, if the object was looked up.
     pub existing_tags: Option<&'a HashMap<String, String>>,
-    /// Overrides the `prefix` parameter. Used to check whether the requester may learn that a key does not exist.
-    pub prefix: Option<&'a [u8]>,
     /// Overrides the `versionId` parameter with a version named in the body or a header. Empty means the latest
     /// version.
     pub version: Option<&'a str>,
@@ -118,17 +113,13 @@ impl S3RequestContext<'_> {
 impl RequestContext for S3RequestContext<'_> {
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         let identity = &self.request.identity;
-        let account = identity.account();
-        let user = || Some(&*account.user).filter(|user| !user.is_empty());
         let single_value = |value: String| vec![Cow::Owned(value)];
         let seconds = |ms: u64| format!("{}.{:03}", ms / 1000, ms % 1000);
         let new_bucket = self.request.extras.new_bucket.as_deref();
         match key {
             ConditionKey::SourceIp => single_value(self.request.peer.client.to_canonical().to_string()),
             ConditionKey::SecureTransport => single_value(self.request.peer.secure.to_string()),
-            ConditionKey::AlwaysFalse => vec!["false".into()],
             ConditionKey::TlsVersion => optional(self.request.peer.tls_version),
-            ConditionKey::AlwaysAbsent(_) | ConditionKey::Unavailable(_) => Vec::new(),
             ConditionKey::Time => single_value(seconds(self.now_ms)),
             ConditionKey::TokenIssueTime => {
                 optional(identity.session().map(|session| seconds(session.claims.issued_ms)))
@@ -136,15 +127,6 @@ impl RequestContext for S3RequestContext<'_> {
             ConditionKey::Region => vec![self.region.into()],
             ConditionKey::UserAgent => header_values(&self.request.headers, header::USER_AGENT.as_str()),
             ConditionKey::Referer => header_values(&self.request.headers, header::REFERER.as_str()),
-            ConditionKey::UserName => optional(user().map(|_| account.name())),
-            ConditionKey::PrincipalAccount => optional(user().map(account_of)),
-            ConditionKey::PrincipalArn => optional(user().map(|_| account.arn())),
-            ConditionKey::PrincipalType => vec![if user().is_some() { "Account" } else { "Anonymous" }.into()],
-            ConditionKey::ResourceAccount => vec![account_of(self.owner).into()],
-            ConditionKey::Prefix => match self.prefix {
-                Some(key) => vec![String::from_utf8_lossy(key)],
-                None => self.parameter("prefix"),
-            },
             ConditionKey::Delimiter => self.parameter("delimiter"),
             ConditionKey::MaxKeys => self.parameter("max-keys"),
             ConditionKey::VersionId => match self.version {
@@ -178,6 +160,8 @@ impl RequestContext for S3RequestContext<'_> {
                 self.tags().get(name).map(|tag| Cow::Owned(tag.clone())).into_iter().collect()
             }
             ConditionKey::RequestTagNames => self.tags().keys().map(|name| Cow::Owned(name.clone())).collect(),
+            // The evaluator supplies the other keys.
+            _ => Vec::new(),
         }
     }
 }

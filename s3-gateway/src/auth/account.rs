@@ -43,7 +43,7 @@ impl Account {
 
     /// Returns the user's name without the tenant prefix.
     pub fn name(&self) -> &str {
-        self.user.strip_prefix(&*self.volume).and_then(|name| name.strip_prefix('$')).unwrap_or(&self.user)
+        ozone_iam::short_name(&self.user, &self.volume)
     }
 
     /// Returns the account ID used in ARNs. The users of a tenant share one ID; every other user has their own.
@@ -53,10 +53,7 @@ impl Account {
 
     /// Returns the ARN that identifies the user in policies.
     pub fn arn(&self) -> String {
-        match self.name() {
-            name if name.len() < self.user.len() => format!("arn:aws:iam::{}:user/{name}", self.id()),
-            name => format!("arn:aws:iam::{name}:root"),
-        }
+        ozone_iam::arn_of(&self.user, &self.volume)
     }
 
     /// Builds an account from the OM's response. Reuses `previous` if nothing has changed.

@@ -7,6 +7,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::name::S3_VOLUME;
 use ozone_iam::{Acl, Action, CannedAcl, Ownership, Permission};
 
+use super::authorize::evaluator;
 use super::backend::Backend;
 use super::version::{put_version, version_of};
 use super::{Admission, Bucket, Request};
@@ -38,7 +39,7 @@ fn is_in_owners_account(request: &Request, bucket: &Bucket) -> bool {
     let shares_volume = *account.volume != *S3_VOLUME || account.policies.is_some();
     *account.user == *bucket.owner
         || account.is_admin
-        || shares_volume && !bucket.rules_for(Action::PutObject, &account.volume).is_cross_account
+        || shares_volume && !evaluator(request, Some(bucket), Action::PutObject).is_cross_account()
 }
 
 /// Returns true if a new object with this ACL would be accessible to the bucket owner's account alone, so that a bucket

@@ -1,5 +1,5 @@
-//! Request authorization. This module is the only place that evaluates a request against its bucket's access rules
-//! (`access/`, `ozone-iam`). It has two entry points:
+//! Request authorization. This module is the only place that has `ozone-iam` evaluate a request against its bucket's
+//! access rules. It has two entry points:
 //!
 //! ```text
 //!   authorize           before the operation, if the request and the bucket are enough for a decision
@@ -17,13 +17,13 @@ use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{AccessRequest, Action, Aliases, Decision, Object, Policy, Reason, Requester, Rules};
+use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
 
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
 use super::version::version_of;
 use super::{Bucket, ObjectRef, Request};
-use crate::access::{self, S3RequestContext, acl_from_om, is_authorized_after_body, reads_object};
+use crate::access::{self, S3RequestContext, is_authorized_after_body, reads_object};
 use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::object_meta::{LEGAL_HOLD, LOCK_MODE, LOCK_UNTIL, TAGGING_COUNT};
@@ -49,9 +49,10 @@ impl Admission {
     }
 }
 
-/// Inputs to an authorization decision other than the request and the bucket.
+/// What a decision is about. The default is the bucket itself.
 #[derive(Clone, Copy, Default)]
-struct ExtraContext<'a> {
+struct Subject<'a> {
+    key: Option<&'a [u8]>,
     object: Option<&'a om::KeyInfo>,
     /// The user that initiated the multipart upload.
     initiator: Option<&'a str>,
@@ -61,50 +62,56 @@ struct ExtraContext<'a> {
     version: Option<&'a str>,
 }
 
+impl<'a> Subject<'a> {
+    fn key(key: &'a [u8]) -> Self {
+        Self { key: Some(key), ..Self::default() }
+    }
+}
+
 fn access_denied(request: &Request, action: Action) -> S3Error {
     let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
     tracing::debug!(user, %action, request_id = &*request.id, "request denied");
     Error::new(ErrorCode::PermissionDenied, "access denied").into()
 }
 
-/// Converts a decision of the S3 rules to an admission, or to `AccessDenied`.
-fn admit(request: &Request, bucket: &Bucket, action: Action, decision: Decision) -> S3Result<Admission> {
-    match decision {
-        Decision::Allowed(_) => Ok(Admission::ByS3Rules),
-        Decision::Denied(Reason::ImplicitDeny) if bucket.has_native_acls && !request.identity.user().is_empty() => {
+/// Converts a verdict of the S3 rules to an admission, or to `AccessDenied`.
+fn admit(request: &Request, bucket: &Bucket, action: Action, verdict: Verdict) -> S3Result<Admission> {
+    match verdict {
+        Verdict::Allowed => Ok(Admission::ByS3Rules),
+        Verdict::Undecided if bucket.has_native_acls && !request.identity.user().is_empty() => {
             Ok(Admission::ByNativeAcls)
         }
-        Decision::Denied(_) => Err(access_denied(request, action)),
+        _ => Err(access_denied(request, action)),
     }
 }
 
-/// Returns the policy resource `bucket/key`. The key is not normalized, so policies see the same bytes as the
-/// operation.
-fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
-    [bucket.as_bytes(), b"/", key].concat()
-}
-
-/// Allows a request unless a policy has a matching `Deny`.
-fn unless_denied(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Decision {
-    ozone_iam::explicit_deny(request, rules).map_or(Decision::Allowed(Reason::Owner), Decision::Denied)
-}
-
-/// Returns the more restrictive of two decisions.
-fn stricter(one: Decision, other: Decision) -> Decision {
-    match (one, other) {
-        (Decision::Allowed(_), _) | (Decision::Denied(Reason::ImplicitDeny), Decision::Denied(_)) => other,
-        (Decision::Denied(_), _) => one,
-    }
+/// Returns the requester's rules for `action`. `bucket` is `None` if the action does not concern an existing bucket.
+pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, action: Action) -> Evaluator<'a> {
+    let account = request.identity.account();
+    let volume = &*account.volume;
+    let caller = Caller {
+        user: &account.user,
+        volume,
+        is_admin: account.is_admin,
+        is_tenant_admin: account.is_tenant_admin,
+        policies: account.policies.as_deref(),
+        session: request.identity.session_policy(),
+        // An S3 request cannot name another volume.
+        is_confined: true,
+    };
+    let scope = match bucket {
+        Some(bucket) => bucket.scope(action, volume),
+        None => {
+            let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
+            Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true }
+        }
+    };
+    Evaluator { caller, scope, observer: None }
 }
 
 /// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.
 fn depends_on_object(request: &Request, bucket: &Bucket, action: Action) -> bool {
-    bucket.rules().depends_on_object(action, own_policies(request))
-}
-
-/// Returns the requester's identity policies and session policy.
-fn own_policies(request: &Request) -> impl Iterator<Item = &Policy> {
-    request.identity.account().policies.iter().flatten().chain(request.identity.session_policy())
+    evaluator(request, Some(bucket), action).depends_on_object(action)
 }
 
 fn is_missing(error: &Error) -> bool {
@@ -112,57 +119,20 @@ fn is_missing(error: &Error) -> bool {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Evaluates `action` on `resource`. `bucket` is `None` if the action does not concern an existing bucket.
-    fn evaluate(
-        &self,
-        request: &Request,
-        bucket: Option<&Bucket>,
-        action: Action,
-        resource: &[u8],
-        extra: ExtraContext<'_>,
-    ) -> Decision {
-        let ExtraContext { object, initiator, prefix, version } = extra;
+    /// Evaluates `action` on `subject`. `bucket` is `None` if the action does not concern an existing bucket.
+    fn evaluate(&self, request: &Request, bucket: Option<&Bucket>, action: Action, subject: Subject<'_>) -> Verdict {
+        let Subject { key, object, initiator, prefix, version } = subject;
         let meta = object.and_then(|info| info.meta.as_ref());
-        let (bucket_prefix, key) = match resource.iter().position(|byte| *byte == b'/') {
-            Some(slash) => (&resource[..=slash], Some(&resource[slash + 1..])),
-            None => (resource, None),
+        let query = Query {
+            key,
+            prefix: prefix.or_else(|| request.query.bytes("prefix")),
+            owner: object.map(|info| &*info.owner).or(initiator),
+            acl: meta.and_then(|meta| meta.acl.as_ref()),
         };
-        let has_directories = bucket.is_none_or(|bucket| bucket.layout != "OBJECT_STORE");
-        let path = key.or(prefix).or_else(|| request.query.bytes("prefix"));
-        let Aliases { live: live_path, originals } =
-            path.map(|path| Aliases::of(path, action, has_directories)).unwrap_or_default();
-        // Ignore an ACL stored in a snapshot, because it may have been revoked since.
-        let acl = meta.and_then(|meta| meta.acl.as_ref()).filter(|_| live_path.is_none()).map(acl_from_om);
-        let object = object.map(|info| Object { owner: &info.owner, acl: acl.as_ref() });
-        let upload = initiator.map(|owner| Object { owner, acl: None });
-        let account = request.identity.account();
-        let context = S3RequestContext {
-            request,
-            now_ms: self.env.clock.now_ms(),
-            region: &self.config.region,
-            owner: bucket.map_or(&*account.user, |bucket| &bucket.owner),
-            existing_tags: meta.map(|meta| &meta.tags),
-            prefix,
-            version,
-        };
-        let bucket = bucket.map(|bucket| bucket.rules_for(action, &account.volume));
-        let is_same_tenant = bucket.is_none_or(|bucket| !bucket.is_cross_account);
-        let principal =
-            Requester { user: &account.user, is_admin: account.is_admin || account.is_tenant_admin && is_same_tenant };
-        let (identity, session) = (account.policies.as_deref(), request.identity.session_policy());
-        let rules = Rules { bucket, object: object.or(upload), identity, session };
-        let access = AccessRequest { requester: principal, action, resource, context: &context };
-        // An alias replaces the key of an object request, and the prefix of a listing.
-        let on_alias = |alias: &[u8], evaluate: fn(&AccessRequest<'_>, &Rules<'_>) -> Decision| match key {
-            Some(_) => evaluate(&AccessRequest { resource: &[bucket_prefix, alias].concat(), ..access }, &rules),
-            None => {
-                let context = S3RequestContext { prefix: Some(alias), ..context };
-                evaluate(&AccessRequest { context: &context, ..access }, &rules)
-            }
-        };
-        let live = live_path.iter().map(|alias| on_alias(alias, ozone_iam::authorize));
-        let trashed = originals.iter().map(|alias| on_alias(alias, unless_denied));
-        live.chain(trashed).fold(ozone_iam::authorize(&access, &rules), stricter)
+        let (now_ms, region, existing_tags) =
+            (self.env.clock.now_ms(), &*self.config.region, meta.map(|meta| &meta.tags));
+        let context = S3RequestContext { request, now_ms, region, existing_tags, version };
+        evaluator(request, bucket, action).decide(action, query, &context)
     }
 
     /// Authorizes an action on a bucket or on a resource in it.
@@ -174,10 +144,9 @@ impl<B: Backend> Gateway<B> {
         request: &Request,
         bucket: &Bucket,
         action: Action,
-        resource: &[u8],
-        extra: ExtraContext<'_>,
+        subject: Subject<'_>,
     ) -> S3Result<Admission> {
-        admit(request, bucket, action, self.evaluate(request, Some(bucket), action, resource, extra))
+        admit(request, bucket, action, self.evaluate(request, Some(bucket), action, subject))
     }
 
     /// Authorizes an action on a version of a key, which need not exist. An empty version means the latest.
@@ -191,8 +160,7 @@ impl<B: Backend> Gateway<B> {
         action: Action,
         (key, version): (&[u8], &str),
     ) -> S3Result<Admission> {
-        let extra = ExtraContext { version: Some(version), ..ExtraContext::default() };
-        self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
+        self.authorize_action(request, bucket, action, Subject { version: Some(version), ..Subject::key(key) })
     }
 
     /// Requires an additional action on `key` for the request's next calls, whose admission then covers both.
@@ -255,11 +223,10 @@ impl<B: Backend> Gateway<B> {
         key: &[u8],
         is_writer_owned: bool,
     ) -> S3Result<()> {
-        let admission =
-            match self.evaluate(request, Some(bucket), action, &resource(&bucket.name, key), ExtraContext::default()) {
-                Decision::Denied(Reason::ImplicitDeny) if is_writer_owned => return Ok(()),
-                decision => admit(request, bucket, action, decision)?,
-            };
+        let admission = match self.evaluate(request, Some(bucket), action, Subject::key(key)) {
+            Verdict::Undecided if is_writer_owned => return Ok(()),
+            verdict => admit(request, bucket, action, verdict)?,
+        };
         // As for a native client, the ACLs that allow the write also allow its metadata.
         self.settle(request, admission, self.target_object(request)?.planned_commit("", None, false)).await
     }
@@ -336,8 +303,8 @@ impl<B: Backend> Gateway<B> {
         object: &ObjectRef,
         (info, version): (&om::KeyInfo, &str),
     ) -> S3Result<Admission> {
-        let extra = ExtraContext { object: Some(info), version: Some(version), ..ExtraContext::default() };
-        self.authorize_action(request, bucket, action, &resource(&bucket.name, &object.key), extra)
+        let subject = Subject { object: Some(info), version: Some(version), ..Subject::key(&object.key) };
+        self.authorize_action(request, bucket, action, subject)
     }
 
     /// Authorizes an action that has no existing bucket, such as listing buckets or creating one.
@@ -345,8 +312,7 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
     pub(super) fn authorize_without_bucket(&self, request: &Request, action: Action) -> S3Result<()> {
-        let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
-        if !self.evaluate(request, None, action, name.as_bytes(), ExtraContext::default()).is_allowed() {
+        if self.evaluate(request, None, action, Subject::default()) != Verdict::Allowed {
             return Err(access_denied(request, action));
         }
         Ok(())
@@ -381,13 +347,13 @@ impl<B: Backend> Gateway<B> {
             return Ok(());
         }
         if matches!(request.op, Op::UploadPart | Op::UploadPartCopy | Op::CompleteMultipartUpload)
-            && own_policies(request).chain(bucket.rules().policy).any(Policy::needs_new_object)
+            && evaluator(request, Some(&bucket), action).policies().any(Policy::needs_new_object)
         {
             Box::pin(self.inherit_from_upload(request, &bucket)).await?;
         }
         request.admission = match &request.target {
             Target::Object(..) => self.authorize_object_request(request, &bucket, action).await?,
-            _ => self.authorize_action(request, &bucket, action, bucket.name.as_bytes(), ExtraContext::default())?,
+            _ => self.authorize_action(request, &bucket, action, Subject::default())?,
         };
         // A full port must not cut off an anonymous upload that the bucket allows.
         if request.identity.user().is_empty() && matches!(request.op, Op::PutObject | Op::UploadPart) {
@@ -447,8 +413,8 @@ impl<B: Backend> Gateway<B> {
             // The initiator of an upload may list its parts and abort it.
             other if is_upload && !request.identity.user().is_empty() => match self.find_upload(request).await? {
                 Some(om::PartList { owner: initiator, .. }) => {
-                    let extra = ExtraContext { initiator: Some(&initiator), ..ExtraContext::default() };
-                    self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
+                    let subject = Subject { initiator: Some(&initiator), ..Subject::key(key) };
+                    self.authorize_action(request, bucket, action, subject)
                 }
                 None => other,
             },
@@ -477,13 +443,13 @@ impl<B: Backend> Gateway<B> {
         let meta = meta.unwrap_or_default();
         let mut candidates = access::initial_headers(bucket, &owner, &meta);
         request.extras.tags = Some(meta.tags);
-        let (resource, mut best) = (resource(&bucket.name, request.key()?.as_bytes()), 0);
+        let mut best = 0;
         for (index, headers) in candidates.iter().enumerate() {
             request.extras.upload_headers = Some(Box::new(headers.clone()));
-            match self.evaluate(request, Some(bucket), Action::PutObject, &resource, ExtraContext::default()) {
-                Decision::Allowed(_) => return Ok(()),
-                Decision::Denied(Reason::ImplicitDeny) => best = index,
-                Decision::Denied(_) => {}
+            match self.evaluate(request, Some(bucket), Action::PutObject, Subject::key(request.key()?.as_bytes())) {
+                Verdict::Allowed => return Ok(()),
+                Verdict::Undecided => best = index,
+                _ => {}
             }
         }
         request.extras.upload_headers = Some(Box::new(candidates.swap_remove(best)));
@@ -554,8 +520,8 @@ impl<B: Backend> Gateway<B> {
             }
             // Only a user that may list the bucket may learn that the key does not exist.
             None => {
-                let extra = ExtraContext { prefix: Some(&object.key), ..ExtraContext::default() };
-                self.authorize_action(request, &bucket, Action::ListBucket, bucket.name.as_bytes(), extra)?
+                let listing = Subject { prefix: Some(&object.key), ..Subject::default() };
+                self.authorize_action(request, &bucket, Action::ListBucket, listing)?
             }
         };
         if after_lookup == Admission::ByNativeAcls {

@@ -19,7 +19,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::env::Clock;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::Action;
+use ozone_iam::{Action, Scope};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -49,22 +49,20 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Returns the access rules that apply to `action` for a user whose account is `volume`.
+    /// Describes the bucket for a decision on `action`. `addressed_volume` is the requester's S3 volume.
     ///
-    /// Deleting a link is authorized against the link itself, and every other action against its source bucket. A link
-    /// out of a tenant's volume leads to another account. A link in the S3 volume does not, because such links are how
-    /// buckets of other volumes are exposed through S3.
-    pub fn rules_for(&self, action: Action, volume: &str) -> ozone_iam::Bucket<'_> {
-        match (&self.info.source, action) {
-            (Some(_), Action::DeleteBucket) => {
-                ozone_iam::Bucket { owner: &self.info.owner, policy: None, acl: None, ..self.rules() }
-            }
-            (Some(source), _) => {
-                let is_foreign = volume != S3_VOLUME && source.volume != volume;
-                ozone_iam::Bucket { is_cross_account: is_foreign, ..self.rules() }
-            }
-            (None, _) => self.rules(),
-        }
+    /// Deleting a link is authorized against the link itself, and every other action against its source bucket.
+    pub fn scope<'a>(&'a self, action: Action, addressed_volume: &'a str) -> Scope<'a> {
+        let (volume, rules) = match (&self.info.source, action) {
+            (Some(_), Action::DeleteBucket) => (
+                addressed_volume,
+                ozone_iam::Bucket { owner: &self.info.owner, policy: None, acl: None, ..self.rules() },
+            ),
+            (Some(source), _) => (&*source.volume, self.rules()),
+            (None, _) => (addressed_volume, self.rules()),
+        };
+        let has_directories = self.layout != "OBJECT_STORE";
+        Scope { name: &self.name, addressed_volume, volume, bucket: Some(rules), has_directories }
     }
 
     /// Returns the bucket's access rules. For a link, these are the rules of its source bucket.

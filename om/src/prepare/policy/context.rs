@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ozone_common::time::Utc;
-use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, account_of, acl_from_om, remaining_retention_days};
+use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, acl_from_om, remaining_retention_days};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use crate::prepare::principal::Principal;
@@ -103,16 +103,15 @@ impl Change {
     }
 }
 
-/// The values of the condition keys for one decision. Keys that have a meaning only in S3's protocol are absent.
-#[derive(Clone, Copy)]
+/// The values of the condition keys that depend on the protocol.
 pub(super) struct Conditions<'a> {
     pub subject: &'a Subject,
     pub bucket_owner: &'a str,
     pub change: &'a Change,
     pub request_tags: &'a HashMap<String, String>,
     pub existing_tags: &'a [Pair],
-    /// The prefix and the delimiter of a listing.
-    pub listing: Option<(&'a [u8], &'a [u8])>,
+    /// The delimiter of a listing, or empty.
+    pub delimiter: &'a [u8],
     /// The requested version, or empty for the latest.
     pub version: &'a str,
 }
@@ -127,22 +126,7 @@ impl RequestContext for Conditions<'_> {
             // The OM knows neither value exactly. With the lowest possible one, a required minimum is never bypassed.
             ConditionKey::TlsVersion => is_encrypted.then_some("1.2".into()),
             ConditionKey::TokenIssueTime => is_session.then_some("0".into()),
-            ConditionKey::UserName | ConditionKey::PrincipalAccount | ConditionKey::PrincipalArn
-                if principal.user.is_empty() =>
-            {
-                None
-            }
-            ConditionKey::PrincipalType if principal.user.is_empty() => Some("Anonymous".into()),
-            ConditionKey::UserName => Some(principal.short_name().into()),
-            ConditionKey::PrincipalAccount => Some(account_of(&principal.user).into()),
-            ConditionKey::PrincipalArn => Some(principal.arn().into()),
-            ConditionKey::PrincipalType => Some("Account".into()),
-            ConditionKey::ResourceAccount => Some(account_of(self.bucket_owner).into()),
-            ConditionKey::Prefix => self.listing.map(|(prefix, _)| String::from_utf8_lossy(prefix)),
-            ConditionKey::Delimiter => self
-                .listing
-                .filter(|(_, delimiter)| !delimiter.is_empty())
-                .map(|(_, delimiter)| String::from_utf8_lossy(delimiter)),
+            ConditionKey::Delimiter => (!self.delimiter.is_empty()).then(|| String::from_utf8_lossy(self.delimiter)),
             ConditionKey::VersionId => (!self.version.is_empty()).then_some(self.version.into()),
             ConditionKey::ExistingTag(name) => {
                 self.existing_tags.iter().find(|tag| tag.name == *name).map(|tag| tag.value.as_str().into())
@@ -151,7 +135,6 @@ impl RequestContext for Conditions<'_> {
             ConditionKey::RequestTagNames => {
                 return self.request_tags.keys().map(|name| name.as_str().into()).collect();
             }
-            ConditionKey::AlwaysFalse => Some("false".into()),
             ConditionKey::Header(name) => self.change.header(name, &principal.user, self.bucket_owner),
             ConditionKey::ObjectCreation => self.change.creates.map(|creates| creates.to_string().into()),
             ConditionKey::RetentionDays => {
@@ -160,16 +143,8 @@ impl RequestContext for Conditions<'_> {
             }
             ConditionKey::NewBucketTag(name) => self.change.bucket_tags.get(name).map(Cow::from),
             ConditionKey::NewBucketTagNames => return self.change.bucket_tags.keys().map(Cow::from).collect(),
-            ConditionKey::Region
-            | ConditionKey::UserAgent
-            | ConditionKey::Referer
-            | ConditionKey::MaxKeys
-            | ConditionKey::AuthType
-            | ConditionKey::SignatureVersion
-            | ConditionKey::SignatureAge
-            | ConditionKey::LocationConstraint
-            | ConditionKey::Unavailable(_)
-            | ConditionKey::AlwaysAbsent(_) => None,
+            // The evaluator supplies the other keys, or they have a meaning only in S3's protocol.
+            _ => None,
         };
         value.into_iter().collect()
     }

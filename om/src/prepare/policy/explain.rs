@@ -13,12 +13,12 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{AccessRequest, Action, Decision, Explanation, PolicySource, Reason, Rules, statement_text};
+use ozone_iam::{AccessRequest, Action, Decision, Explanation, PolicySource, Reason, Rules, Verdict, statement_text};
 use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
 
 use super::bucket_cache::BucketRulesCache;
 use super::context::Subject;
-use super::evaluate::{Evaluator, Verdict};
+use super::evaluate::Evaluator;
 use super::needs::{Needs, Scope, Target};
 use crate::core::command::{Caller, RequiredAccess};
 use crate::core::identity::{acl, policy};

@@ -14,11 +14,12 @@ pub(super) mod needs;
 use std::sync::Arc;
 
 use ozone_common::Error;
+use ozone_iam::Verdict;
 use ozone_proto::om::v1::om_request::Op;
 
 pub(crate) use self::bucket_cache::BucketRulesCache;
 pub(crate) use self::context::Subject;
-use self::evaluate::{Evaluator, Verdict};
+use self::evaluate::Evaluator;
 pub(crate) use self::explain::{Probe, parse_action};
 use self::needs::{Need, Needs};
 use crate::core::command::{Policies, PolicyCheck};
@@ -57,7 +58,7 @@ impl Check {
         for need in needs {
             let verdict = evaluator.evaluate(need)?;
             if let Some(reason) = verdict.refusal().filter(|_| self.requires_allow || verdict != Verdict::Unmatched) {
-                return Err(evaluator.refuse(need, &reason).into());
+                return Err(evaluator.refuse(need, reason).into());
             }
             allows &= verdict == Verdict::Allowed;
         }

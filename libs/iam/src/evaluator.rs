@@ -1,0 +1,244 @@
+//! The decision on one action. The S3 gateway and the OM describe a request in these terms, and neither evaluates a
+//! rule itself.
+
+use std::borrow::Cow;
+
+use ozone_common::name::S3_VOLUME;
+use ozone_proto::om::v1 as om;
+
+use crate::alias::Aliases;
+use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
+use crate::principal::{account_of, arn_of, short_name};
+use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
+
+/// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
+const EXAMPLES_MAX: usize = 64;
+
+/// The result of evaluating an action, from the most to the least restrictive.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[must_use]
+pub enum Verdict {
+    /// A policy of this kind has a matching `Deny`.
+    Denied(Reason),
+    /// The session policy has no matching `Allow`.
+    OutsideSession,
+    /// The user has identity policies, and no rule allows the action.
+    Unmatched,
+    /// No rule applies, so native ACLs and modes decide.
+    Undecided,
+    /// A policy, an S3 ACL or ownership allows the action.
+    Allowed,
+}
+
+impl Verdict {
+    /// Returns the reason for refusing the request, or `None` if it may proceed.
+    pub const fn refusal(self) -> Option<&'static str> {
+        match self {
+            Self::Denied(Reason::BucketPolicy) => Some("the bucket policy denies it"),
+            Self::Denied(Reason::SessionPolicy) => Some("the session policy denies it"),
+            Self::Denied(_) => Some("an identity policy denies it"),
+            Self::OutsideSession => Some("the session policy does not allow it"),
+            Self::Unmatched => Some("no identity policy allows it"),
+            Self::Undecided | Self::Allowed => None,
+        }
+    }
+}
+
+/// The user who makes a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'a> {
+    /// The user's name, or an empty string for an anonymous request.
+    pub user: &'a str,
+    /// The volume of the user's S3 buckets: the tenant's, or `s3v`.
+    pub volume: &'a str,
+    /// Whether the user is an admin of the cluster.
+    pub is_admin: bool,
+    /// Whether the user has an owner's permissions on all buckets in `volume`.
+    pub is_tenant_admin: bool,
+    /// The policies of the user and the user's groups. `None` means the permissions of an account.
+    pub policies: Option<&'a [Policy]>,
+    /// The policy that restricts the user's session.
+    pub session: Option<&'a Policy>,
+    /// Whether native ACLs outside `volume` give no more than `policies` allow.
+    pub is_confined: bool,
+}
+
+/// The bucket that a request addresses.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope<'a> {
+    /// The bucket's name in policies. For a link, this is the name of its source.
+    pub name: &'a str,
+    /// The volume that the request names.
+    pub addressed_volume: &'a str,
+    /// The volume that contains the bucket. It differs from `addressed_volume` behind a link.
+    pub volume: &'a str,
+    /// The bucket's settings, or `None` if the request lists or creates buckets.
+    pub bucket: Option<Bucket<'a>>,
+    /// Whether the bucket has directories, and therefore a trash and snapshots of directories.
+    pub has_directories: bool,
+}
+
+/// The subject of one decision: the bucket, a listing or an object.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Query<'a> {
+    /// The object's key. It is not normalized, so policies see the same bytes as the operation.
+    pub key: Option<&'a [u8]>,
+    /// The prefix of a listing. It is ignored if there is a key.
+    pub prefix: Option<&'a [u8]>,
+    /// The object's owner or the upload's initiator, if it exists. An empty name stands for an unknown user.
+    pub owner: Option<&'a str>,
+    /// The object's ACL.
+    pub acl: Option<&'a om::S3Acl>,
+}
+
+/// Receives each decision with its inputs.
+pub type Observer<'a> = &'a dyn Fn(&AccessRequest<'_>, &Rules<'_>, Verdict);
+
+/// The rules of one caller in one bucket.
+///
+/// The `context` of its methods supplies the condition keys that depend on the protocol. The evaluator adds those of the
+/// caller, the bucket and a listing's prefix.
+#[derive(Clone, Copy)]
+pub struct Evaluator<'a> {
+    /// The user who makes the request.
+    pub caller: Caller<'a>,
+    /// The bucket.
+    pub scope: Scope<'a>,
+    /// Is told about each decision.
+    pub observer: Option<Observer<'a>>,
+}
+
+impl<'a> Evaluator<'a> {
+    /// Decides `action` under the query's own path, and under its other paths if it is in a snapshot or in the trash.
+    pub fn decide(&self, action: Action, query: Query<'_>, context: &dyn RequestContext) -> Verdict {
+        let path = query.key.or(query.prefix);
+        let Aliases { live, originals } =
+            path.map(|path| Aliases::of(path, action, self.scope.has_directories)).unwrap_or_default();
+        // An ACL that is stored in a snapshot may have been revoked since.
+        let acl = query.acl.filter(|_| live.is_none()).map(acl_from_om);
+        let rules = Rules {
+            bucket: self.scope.bucket.map(|bucket| Bucket { is_cross_account: self.is_cross_account(), ..bucket }),
+            object: query.owner.map(|owner| Object { owner, acl: acl.as_ref() }),
+            identity: self.caller.policies,
+            session: self.caller.session,
+        };
+        let at = |path: Option<&[u8]>, only_deny: bool| {
+            let resource = self.resource(query.key.and(path));
+            let context = Context { evaluator: self, prefix: path.filter(|_| query.key.is_none()), protocol: context };
+            let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+            let verdict = match only_deny {
+                true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
+                false => self.verdict(&request, &rules),
+            };
+            if let Some(observe) = self.observer {
+                observe(&request, &rules, verdict);
+            }
+            verdict
+        };
+        let live = live.iter().map(|alias| at(Some(alias.as_slice()), false));
+        live.chain(originals.iter().map(|alias| at(Some(alias.as_slice()), true))).fold(at(path, false), Verdict::min)
+    }
+
+    /// Returns the policies of the caller, the session and the bucket.
+    pub fn policies(&self) -> impl Iterator<Item = &'a Policy> + use<'a> {
+        let bucket = self.scope.bucket.and_then(|bucket| bucket.policy);
+        self.caller.policies.into_iter().flatten().chain(self.caller.session).chain(bucket)
+    }
+
+    /// Returns whether the decision on `action` depends on the object's owner, ACL or tags.
+    pub fn depends_on_object(&self, action: Action) -> bool {
+        let own = self.caller.policies.into_iter().flatten().chain(self.caller.session);
+        self.scope.bucket.as_ref().is_some_and(|bucket| bucket.depends_on_object(action, own))
+    }
+
+    /// Returns whether the bucket belongs to another account than the caller, whose identity policies then grant
+    /// nothing. A link in `s3v` stays in the account, because that is how other volumes are exposed through S3.
+    pub fn is_cross_account(&self) -> bool {
+        let (Scope { addressed_volume, volume, .. }, home) = (self.scope, self.caller.volume);
+        volume != home && !(home == S3_VOLUME && addressed_volume == home)
+    }
+
+    /// Returns whether the selected statements of all policies treat all keys below `directory` alike.
+    pub fn is_uniform_below(
+        &self,
+        action: Action,
+        directory: &[u8],
+        selection: Statements,
+        context: &dyn RequestContext,
+    ) -> bool {
+        let resource = self.resource(Some(directory));
+        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+        self.policies().all(|policy| policy.is_uniform_below(&request, selection))
+    }
+
+    /// Returns keys below `directory` that the policies name for the caller.
+    pub fn example_keys(&self, directory: &[u8], context: &dyn RequestContext) -> Vec<Vec<u8>> {
+        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let examples = self.policies().flat_map(|policy| policy.example_keys(self.caller.user, &context));
+        examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX).collect()
+    }
+
+    fn resource(&self, key: Option<&[u8]>) -> Cow<'a, [u8]> {
+        let name = self.scope.name.as_bytes();
+        key.map_or(name.into(), |key| [name, b"/", key].concat().into())
+    }
+
+    fn requester(&self) -> Requester<'a> {
+        let Caller { user, is_admin, is_tenant_admin, .. } = self.caller;
+        Requester { user, is_admin: is_admin || is_tenant_admin && !self.is_cross_account() }
+    }
+
+    fn verdict(&self, request: &AccessRequest<'_>, rules: &Rules<'_>) -> Verdict {
+        let reason = match authorize(request, rules) {
+            Decision::Allowed(_) => return Verdict::Allowed,
+            Decision::Denied(Reason::ImplicitDeny) => return Verdict::Undecided,
+            Decision::Denied(reason) => reason,
+        };
+        match explicit_deny(request, rules) {
+            Some(reason) => Verdict::Denied(reason),
+            None if reason == Reason::SessionPolicy => Verdict::OutsideSession,
+            None if [self.scope.addressed_volume, self.scope.volume].contains(&self.caller.volume) => {
+                Verdict::Unmatched
+            }
+            // Identity policies describe the user's own S3 volume. In other volumes, native ACLs decide.
+            None if !self.caller.is_confined => Verdict::Undecided,
+            // A federated user has no access without a policy, and a tenant's user cannot leave her policies behind.
+            None => {
+                let bucket = rules.bucket.map(|bucket| Bucket { is_cross_account: false, ..bucket });
+                match authorize(request, &Rules { bucket, ..*rules }) {
+                    Decision::Allowed(_) => Verdict::Undecided,
+                    Decision::Denied(_) => Verdict::Unmatched,
+                }
+            }
+        }
+    }
+}
+
+/// The values of all condition keys for one decision.
+struct Context<'a> {
+    evaluator: &'a Evaluator<'a>,
+    prefix: Option<&'a [u8]>,
+    protocol: &'a dyn RequestContext,
+}
+
+impl RequestContext for Context<'_> {
+    fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
+        let Evaluator { caller, scope, .. } = self.evaluator;
+        let user = Some(caller.user).filter(|user| !user.is_empty());
+        let value: Option<Cow<'_, str>> = match key {
+            ConditionKey::UserName => user.map(|user| short_name(user, caller.volume).into()),
+            ConditionKey::PrincipalAccount => user.map(|user| account_of(user).into()),
+            ConditionKey::PrincipalArn => user.map(|user| arn_of(user, caller.volume).into()),
+            ConditionKey::PrincipalType => Some(if user.is_some() { "Account" } else { "Anonymous" }.into()),
+            ConditionKey::ResourceAccount => {
+                Some(account_of(scope.bucket.map_or(caller.user, |bucket| bucket.owner)).into())
+            }
+            ConditionKey::Prefix => self.prefix.map(String::from_utf8_lossy),
+            ConditionKey::AlwaysFalse => Some("false".into()),
+            ConditionKey::AlwaysAbsent(_) | ConditionKey::Unavailable(_) => None,
+            _ => return self.protocol.values(key),
+        };
+        value.into_iter().collect()
+    }
+}
