@@ -168,6 +168,12 @@ def tenants_have_buckets_of_their_own():
         for tenant, one in zip(tenants, clients):
             same([found["Name"] for found in one.list_buckets()["Buckets"]], ["data"])
             same(one.get_object(Bucket="data", Key="k")["Body"].read(), tenant.encode())
+            same((one.list_buckets()["Owner"]["ID"], ozone("sh", "bucket", "info", f"/{tenant}/data")["owner"]), ("bob", "bob"))
+            for name in ("bob", f"{tenant}$bob"):
+                one.head_bucket(Bucket="data", ExpectedBucketOwner=name)
+            same(code_of(lambda: one.create_bucket(Bucket="data")), "BucketAlreadyOwnedByYou")
+            acl = one.get_bucket_acl(Bucket="data")
+            one.put_bucket_acl(Bucket="data", AccessControlPolicy={"Owner": acl["Owner"], "Grants": acl["Grants"]})
             same(code_of(lambda: one.list_objects_v2(Bucket=BUCKET)), "NoSuchBucket")
             one.copy_object(Bucket="data", Key="copy", CopySource="data/k")
             same(one.get_object(Bucket="data", Key="copy")["Body"].read(), tenant.encode())

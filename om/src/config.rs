@@ -58,6 +58,9 @@ pub struct Config {
     pub replication: String,
     /// Time after which a block grant expires unless the writer renews it.
     pub grant_ttl: TimeSpan,
+    /// Maximum bytes that the block grants of one user's native clients can hold. A writing process takes 1 to 17 GiB,
+    /// plus its uncommitted data.
+    pub uncommitted_max: ByteSize,
     /// Number of block IDs that the OM prefetches from the SCM for blocks of up to 1 MiB.
     pub pool_small_blocks: u32,
     /// Number of block IDs that the OM prefetches from the SCM for blocks larger than 1 MiB.
@@ -142,6 +145,7 @@ impl Default for Config {
             superuser_group: String::new(),
             replication: Replication::default().to_string(),
             grant_ttl: TimeSpan::mins(10),
+            uncommitted_max: ByteSize::gib(16 << 10),
             pool_small_blocks: 4096,
             pool_large_blocks: 16,
             pool_ttl: TimeSpan::mins(5),
@@ -170,6 +174,12 @@ impl Default for Config {
     }
 }
 
+/// Returns the groups of `user` in `groups`, which has the form of [`Config::groups`].
+pub(crate) fn groups_in(groups: &BTreeMap<String, Vec<String>>, user: &str) -> Vec<String> {
+    let contains_user = |users: &&Vec<String>| users.iter().any(|member| member == user);
+    groups.iter().filter(|(_, users)| contains_user(users)).map(|(group, _)| group.clone()).collect()
+}
+
 impl Config {
     /// Returns the address at which other hosts reach this OM, as far as the settings determine it.
     pub fn advertised_address(&self) -> String {
@@ -192,8 +202,7 @@ impl Config {
 
     /// Returns the groups that `user` belongs to.
     pub fn groups_of(&self, user: &str) -> Vec<String> {
-        let contains_user = |users: &&Vec<String>| users.iter().any(|member| member == user);
-        self.groups.iter().filter(|(_, users)| contains_user(users)).map(|(group, _)| group.clone()).collect()
+        groups_in(&self.groups, user)
     }
 
     /// Returns whether one of `groups` is the superuser group.
@@ -225,6 +234,7 @@ impl Config {
             acl_enabled: self.enforces_acls(),
             public_without_acl: self.acl_enabled.is_none(),
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
+            uncommitted_max: self.uncommitted_max.get(),
         }
     }
 
@@ -244,6 +254,9 @@ impl Config {
         check_address("om", self.member_address())?;
         if self.grant_ttl.as_millis() < 2 * CLOCK_SKEW_MS {
             return Err(Error::invalid("om.grant_ttl: must be at least 60s, because write tokens expire 30s earlier"));
+        }
+        if self.uncommitted_max < ByteSize::gib(4) {
+            return Err(Error::invalid("om.uncommitted_max: must be at least 4GiB, to fit the grants of one client"));
         }
         if self.read_token_ttl.as_millis() < 1000 {
             return Err(Error::invalid("om.read_token_ttl: must be at least 1s"));
@@ -281,7 +294,7 @@ mod tests {
     #[test]
     fn accepts_defaults_and_rejects_invalid_settings() {
         assert!(Config::default().validate().is_ok());
-        let invalid_changes: [fn(&mut Config); 12] = [
+        let invalid_changes: [fn(&mut Config); 13] = [
             |config| config.webhooks = [("a".to_owned(), "a:80".into())].into(),
             |config| config.kafka_topics = [("a".to_owned(), "a:80".into())].into(),
             |config| {
@@ -292,6 +305,7 @@ mod tests {
             |config| config.lease_soft_limit = TimeSpan::secs(59),
             |config| config.lease_hard_limit = TimeSpan::secs(59),
             |config| config.grant_ttl = TimeSpan::secs(59),
+            |config| config.uncommitted_max = ByteSize::gib(3),
             |config| config.read_token_ttl = TimeSpan::millis(999),
             |config| config.inline_max = ByteSize(INLINE_LENGTH_MAX as u64 + 1),
             |config| config.store_memory = ByteSize::mib(15),

@@ -54,7 +54,7 @@ fn main() {
         };
         let rules = Rules { bucket: Some(bucket), ..Rules::default() };
         let request = AccessRequest {
-            requester: Requester { user: "bob", is_admin: false },
+            requester: Requester::new("bob"),
             action: Action::GetObject,
             resource: b"bucket/photos/2026/january/small-7.jpg",
             context: &FixedContext,

@@ -1,6 +1,7 @@
 //! Access control lists of buckets and objects (S3 User Guide, "Access control list (ACL) overview").
 
 use crate::action::Action;
+use crate::authorize::Requester;
 
 /// LIMIT: Maximum number of grants in an ACL, as in S3.
 pub const GRANTS_MAX: usize = 100;
@@ -172,14 +173,20 @@ impl Acl {
         self.grants.iter().all(|grant| matches!(&grant.grantee, Grantee::User(user) if user == owner))
     }
 
-    /// Returns whether the ACL grants `permission` to `user`, which is empty for an anonymous requester. Grants to
-    /// public groups count only if `allow_public` is set, and grants to a named user only if `is_account` is set.
-    pub(crate) fn allows(&self, user: &str, is_account: bool, permission: Permission, allow_public: bool) -> bool {
+    /// Returns whether the ACL grants `permission` to `requester`. Grants to public groups count only if `allow_public`
+    /// is set, and grants to a named user only if `is_account` is set.
+    pub(crate) fn allows(
+        &self,
+        requester: Requester<'_>,
+        is_account: bool,
+        permission: Permission,
+        allow_public: bool,
+    ) -> bool {
         self.grants.iter().any(|grant| {
             let matches_grantee = match &grant.grantee {
-                Grantee::User(name) => is_account && !user.is_empty() && name == user,
+                Grantee::User(name) => is_account && requester.is(name),
                 Grantee::AllUsers => allow_public,
-                Grantee::AuthenticatedUsers => allow_public && !user.is_empty(),
+                Grantee::AuthenticatedUsers => allow_public && !requester.user.is_empty(),
                 Grantee::LogDelivery => false,
             };
             matches_grantee && (grant.permission == permission || grant.permission == Permission::FullControl)
@@ -228,7 +235,10 @@ mod tests {
         ] {
             let acl = CannedAcl::parse(name).unwrap().to_acl("bob", "alice");
             assert_eq!((acl.is_public(), acl.is_private("bob")), (public, private), "{name}");
-            assert!(acl.allows("bob", true, Permission::WriteAcp, false), "{name}: the owner should have full control");
+            assert!(
+                acl.allows(Requester::new("bob"), true, Permission::WriteAcp, false),
+                "{name}: the owner should have full control"
+            );
         }
         assert_eq!(CannedAcl::parse("public"), None);
         assert_eq!(CannedAcl::BucketOwnerRead.to_acl("alice", "alice").grants.len(), 1);

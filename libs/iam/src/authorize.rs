@@ -20,6 +20,20 @@ pub struct Requester<'a> {
     pub user: &'a str,
     /// Whether the user is an admin, who has the owner's permissions on every resource.
     pub is_admin: bool,
+    /// The user's other name in the bucket: `bob` for `acme$bob` in the tenant `acme`.
+    pub other_name: Option<&'a str>,
+}
+
+impl<'a> Requester<'a> {
+    /// Returns a requester who has one name and is not an admin.
+    pub const fn new(user: &'a str) -> Self {
+        Self { user, is_admin: false, other_name: None }
+    }
+
+    /// Returns whether an owner, grantee or principal is the requester. An anonymous requester has no name.
+    pub(crate) fn is(&self, name: &str) -> bool {
+        !self.user.is_empty() && self.user == name || self.other_name == Some(name)
+    }
 }
 
 /// A request to authorize.
@@ -228,7 +242,7 @@ pub fn authorize(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Decision {
     let evaluate_all = |policies: &[Policy]| {
         policies
             .iter()
-            .map(|policy| policy.evaluate(requester.user, action, resource, context))
+            .map(|policy| policy.evaluate(requester, action, resource, context))
             .fold(PolicyOutcome::NoMatch, combine_outcomes)
     };
     let identity = rules.identity.map(evaluate_all);
@@ -252,7 +266,7 @@ pub fn authorize(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Decision {
 /// lack of an `Allow`. It makes no exception for an owner who manages the bucket policy.
 pub fn explicit_deny(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Option<Reason> {
     let AccessRequest { requester, action, resource, context } = *request;
-    let denies = |policy: &Policy| policy.evaluate(requester.user, action, resource, context) == PolicyOutcome::Deny;
+    let denies = |policy: &Policy| policy.evaluate(requester, action, resource, context) == PolicyOutcome::Deny;
     if rules.identity.is_some_and(|policies| policies.iter().any(denies)) {
         Some(Reason::IdentityPolicy)
     } else if rules.session.is_some_and(denies) {
@@ -278,12 +292,10 @@ fn authorize_on_bucket(
     identity: Option<PolicyOutcome>,
 ) -> Decision {
     let AccessRequest { requester, action, resource, context } = *request;
-    let owns =
-        |owner: &str| requester.is_admin || identity.is_none() && !requester.user.is_empty() && requester.user == owner;
+    let owns = |owner: &str| requester.is_admin || identity.is_none() && requester.is(owner);
     let owns_bucket = owns(bucket.owner);
-    let bucket_outcome = bucket
-        .policy
-        .map_or(PolicyOutcome::NoMatch, |policy| policy.evaluate(requester.user, action, resource, context));
+    let bucket_outcome =
+        bucket.policy.map_or(PolicyOutcome::NoMatch, |policy| policy.evaluate(requester, action, resource, context));
     if bucket_outcome == PolicyOutcome::Deny && !(owns_bucket && manages_bucket_policy(action)) {
         return Decision::Denied(Reason::BucketPolicy);
     }
@@ -310,7 +322,7 @@ fn authorize_on_bucket(
     }
     let acl_allows = |acl: Option<&Acl>, permission: Permission| {
         acl.is_some_and(|acl| {
-            acl.allows(requester.user, identity.is_none(), permission, !bucket.public_access_block.ignore_acls)
+            acl.allows(requester, identity.is_none(), permission, !bucket.public_access_block.ignore_acls)
         })
     };
     let by_acl = acls_enabled

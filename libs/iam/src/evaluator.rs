@@ -8,7 +8,7 @@ use ozone_proto::om::v1 as om;
 
 use crate::alias::Aliases;
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
-use crate::principal::{account_of, arn_of, short_name};
+use crate::principal::{arn_of, plain_name, short_name};
 use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
@@ -57,10 +57,14 @@ pub struct Caller<'a> {
     pub is_tenant_admin: bool,
     /// The policies of the user and the user's groups. `None` means the permissions of an account.
     pub policies: Option<&'a [Policy]>,
+    /// Further policies, of which only a `Deny` counts: those of `bob` while he acts as `acme$bob`.
+    pub restrictions: &'a [Policy],
     /// The policy that restricts the user's session.
     pub session: Option<&'a Policy>,
     /// Whether native ACLs outside `volume` give no more than `policies` allow.
     pub is_confined: bool,
+    /// Whether the user's account is the tenant, as it is under strict access rules. Otherwise it is the user's name.
+    pub has_tenant_account: bool,
 }
 
 /// The bucket that a request addresses.
@@ -76,6 +80,8 @@ pub struct Scope<'a> {
     pub bucket: Option<Bucket<'a>>,
     /// Whether the bucket has directories, and therefore a trash and snapshots of directories.
     pub has_directories: bool,
+    /// Whether `volume` is a tenant's and the access rules are strict, so that `TENANT$USER` is also `USER` in it.
+    pub joins_names: bool,
 }
 
 /// The subject of one decision: the bucket, a listing or an object.
@@ -126,7 +132,9 @@ impl<'a> Evaluator<'a> {
             let resource = self.resource(query.key.and(path));
             let context = Context { evaluator: self, prefix: path.filter(|_| query.key.is_none()), protocol: context };
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+            let restrictions = Rules { identity: Some(self.caller.restrictions), ..Rules::default() };
             let verdict = match only_deny {
+                _ if explicit_deny(&request, &restrictions).is_some() => Verdict::Denied(Reason::IdentityPolicy),
                 true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
                 false => self.verdict(&request, &rules),
             };
@@ -142,12 +150,16 @@ impl<'a> Evaluator<'a> {
     /// Returns the policies of the caller, the session and the bucket.
     pub fn policies(&self) -> impl Iterator<Item = &'a Policy> + use<'a> {
         let bucket = self.scope.bucket.and_then(|bucket| bucket.policy);
-        self.caller.policies.into_iter().flatten().chain(self.caller.session).chain(bucket)
+        self.own_policies().chain(bucket)
+    }
+
+    fn own_policies(&self) -> impl Iterator<Item = &'a Policy> + use<'a> {
+        self.caller.policies.into_iter().flatten().chain(self.caller.restrictions).chain(self.caller.session)
     }
 
     /// Returns whether the decision on `action` depends on the object's owner, ACL or tags.
     pub fn depends_on_object(&self, action: Action) -> bool {
-        let own = self.caller.policies.into_iter().flatten().chain(self.caller.session);
+        let own = self.own_policies();
         self.scope.bucket.as_ref().is_some_and(|bucket| bucket.depends_on_object(action, own))
     }
 
@@ -172,10 +184,32 @@ impl<'a> Evaluator<'a> {
         self.policies().all(|policy| policy.is_uniform_below(&request, selection))
     }
 
+    /// Returns whether a move of the key or directory `from`, to a key that starts with `to`, may bring it under an
+    /// `Allow` with which the caller can read it or change its ACL.
+    pub fn may_reveal(&self, from: &[u8], to: &[u8], context: &dyn RequestContext) -> bool {
+        let (resource, to) = (self.resource(Some(from)), self.resource(Some(to)));
+        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let granting = Self { caller: Caller { session: None, restrictions: &[], ..self.caller }, ..*self };
+        let actions = [Action::GetObject, Action::GetObjectVersion, Action::PutObjectAcl, Action::PutObjectVersionAcl];
+        actions.into_iter().any(|action| {
+            let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+            granting.policies().any(|policy| policy.may_allow_more_at(&request, &to))
+        })
+    }
+
+    /// Returns whether native ACLs and modes cannot allow `action`, because it changes tags that a policy tests.
+    pub fn needs_allow(&self, action: Action) -> bool {
+        use Action as A;
+        matches!(
+            action,
+            A::PutObjectTagging | A::PutObjectVersionTagging | A::DeleteObjectTagging | A::DeleteObjectVersionTagging
+        ) && self.policies().any(Policy::needs_existing_tags)
+    }
+
     /// Returns keys below `directory` that the policies name for the caller.
     pub fn example_keys(&self, directory: &[u8], context: &dyn RequestContext) -> Vec<Vec<u8>> {
         let context = Context { evaluator: self, prefix: None, protocol: context };
-        let examples = self.policies().flat_map(|policy| policy.example_keys(self.caller.user, &context));
+        let examples = self.policies().flat_map(|policy| policy.example_keys(self.requester(), &context));
         examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX).collect()
     }
 
@@ -186,7 +220,8 @@ impl<'a> Evaluator<'a> {
 
     fn requester(&self) -> Requester<'a> {
         let Caller { user, is_admin, is_tenant_admin, .. } = self.caller;
-        Requester { user, is_admin: is_admin || is_tenant_admin && !self.is_cross_account() }
+        let other_name = if self.scope.joins_names { plain_name(user, self.scope.volume) } else { None };
+        Requester { user, is_admin: is_admin || is_tenant_admin && !self.is_cross_account(), other_name }
     }
 
     fn verdict(&self, request: &AccessRequest<'_>, rules: &Rules<'_>) -> Verdict {
@@ -227,18 +262,56 @@ impl RequestContext for Context<'_> {
         let Evaluator { caller, scope, .. } = self.evaluator;
         let user = Some(caller.user).filter(|user| !user.is_empty());
         let value: Option<Cow<'_, str>> = match key {
-            ConditionKey::UserName => user.map(|user| short_name(user, caller.volume).into()),
-            ConditionKey::PrincipalAccount => user.map(|user| account_of(user).into()),
+            ConditionKey::PrincipalAccount if caller.has_tenant_account => Some(caller.volume.into()),
+            ConditionKey::UserName | ConditionKey::PrincipalAccount => {
+                user.map(|user| short_name(user, caller.volume).into())
+            }
             ConditionKey::PrincipalArn => user.map(|user| arn_of(user, caller.volume).into()),
             ConditionKey::PrincipalType => Some(if user.is_some() { "Account" } else { "Anonymous" }.into()),
-            ConditionKey::ResourceAccount => {
-                Some(account_of(scope.bucket.map_or(caller.user, |bucket| bucket.owner)).into())
-            }
+            ConditionKey::ResourceAccount if scope.joins_names => Some(scope.volume.into()),
+            ConditionKey::ResourceAccount => Some(scope.bucket.map_or(caller.user, |bucket| bucket.owner).into()),
             ConditionKey::Prefix => self.prefix.map(String::from_utf8_lossy),
             ConditionKey::AlwaysFalse => Some("false".into()),
             ConditionKey::AlwaysAbsent(_) | ConditionKey::Unavailable(_) => None,
             _ => return self.protocol.values(key),
         };
         value.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NoKeys;
+
+    impl RequestContext for NoKeys {
+        fn values(&self, _: &ConditionKey) -> Vec<Cow<'_, str>> {
+            Vec::new()
+        }
+    }
+
+    #[test]
+    fn the_account_is_the_tenant_only_under_strict_rules() {
+        for (is_strict, expected) in [(false, ["bob", "acme$bob"]), (true, ["acme", "acme"])] {
+            let caller = Caller {
+                user: "acme$bob",
+                volume: "acme",
+                is_admin: false,
+                is_tenant_admin: false,
+                policies: None,
+                restrictions: &[],
+                session: None,
+                is_confined: true,
+                has_tenant_account: is_strict,
+            };
+            let (name, volume, joins_names) = ("new", "acme", is_strict);
+            let scope =
+                Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true, joins_names };
+            let evaluator = Evaluator { caller, scope, observer: None };
+            let context = Context { evaluator: &evaluator, prefix: None, protocol: &NoKeys };
+            let keys = [ConditionKey::PrincipalAccount, ConditionKey::ResourceAccount];
+            assert_eq!(keys.map(|key| context.values(&key).concat()), expected);
+        }
     }
 }

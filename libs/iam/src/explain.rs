@@ -84,7 +84,7 @@ mod tests {
             ("b/secret", Decision::Denied(Reason::BucketPolicy), false, vec![(bucket, 0, true), (bucket, 1, false)]),
         ] {
             let request = AccessRequest {
-                requester: Requester { user: "bob", is_admin: false },
+                requester: Requester::new("bob"),
                 action: Action::GetObject,
                 resource: resource.as_bytes(),
                 context: &EmptyContext,

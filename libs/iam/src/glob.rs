@@ -141,6 +141,13 @@ impl Pattern {
         matches_all || head.len() == tokens.len()
     }
 
+    /// Returns whether the pattern may match a text that starts with `prefix`. The result is never false if it does.
+    pub fn may_start_with(&self, prefix: &[u8], context: &dyn RequestContext) -> bool {
+        let Some(tokens) = self.tokens(context) else { return true };
+        let literal_len = tokens.iter().zip(prefix).take_while(|(token, byte)| **token == Token::Byte(**byte)).count();
+        literal_len == prefix.len() || matches!(tokens.get(literal_len), Some(Token::AnyByte | Token::AnySequence))
+    }
+
     /// Returns one text that the pattern matches, or `None` if a variable has no value.
     pub fn example(&self, context: &dyn RequestContext) -> Option<Vec<u8>> {
         let byte = |token: Token| if let Token::Byte(byte) = token { byte } else { b'x' };
@@ -224,6 +231,14 @@ mod tests {
     const FULL_SYNTAX: Syntax = Syntax { wildcards: true, variables: true };
 
     proptest! {
+        #[test]
+        fn pattern_may_start_with_each_prefix_of_a_match(pattern in "[ab*?]{0,4}", text in "[ab]{0,4}") {
+            let (pattern, text) = (Pattern::parse(&pattern, FULL_SYNTAX).unwrap(), text.as_bytes());
+            if pattern.matches(text, Case::Sensitive, &crate::EmptyContext) {
+                prop_assert!((0..=text.len()).all(|end| pattern.may_start_with(&text[..end], &crate::EmptyContext)));
+            }
+        }
+
         #[test]
         fn uniform_patterns_treat_all_longer_texts_alike(
             pattern in "[ab/*?]{0,5}", prefix in "[ab/]{0,3}", one in "[ab/]{1,3}", other in "[ab/]{1,3}",

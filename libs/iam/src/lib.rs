@@ -50,5 +50,5 @@ pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
-pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, short_name};
+pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};

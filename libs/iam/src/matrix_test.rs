@@ -213,7 +213,7 @@ fn agrees_with_the_reference_for_all_combinations() {
                     for (user, action) in
                         USERS.iter().flat_map(|user| Action::ALL.iter().map(move |action| (*user, *action)))
                     {
-                        let requester = Requester { user, is_admin: user == "root" };
+                        let requester = Requester { is_admin: user == "root", ..Requester::new(user) };
                         let request = AccessRequest {
                             requester,
                             action,
@@ -277,7 +277,7 @@ fn identity_policy_grants_within_the_account_and_session_policy_only_restricts()
         // The reason must not be `ImplicitDeny`, which would make the gateway fall back to native ACLs.
         ("bob", Action::GetObjectTagging, none, with_session, Decision::Denied(by_session)),
     ] {
-        let requester = Requester { user, is_admin: false };
+        let requester = Requester::new(user);
         let request = AccessRequest { requester, action, resource: b"b/k", context: &PrefixContext { prefix: None } };
         let rules = Rules { bucket: Some(bucket), object: None, identity, session };
         assert_eq!(authorize(&request, &rules), expected, "{user} {action}");
@@ -286,7 +286,7 @@ fn identity_policy_grants_within_the_account_and_session_policy_only_restricts()
         assert_eq!(authorize(&request, &cross_account).is_allowed(), allowed, "{user} {action} in another account");
     }
     for (user, allowed) in [("alice", true), ("", false)] {
-        let requester = Requester { user, is_admin: false };
+        let requester = Requester::new(user);
         let request = AccessRequest {
             requester,
             action: Action::CreateBucket,
@@ -382,7 +382,7 @@ proptest! {
             is_cross_account: false,
         };
         let resource = format!("b/{key}");
-        let requester = Requester { user, is_admin: false };
+        let requester = Requester::new(user);
         let request = AccessRequest { requester, action, resource: resource.as_bytes(), context: &PrefixContext { prefix } };
         let rules = Rules { bucket: Some(bucket), ..Rules::default() };
         prop_assert_eq!(authorize(&request, &rules).is_allowed(), any_applies(true) && !any_applies(false), "{}", text);

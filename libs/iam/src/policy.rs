@@ -1,7 +1,7 @@
 //! Validates policy documents and compiles them into statements that are fast to evaluate.
 
 use crate::action::{Action, ActionSet, Named, is_service_name};
-use crate::authorize::AccessRequest;
+use crate::authorize::{AccessRequest, Requester};
 use crate::condition::{Condition, RequestContext};
 use crate::condition_key::ConditionKey;
 use crate::document::{self, Document, Effect, Entries, OneOrMany, Scalar};
@@ -147,23 +147,42 @@ impl Policy {
     pub fn is_uniform_below(&self, request: &AccessRequest<'_>, selection: Statements) -> bool {
         let AccessRequest { requester, action, resource, context } = *request;
         let is_selected = |statement: &&Statement| selection == Statements::All || statement.effect == Effect::Deny;
-        let is_relevant =
-            |statement: &&Statement| statement.actions.contains(action) && statement.names(requester.user);
+        let is_relevant = |statement: &&Statement| statement.actions.contains(action) && statement.names(requester);
         self.statements.iter().filter(is_selected).filter(is_relevant).all(|statement| {
             !statement.conditions.iter().any(Condition::uses_existing_tags)
                 && statement.patterns().iter().all(|pattern| pattern.is_uniform_below(resource, context))
         })
     }
 
-    /// Returns one key for each object resource in the statements that apply to `user`. Evaluating these keys finds the
-    /// parts of a bucket to which the user has access.
-    pub fn example_keys(&self, user: &str, context: &dyn RequestContext) -> Vec<Vec<u8>> {
+    /// Returns whether an `Allow`, whatever its conditions, may match a resource that starts with `to` although it does
+    /// not cover `request.resource`. If that ends in `/`, it stands for everything below it too.
+    pub fn may_allow_more_at(&self, request: &AccessRequest<'_>, to: &[u8]) -> bool {
+        let AccessRequest { requester, action, resource, context } = *request;
+        let covers = |pattern: &Pattern| {
+            let matches = |text: &[u8]| pattern.matches(text, Case::Sensitive, context);
+            let covers_below = || pattern.is_uniform_below(resource, context) && matches(&[resource, b"x"].concat());
+            matches(resource) && (!resource.ends_with(b"/") || covers_below())
+        };
+        let is_relevant = |statement: &&Statement| {
+            statement.effect == Effect::Allow && statement.actions.contains(action) && statement.names(requester)
+        };
+        self.statements.iter().filter(is_relevant).any(|statement| match &statement.resources {
+            Resources::Include(patterns) => {
+                patterns.iter().any(|pattern| pattern.may_start_with(to, context)) && !patterns.iter().any(covers)
+            }
+            Resources::Exclude(patterns) => patterns.iter().any(|pattern| pattern.may_start_with(resource, context)),
+        })
+    }
+
+    /// Returns one key for each object resource in the statements that apply to `requester`. Evaluating these keys
+    /// finds the parts of a bucket to which the user has access.
+    pub fn example_keys(&self, requester: Requester<'_>, context: &dyn RequestContext) -> Vec<Vec<u8>> {
         let key = |pattern: &Pattern| {
             let mut resource = pattern.example(context)?;
             let slash = resource.iter().position(|byte| *byte == b'/')?;
             Some(resource.split_off(slash + 1))
         };
-        let statements = self.statements.iter().filter(|statement| statement.names(user));
+        let statements = self.statements.iter().filter(|statement| statement.names(requester));
         statements.flat_map(Statement::patterns).filter_map(key).collect()
     }
 
@@ -171,14 +190,14 @@ impl Policy {
     pub(crate) fn matching_statements(&self, request: &AccessRequest<'_>) -> Vec<(usize, bool)> {
         let AccessRequest { requester, action, resource, context } = *request;
         let statements = self.statements.iter().enumerate();
-        let matching = statements.filter(|(_, statement)| statement.applies(requester.user, action, resource, context));
+        let matching = statements.filter(|(_, statement)| statement.applies(requester, action, resource, context));
         matching.map(|(index, statement)| (index, statement.effect == Effect::Deny)).collect()
     }
 
-    /// Evaluates the policy for `user`, which is empty for an anonymous requester. A `Deny` overrides every `Allow`.
+    /// Evaluates the policy for `requester`. A `Deny` overrides every `Allow`.
     pub(crate) fn evaluate(
         &self,
-        user: &str,
+        requester: Requester<'_>,
         action: Action,
         resource: &[u8],
         context: &dyn RequestContext,
@@ -188,7 +207,7 @@ impl Policy {
             if outcome == PolicyOutcome::Allow && statement.effect == Effect::Allow {
                 continue;
             }
-            if statement.applies(user, action, resource, context) {
+            if statement.applies(requester, action, resource, context) {
                 match statement.effect {
                     Effect::Allow => outcome = PolicyOutcome::Allow,
                     Effect::Deny => return PolicyOutcome::Deny,
@@ -361,9 +380,9 @@ impl Statement {
         Ok(())
     }
 
-    /// Returns whether the statement's principal includes `user`.
-    fn names(&self, user: &str) -> bool {
-        self.principals.as_ref().is_none_or(|principals| principals.contains(user) != self.not_principal)
+    /// Returns whether the statement's principal includes `requester`.
+    fn names(&self, requester: Requester<'_>) -> bool {
+        self.principals.as_ref().is_none_or(|principals| principals.contains(requester) != self.not_principal)
     }
 
     fn patterns(&self) -> &[Pattern] {
@@ -371,11 +390,11 @@ impl Statement {
         patterns
     }
 
-    fn applies(&self, user: &str, action: Action, resource: &[u8], context: &dyn RequestContext) -> bool {
+    fn applies(&self, requester: Requester<'_>, action: Action, resource: &[u8], context: &dyn RequestContext) -> bool {
         let matches_any =
             |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.matches(resource, Case::Sensitive, context));
         self.actions.contains(action)
-            && self.names(user)
+            && self.names(requester)
             && match &self.resources {
                 Resources::Include(patterns) => matches_any(patterns),
                 Resources::Exclude(patterns) => !matches_any(patterns),
@@ -485,7 +504,7 @@ mod tests {
         let deny = GET.replace("Allow", "Deny").replace("b/*", "b/secret/*");
         for statements in [format!("{{{GET}}}, {{{deny}}}"), format!("{{{deny}}}, {{{GET}}}")] {
             let policy = Policy::parse_bucket_policy(&format!(r#"{{"Statement": [{statements}]}}"#), "b").unwrap();
-            let outcome = |key: &[u8]| policy.evaluate("", Action::GetObject, key, &EmptyContext);
+            let outcome = |key: &[u8]| policy.evaluate(Requester::new(""), Action::GetObject, key, &EmptyContext);
             assert_eq!(
                 (outcome(b"b/x"), outcome(b"b/secret/x"), outcome(b"b")),
                 (PolicyOutcome::Allow, PolicyOutcome::Deny, PolicyOutcome::NoMatch)
@@ -524,7 +543,7 @@ mod tests {
             let parsed = Policy::parse_bucket_policy(&text, "b");
             if let Ok(policy) = &parsed {
                 // Evaluating an accepted policy must not panic either.
-                policy.evaluate("bob", Action::GetObject, b"b/k", &EmptyContext);
+                policy.evaluate(Requester::new("bob"), Action::GetObject, b"b/k", &EmptyContext);
             }
             parsed.is_ok()
         });

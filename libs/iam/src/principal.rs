@@ -2,6 +2,7 @@
 
 use ozone_common::name::S3_VOLUME;
 
+use crate::authorize::Requester;
 use crate::policy::PolicyError;
 
 /// Returns the prefix of the users and groups of an OpenID Connect provider: `oidc:` for the unnamed provider, and
@@ -25,6 +26,18 @@ pub fn account_of(user: &str) -> &str {
 pub fn short_name<'a>(user: &'a str, volume: &str) -> &'a str {
     let name = user.strip_prefix(volume).and_then(|rest| rest.strip_prefix('$'));
     name.filter(|_| volume != S3_VOLUME).unwrap_or(user)
+}
+
+/// Returns whether `name` can be one user with `TENANT$name`. A name that is qualified by a tenant or by an identity
+/// provider cannot.
+pub fn is_plain_name(name: &str) -> bool {
+    !name.is_empty() && !name.contains('$') && !is_federated_name(name)
+}
+
+/// Returns the name `bob` with which `acme$bob` is one user in `tenant`, if the access rules are strict.
+pub fn plain_name<'a>(user: &'a str, tenant: &str) -> Option<&'a str> {
+    let name = short_name(user, tenant);
+    (!tenant.is_empty() && name.len() < user.len() && is_plain_name(name) && !is_federated_name(user)).then_some(name)
 }
 
 /// Returns the ARN by which policies know a user whose S3 buckets are in `volume`.
@@ -87,9 +100,9 @@ impl Principals {
         Ok(())
     }
 
-    /// Returns whether the set contains `user`. An empty name denotes an anonymous requester, which only `*` matches.
-    pub fn contains(&self, user: &str) -> bool {
-        self.everyone || !user.is_empty() && self.users.iter().any(|name| name == user)
+    /// Returns whether the set contains `requester`. Only `*` matches an anonymous one.
+    pub fn contains(&self, requester: Requester<'_>) -> bool {
+        self.everyone || self.users.iter().any(|name| requester.is(name))
     }
 }
 
@@ -123,6 +136,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_plain_name_is_one_user_with_a_tenants_user() {
+        assert_eq!(plain_name("acme$bob", "acme"), Some("bob"));
+        for (user, tenant) in [
+            ("bob", "acme"),
+            ("acme$", "acme"),
+            ("rival$bob", "acme"),
+            ("acme2$bob", "acme"),
+            ("acme$other$eve", "acme"),
+            ("acme$oidc:eve", "acme"),
+            ("oidc.ci$a:b", "oidc.ci"),
+            ("s3v$bob", "s3v"),
+            ("$bob", ""),
+        ] {
+            assert_eq!(plain_name(user, tenant), None, "{user} in {tenant}");
+        }
+    }
+
+    #[test]
     fn matches_users_and_rejects_invalid_principals() {
         for (kind, name, user, expected) in [
             ("AWS", "*", "", true),
@@ -146,7 +177,7 @@ mod tests {
         ] {
             let mut principals = Principals::default();
             principals.add(kind, name).unwrap();
-            assert_eq!(principals.contains(user), expected, "{kind} {name} {user}");
+            assert_eq!(principals.contains(Requester::new(user)), expected, "{kind} {name} {user}");
         }
         for (kind, name) in [
             ("AWS", ""),

@@ -67,7 +67,8 @@ fn accepted_statements_have_the_effect_that_they_have_in_aws() {
     ];
     for (effect, elements, expected) in cases {
         let policy = parse(effect, elements).and_then(Policy::validate_new);
-        let outcome = policy.map(|policy| policy.evaluate("bob", Action::GetObject, b"b/k", &Bob));
+        let outcome =
+            policy.map(|policy| policy.evaluate(crate::Requester::new("bob"), Action::GetObject, b"b/k", &Bob));
         assert_eq!(outcome, Ok(*expected), "{effect} {elements}");
     }
 }

@@ -231,13 +231,13 @@ fn other_listings_cost_as_much_as_their_entries() {
                 test.run(Command::CreateBucket(bucket(address(&("vol".into(), item(number))), owner, OBS)));
             }
             read_pages(test, size / 2, |view, _, start_after| {
-                let (volume, owner) = ("vol".into(), "bob".into());
+                let volume = "vol".into();
                 let page = list::buckets(
                     view,
-                    &om::ListBuckets { volume, owner, start_after, limit: LIMIT, ..Default::default() },
+                    &om::ListBuckets { volume, start_after, limit: LIMIT, ..Default::default() },
                     0,
                     1,
-                    &|_, _| Ok(true),
+                    &|_, owner| Ok(owner == "bob"),
                 )?;
                 let last = page.buckets.last().filter(|_| page.truncated).and_then(|last| last.address.clone());
                 Ok((page.buckets.len(), last.map(|last| last.bucket)))

@@ -9,3 +9,4 @@ pub mod operations;
 pub mod os_groups;
 pub mod policy;
 pub mod principal;
+pub mod tenancy;

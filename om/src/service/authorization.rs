@@ -10,6 +10,7 @@ use ozone_proto::om::v1::{self as om, om_request, om_response};
 use ozone_rpc::session::IncomingCall;
 
 use super::{Context, Om, reply};
+use crate::config::Config;
 use crate::core::command::Policies;
 use crate::core::identity::user_state;
 use crate::log::Log;
@@ -19,6 +20,7 @@ use crate::prepare::operations::{self, Action, Kind, Resource};
 use crate::prepare::os_groups::{self, OsGroups};
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 use crate::prepare::principal::{Principal, PrincipalCache};
+use crate::prepare::tenancy::{Tenancy, TenancyResolver};
 
 /// Audits a change whose call is dropped, at its deadline or with its session. The log may still commit the command.
 pub(super) struct AuditGuard<'a, L: Log> {
@@ -54,22 +56,30 @@ impl<L: Log> Drop for AuditGuard<'_, L> {
 pub(super) struct Caches {
     pub os_groups: OsGroups,
     principals: PrincipalCache,
+    pub tenancies: TenancyResolver,
     buckets: Arc<BucketRulesCache>,
 }
 
 impl Caches {
-    pub fn new(env: &Env) -> Self {
+    pub fn new(env: &Env, config: &Config) -> Self {
         let os_groups = OsGroups::new(env.clock.clone(), os_groups::from_system);
-        Self { os_groups, principals: PrincipalCache::default(), buckets: Arc::default() }
+        let tenancies = TenancyResolver::new(Arc::new(config.groups.clone()));
+        Self { os_groups, principals: PrincipalCache::default(), tenancies, buckets: Arc::default() }
     }
 }
 
-/// Discards the cached principals when it is dropped, which includes the cancellation of a call.
-pub(super) struct Invalidation<'a>(&'a PrincipalCache);
+/// Discards the cached tenancies when it is dropped, which includes the cancellation of a call.
+pub(super) struct Invalidation<'a> {
+    caches: &'a Caches,
+    includes_principals: bool,
+}
 
 impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
-        self.0.invalidate();
+        if self.includes_principals {
+            self.caches.principals.invalidate();
+        }
+        self.caches.tenancies.invalidate();
     }
 }
 
@@ -83,7 +93,17 @@ impl<L: Log> Om<L> {
         op: &om_request::Op,
     ) -> Result<Context<'a>, Error> {
         let (required_access, policies) = (operations::required_access(op)?, Policies::default());
-        let context = Context { call, identity, required_access, groups: Vec::new(), superuser: false, policies };
+        let (groups, gateway_authorized) = (Vec::new(), identity.gateway_authorized);
+        let context = Context {
+            call,
+            identity,
+            required_access,
+            groups,
+            superuser: false,
+            member: None,
+            gateway_authorized,
+            policies,
+        };
         // Only a gateway may set a write stream, but it does so with the writer's permissions.
         let needs_permissions =
             matches!(action.rule(), Rule::Data | Rule::User | Rule::Unrestricted) || action == Action::SetWriteStream;
@@ -110,11 +130,19 @@ impl<L: Log> Om<L> {
         }
         // A session policy cancels a superuser's privileges, as it does an admin's.
         let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
-        let context = Context { groups: principal.groups.clone(), superuser, ..context };
-        if identity.has_passed_policies() {
+        // The operations with this rule change volumes, and a tenant's user has no second name there.
+        let required = if action.rule() == Rule::Unrestricted { &[][..] } else { &context.required_access };
+        let (view, caller) = (|| Box::new(self.log.view()), (&principal, identity.is_admin_user));
+        let tenancy = self.authorizer.tenancies.resolve(view, caller, required, self.env.clock.boot())?;
+        let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
+        // An S3 gateway knows only the policies of the user who signed, even if a link leads into that user's tenant.
+        let has_other_policies = member.is_some() && tenancy.as_ref().is_some_and(|it| it.is_behind_link);
+        let gateway_authorized = gateway_authorized && !has_other_policies;
+        let context = Context { groups: principal.groups.clone(), superuser, member, gateway_authorized, ..context };
+        if identity.has_passed_policies() && !has_other_policies {
             return Ok(context);
         }
-        let subject = self.policy_subject(identity, principal);
+        let subject = Subject { tenancy, ..self.policy_subject(identity, principal) };
         let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.enforces_acls(identity))?;
         Ok(Context { policies, ..context })
     }
@@ -125,19 +153,16 @@ impl<L: Log> Om<L> {
     }
 
     /// Returns the inputs for evaluating policies, for a call that must do so for each of many buckets.
-    pub(super) async fn policy_inputs(
-        &self,
-        identity: &Identity,
-    ) -> Result<(Option<Subject>, Arc<BucketRulesCache>), Error> {
+    pub(super) async fn policy_inputs(&self, identity: &Identity) -> Result<(Subject, Arc<BucketRulesCache>), Error> {
         let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
-        let subject = (!identity.has_passed_policies()).then(|| self.policy_subject(identity, principal));
-        Ok((subject, self.authorizer.buckets.clone()))
+        Ok((self.policy_subject(identity, principal), self.authorizer.buckets.clone()))
     }
 
     fn policy_subject(&self, identity: &Identity, principal: Arc<Principal>) -> Subject {
         let session = Some(identity.session_policy.as_str()).filter(|document| !document.is_empty());
         Subject {
             principal,
+            tenancy: None,
             is_admin: identity.is_admin_user,
             session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
             is_session: identity.credential == CredentialKind::Session,
@@ -166,9 +191,15 @@ impl<L: Log> Om<L> {
         Ok(groups)
     }
 
-    /// Returns a guard that must live until `action` has been applied, if the action can change a user's permissions.
-    pub(super) fn invalidate_principals_after(&self, action: Action) -> Option<Invalidation<'_>> {
-        (action.kind() == Kind::IdentityChange).then(|| Invalidation(&self.authorizer.principals))
+    /// Returns a guard that must live until `action` has been applied, if the action can outdate a cache.
+    pub(super) fn invalidate_caches_after(&self, action: Action) -> Option<Invalidation<'_>> {
+        use Action::{CreateBucket, CreateVolume, DeleteBucket, DeleteVolume, EnableStrictAccess, UpdateVolume};
+        let includes_principals = action.kind() == Kind::IdentityChange;
+        let changes_tenants = matches!(
+            action,
+            CreateVolume | UpdateVolume | DeleteVolume | CreateBucket | DeleteBucket | EnableStrictAccess
+        );
+        (includes_principals || changes_tenants).then(|| Invalidation { caches: &self.authorizer, includes_principals })
     }
 
     pub(super) async fn describe_user(&self, request: om::DescribeUser) -> Result<Bytes, Error> {

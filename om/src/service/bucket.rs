@@ -59,7 +59,8 @@ impl<L: Log> Om<L> {
     /// Keeps an ordinary user from giving a bucket to `owner`, unless the user owns its volume. Gateways write a bucket's
     /// access log with the permissions of its owner.
     async fn check_new_owner(&self, context: &Context<'_>, address: &Address, owner: &str) -> Result<(), Error> {
-        let Some(user) = context.requesting_user().filter(|user| *user != owner && !context.identity.admin) else {
+        let caller = context.caller();
+        let Some(user) = context.requesting_user().filter(|_| !caller.is(owner) && !caller.admin) else {
             return Ok(());
         };
         self.log.read_barrier().await?;
@@ -77,7 +78,9 @@ impl<L: Log> Om<L> {
         let Some(user) = context.requesting_user().filter(|_| !context.identity.admin) else { return Ok(()) };
         self.log.read_barrier().await?;
         let row = tables::bucket::get(&self.log.view(), source.volume.as_str(), source.bucket.as_str());
-        if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user && row.link.is_none())
+        let caller = context.caller();
+        let is_own = |owner: &str| owner == user || caller.is_member_of(source.volume.as_str()) && caller.is(owner);
+        if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| is_own(&row.owner) && row.link.is_none())
         {
             return Ok(());
         }
@@ -191,14 +194,22 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Bucket(info)))
     }
 
-    pub(super) async fn list_buckets(&self, context: &Context<'_>, request: om::ListBuckets) -> Result<Bytes, Error> {
+    pub(super) async fn list_buckets(
+        &self,
+        context: &Context<'_>,
+        mut request: om::ListBuckets,
+    ) -> Result<Bytes, Error> {
         let (inline_max, members) = (self.inline_max_setting(), self.member_count());
         VolumeName::new(request.volume.clone())?;
         // In S3, the permission `ListAllMyBuckets` alone decides which buckets are listed.
         let is_s3 = context.identity.has_passed_policies();
         let rights = if is_s3 { None } else { Some(self.caller_rights(context).await?) };
+        let (caller, wanted) = (context.caller(), std::mem::take(&mut request.owner));
         let page = self.read_blocking(move |view| {
             list::buckets(view, &request, inline_max, members, &|name, owner| {
+                if !(wanted.is_empty() || owner == wanted || caller.is(&wanted) && caller.is(owner)) {
+                    return Ok(false);
+                }
                 let Some(rights) = &rights else { return Ok(true) };
                 let address = Some(om::BucketAddress { volume: request.volume.clone(), bucket: name.to_owned() });
                 rights.may_see(view, owner, &om_request::Op::InfoBucket(om::InfoBucket { address }))

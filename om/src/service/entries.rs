@@ -32,7 +32,7 @@ fn may_look_up(
     key: &KeyName,
 ) -> Result<bool, CoreError> {
     let lookup = om::LookupKey { bucket: bucket.cloned(), key: key.to_shared(), want_data: true, ..Default::default() };
-    let check = rights.check_for(&om_request::Op::LookupKey(lookup)).map_err(CoreError::from);
+    let check = rights.check_for(view, &om_request::Op::LookupKey(lookup));
     match check.and_then(|mut check| check.run(view).map(drop)) {
         Err(CoreError::Rejected(_)) => Ok(false),
         checked => checked.map(|()| true),

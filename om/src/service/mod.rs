@@ -105,7 +105,7 @@ use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenIssuer;
 use crate::config::Config;
-use crate::core::command::{Caller, Command, CommandRequest, Policies, RequiredAccess};
+use crate::core::command::{Caller, Command, CommandRequest, Member, Policies, RequiredAccess};
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
@@ -159,6 +159,10 @@ pub(crate) struct Context<'a> {
     pub groups: Vec<String>,
     /// Whether the user is in `om.superuser_group`.
     pub superuser: bool,
+    /// The tenant's user who is one user with the caller, if the call's bucket is in that tenant.
+    pub member: Option<Arc<Member>>,
+    /// Whether an S3 gateway has allowed the call under the rules that apply to the caller.
+    pub gateway_authorized: bool,
     /// The check of S3's access rules.
     pub policies: Policies,
 }
@@ -175,12 +179,14 @@ impl Context<'_> {
 
     /// Returns the caller, for ownership and ACL checks.
     pub fn caller(&self) -> Caller {
-        let Identity { user, admin, gateway_authorized: judged, .. } = self.identity;
+        let Identity { user, admin, is_admin_user, .. } = self.identity;
         Caller {
             user: user.clone(),
             groups: self.groups.clone(),
+            member: self.member.clone(),
             admin: *admin,
-            gateway_authorized: *judged,
+            is_admin_user: *is_admin_user,
+            gateway_authorized: self.gateway_authorized,
             policy_allows: false,
             superuser: self.superuser,
             policies: self.policies.clone(),
@@ -199,7 +205,8 @@ impl Context<'_> {
                 requested.len()
             )));
         }
-        Ok(if requested.is_empty() { self.identity.user.clone() } else { requested })
+        let own = self.member.as_ref().map_or(&self.identity.user, |member| &member.name);
+        Ok(if requested.is_empty() { own.clone() } else { requested })
     }
 }
 
@@ -234,7 +241,7 @@ impl<L: Log> Om<L> {
         let leader_term = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
         let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
-            authorizer: authorization::Caches::new(&env),
+            authorizer: authorization::Caches::new(&env, &config),
             secrets: SecretCipher::new(keys.clone(), env.rng.clone()),
             key_uses: KeyUses::default(),
             failure_reports: grant::FailureReports::default(),
@@ -341,7 +348,7 @@ impl<L: Log> Om<L> {
         if !action.changes() && action.kind() != Kind::SelfCheckedRead {
             self.check_read_acls(&context).await?;
         }
-        let _invalidation = self.invalidate_principals_after(action);
+        let _invalidation = self.invalidate_caches_after(action);
         self.dispatch(&context, op).await
     }
 

@@ -1,18 +1,20 @@
 //! Checks the permissions of a read. For a write, the core checks them when it executes the command.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_request;
 
 use super::{Context, Om};
-use crate::core::command::{Caller, Policies, RequiredAccess};
+use crate::core::command::{Caller, RequiredAccess};
 use crate::core::identity::acl::is_owner;
 use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
 use crate::prepare::operations;
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
+use crate::prepare::tenancy::{Tenancy, TenancyResolver};
 
 /// Everything that is needed to check a call on another thread.
 pub(super) struct ReadCheck {
@@ -37,9 +39,9 @@ impl ReadCheck {
 pub(super) struct CallerRights {
     settings: Settings,
     caller: Caller,
-    /// `None` if a gateway has evaluated the policies.
-    subject: Option<Subject>,
+    subject: Subject,
     buckets: Arc<BucketRulesCache>,
+    tenancies: TenancyResolver,
 }
 
 impl CallerRights {
@@ -49,7 +51,7 @@ impl CallerRights {
         if self.caller.admin || is_owner(&self.caller, owner) {
             return Ok(true);
         }
-        match self.check_for(info)?.run(view).map(drop) {
+        match self.check_for(view, info).and_then(|mut check| check.run(view).map(drop)) {
             Ok(()) => Ok(true),
             Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(false),
             Err(error) => Err(error),
@@ -57,22 +59,24 @@ impl CallerRights {
     }
 
     /// Returns the check that `op` would get as a call of its own.
-    pub fn check_for(&self, op: &om_request::Op) -> Result<ReadCheck, Error> {
+    pub fn check_for(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<ReadCheck, CoreError> {
+        let (required, own) = (operations::required_access(op)?, (&self.subject.principal, self.subject.is_admin));
+        // The rows of one view do not change, so the cache need not expire.
+        let tenancy = self.tenancies.resolve(|| view, own, &required, Duration::ZERO)?;
+        let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
         let requires_allow = self.settings.acl_enabled || self.caller.always_checks_acls;
-        let policies = match &self.subject {
-            Some(subject) => policy::check_for(op, subject.clone(), &self.buckets, requires_allow)?,
-            None => Policies::default(),
-        };
-        let caller = Caller { policies, ..self.caller.clone() };
-        Ok(ReadCheck { settings: self.settings, caller, required: operations::required_access(op)? })
+        let policies =
+            policy::check_for(op, Subject { tenancy, ..self.subject.clone() }, &self.buckets, requires_allow)?;
+        Ok(ReadCheck { settings: self.settings, caller: Caller { policies, member, ..self.caller.clone() }, required })
     }
 }
 
 impl<L: Log> Om<L> {
-    /// Returns the rights of the caller.
+    /// Returns the rights of a caller whose policies no S3 gateway has evaluated.
     pub(super) async fn caller_rights(&self, context: &Context<'_>) -> Result<CallerRights, Error> {
         let (subject, buckets) = self.policy_inputs(context.identity).await?;
-        Ok(CallerRights { settings: self.config.settings(), caller: context.caller(), subject, buckets })
+        let (settings, tenancies) = (self.config.settings(), self.authorizer.tenancies.detached());
+        Ok(CallerRights { settings, caller: context.caller(), subject, buckets, tenancies })
     }
 
     fn read_check(&self, context: &Context<'_>) -> ReadCheck {

@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::core::CoreError;
 use crate::core::buckets::{controls, link, setting};
 use crate::core::command::{Address, Command, SettingKind};
+use crate::core::identity::tenant;
 use crate::core::queries::read;
 use crate::log::Log;
 use crate::prepare::convert;
@@ -146,6 +147,8 @@ impl<L: Log> Om<L> {
             Err(CoreError::Rejected(_)) => (None, false, false),
             Err(error) => return Err(error.into()),
         };
+        let volume = source.as_ref().unwrap_or(&address).volume.as_str();
+        let tenant = if tenant::joins_names(&view, volume)? { volume.to_owned() } else { String::new() };
         if let Some(Address { volume, bucket }) = source {
             info.source = Some(om::BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() });
         }
@@ -162,6 +165,7 @@ impl<L: Log> Om<L> {
             owner,
             has_lists,
             has_public_native_acl,
+            tenant,
         })))
     }
 }

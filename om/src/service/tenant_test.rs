@@ -1,13 +1,15 @@
-//! Tests that a tenant's users stay inside the tenant, and that listings hide the names of other users.
+//! Tests that a tenant's users have one identity in the tenant and stay inside it, and that listings hide other users.
 
 use ozone_common::ErrorCode;
 use ozone_common::name::POSIX_ACL;
+use ozone_kvstore::Batch;
 use ozone_proto::om::v1::{self as om, OmRequest, TenantUserChange, om_request::Op, om_response::Op as Reply};
 use serde_json::json;
 
-use super::service_test::{ServiceFixture, client, setup};
+use super::service_test::{ServiceFixture, client, gateway, setup};
 use crate::core::identity::delegation;
 use crate::log::Log;
+use crate::tables::{bucket, encode, meta};
 
 const TOM: &str = "acme$tom";
 
@@ -21,6 +23,16 @@ fn at(path: &str) -> Option<om::BucketAddress> {
 
 fn create(path: &str) -> om::CreateBucket {
     om::CreateBucket { address: at(path), create_volume: true, ..Default::default() }
+}
+
+fn link(path: &str, source: &str) -> Op {
+    Op::CreateBucket(om::CreateBucket { source: at(source), ..create(path) })
+}
+
+fn set_mode(path: &str, key: &'static str, mode: u32, acl: Option<&'static str>) -> Op {
+    let extended = acl.map(|acl| (POSIX_ACL.to_owned(), acl.into())).into_iter().collect();
+    let (bucket, path, mode) = (at(path), key.into(), Some(mode));
+    Op::SetAttributes(om::SetAttributes { bucket, path, mode, extended, ..Default::default() })
 }
 
 fn info(path: &str) -> Op {
@@ -55,6 +67,32 @@ fn change_tom(tenant: &str, change: TenantUserChange) -> Op {
     Op::ChangeTenantUser(om::ChangeTenantUser { tenant, user, change: change as i32, ..Default::default() })
 }
 
+fn assign(tenant: &str, user: &str) -> Op {
+    let (tenant, user, change) = (tenant.into(), user.into(), TenantUserChange::AssignUser as i32);
+    Op::ChangeTenantUser(om::ChangeTenantUser { tenant, user, change, ..Default::default() })
+}
+
+fn suspend(user: &str) -> Op {
+    Op::ChangeUser(om::ChangeUser { user: user.into(), change: om::UserChange::SuspendUser as i32 })
+}
+
+fn join(group: &str, user: &str) -> Op {
+    let change = om::IdentityChange::AddUser as i32;
+    Op::ChangeIdentity(om::ChangeIdentity { name: group.into(), group: true, change, what: user.into() })
+}
+
+fn policy(effect: &str, action: &str) -> String {
+    json!({"Statement": {"Effect": effect, "Action": action, "Resource": "*"}}).to_string()
+}
+
+/// Attaches a policy with one statement to a user.
+fn attach(user: &str, effect: &str, action: &str) -> Vec<Op> {
+    let (name, change) =
+        (format!("{effect}{action}").replace([':', '*'], "-"), om::IdentityChange::AttachPolicy as i32);
+    let attach = om::ChangeIdentity { name: user.into(), group: false, change, what: name.clone() };
+    vec![Op::PutPolicy(om::PutPolicy { name, document: Some(policy(effect, action)) }), Op::ChangeIdentity(attach)]
+}
+
 fn share(path: &str, principal: &str) -> Op {
     let resource = format!("arn:aws:s3:::{}", at(path).unwrap().bucket);
     let statement = json!({
@@ -78,6 +116,17 @@ impl Tenants {
     async fn call(&self, user: &str, op: Op) -> Result<Reply, ErrorCode> {
         let request = OmRequest { op: Some(op), ..Default::default() };
         self.0.call_as(client(1, user), self.0.sequence(), user, request).await.map_err(|error| error.code)
+    }
+
+    /// Sends a call that an S3 gateway has allowed.
+    async fn over_s3(&self, user: &str, op: Op) -> Result<Reply, ErrorCode> {
+        let request = OmRequest { op: Some(op), judged: true, ..Default::default() };
+        self.0.call_as(gateway(), self.0.sequence(), user, request).await.map_err(|error| error.code)
+    }
+
+    async fn owner(&self, user: &str, status: Op) -> String {
+        let Reply::KeyFound(found) = self.call(user, status).await.unwrap() else { panic!() };
+        found.info.unwrap().owner
     }
 
     async fn run(&self, user: &str, ops: impl IntoIterator<Item = Op>) {
@@ -124,7 +173,6 @@ async fn world_entries_do_not_admit_a_tenants_user_outside_the_tenant() {
     let test = Tenants::new().await;
     // The first bucket would create the S3 volume.
     test.refuse(TOM, [Op::CreateBucket(create("s3v/first"))]).await;
-    let link = |path, source| Op::CreateBucket(om::CreateBucket { source: at(source), ..create(path) });
     let open = |path| [Op::CreateBucket(create(path)), unblock(path), add_acl(path, "world::a")];
     test.run("root", [open("s3v/open"), open("acme/open")].concat()).await;
     test.run("root", [link("acme/out", "s3v/open"), link("s3v/into", "acme/open")]).await;
@@ -149,11 +197,7 @@ async fn world_entries_do_not_admit_a_tenants_user_outside_the_tenant() {
     test.refuse("rival$tom", [put("s3v/shared", "k"), put("s3v/open", "other")]).await;
 
     // The user's own policies limit what a native ACL gives.
-    let document = json!({"Statement": {"Effect": "Allow", "Action": "s3:List*", "Resource": "*"}}).to_string();
-    let change = om::IdentityChange::AttachPolicy as i32;
-    let attach = om::ChangeIdentity { name: TOM.into(), group: false, change, what: "list".into() };
-    let policy = om::PutPolicy { name: "list".into(), document: Some(document) };
-    test.run("root", [Op::PutPolicy(policy), Op::ChangeIdentity(attach)]).await;
+    test.run("root", attach(TOM, "Allow", "s3:List*")).await;
     test.refuse(TOM, [put("s3v/open", "named"), info("s3v/one")]).await;
     test.run(TOM, [info("s3v/open")]).await;
     test.0.check_invariants();
@@ -162,11 +206,7 @@ async fn world_entries_do_not_admit_a_tenants_user_outside_the_tenant() {
 #[tokio::test]
 async fn the_permissions_of_others_do_not_admit_a_tenants_user_outside_the_tenant() {
     let test = Tenants::new().await;
-    let set = |path: &'static str, mode, acl: Option<&'static str>| {
-        let extended = acl.map(|acl| (POSIX_ACL.to_owned(), acl.into())).into_iter().collect();
-        let (bucket, path, mode) = (at("s3v/files"), path.into(), Some(mode));
-        Op::SetAttributes(om::SetAttributes { bucket, path, mode, extended, ..Default::default() })
-    };
+    let set = |key, mode, acl| set_mode("s3v/files", key, mode, acl);
     let files = om::CreateBucket { layout: "FILE_SYSTEM_OPTIMIZED".into(), ..create("s3v/files") };
     test.run("root", [Op::CreateBucket(files), put("s3v/files", "tmp/a"), put("s3v/files", "home/a")]).await;
     test.run("root", [set("", 0o755, None), set("tmp", 0o1777, None)]).await;
@@ -227,5 +267,163 @@ async fn listings_show_what_info_shows_on_pages_of_any_size() {
         }
         let described = expected.iter().map(|name| info(format!("{volume}/{name}").trim_start_matches('/')));
         test.run(user, described).await;
+    }
+}
+
+#[tokio::test]
+async fn a_tenants_user_owns_the_same_entries_under_both_names() {
+    let test = Tenants::new().await;
+    for (creator, other, path) in
+        [(TOM, "tom", "acme/one"), ("tom", TOM, "acme/two"), ("tom", "rival$tom", "rival/one")]
+    {
+        let files = om::CreateBucket { layout: "FILE_SYSTEM_OPTIMIZED".into(), ..create(path) };
+        let private = |key| set_mode(path, key, 0o700, None);
+        test.run(creator, [Op::CreateBucket(files), private(""), put(path, "d/a"), private("d"), private("d/a")]).await;
+        assert_eq!(test.owner(other, status(path, "d/a")).await, "tom");
+        let rename = om::RenameKey { bucket: at(path), from: "d/a".into(), to: "d/b".into(), ..Default::default() };
+        let trash = |key: &'static str| {
+            Op::DeletePath(om::DeletePath { bucket: at(path), path: key.into(), to_trash: true, ..Default::default() })
+        };
+        test.run(other, [put(path, "d/a"), Op::RenameKey(rename), trash("d/b"), put(path, "d/c")]).await;
+        test.run(creator, [trash("d/c")]).await;
+    }
+    assert_eq!(test.list("tom", "", 9).await, ["acme", "rival"]);
+    assert_eq!(test.list("tom", "acme", 9).await, ["one", "two"]);
+    test.refuse("rival$tom", [status("acme/one", "d")]).await;
+
+    // Owners, ACL entries, groups and principals match under either name.
+    test.run("root", [join("devs", TOM), assign("acme", "eve")]).await;
+    let owned = |path, owner: &str| Op::CreateBucket(om::CreateBucket { owner: owner.into(), ..create(path) });
+    let mut paths = vec!["acme/legacy".to_owned()];
+    test.run("root", [owned("acme/legacy", TOM)]).await;
+    for (index, grantee) in ["user:tom:a", "user:acme$tom:a", "group:devs:a", "tom", TOM].into_iter().enumerate() {
+        let path = format!("acme/shared-{index}");
+        let grant = if grantee.contains(':') { add_acl(&path, grantee) } else { share(&path, grantee) };
+        test.run("root", [Op::CreateBucket(create(&path)), grant]).await;
+        paths.push(path);
+    }
+    for path in &paths {
+        test.run("tom", [put(path, "a")]).await;
+        test.run(TOM, [put(path, "b")]).await;
+        for stranger in ["eve", "acme$eve", "rival$tom", "acme$rival$tom", "oidc:tom"] {
+            test.refuse(stranger, [put(path, "c")]).await;
+        }
+    }
+    // A POSIX ACL shares a directory, in which the writer owns her files.
+    let acl = Some("user:eve:rwx,group::---");
+    test.run(TOM, [set_mode("acme/one", "", 0o770, acl)]).await;
+    test.run("acme$eve", [put("acme/one", "hers")]).await;
+    assert_eq!(test.owner("eve", status("acme/one", "hers")).await, "eve");
+
+    // S3's `ListBuckets` asks for the buckets of the access key's user.
+    let list = om::ListBuckets { volume: "acme".into(), owner: TOM.into(), ..Default::default() };
+    let Ok(Reply::Buckets(page)) = test.over_s3(TOM, Op::ListBuckets(list)).await else { panic!() };
+    assert_eq!(Vec::from_iter(page.buckets.iter().map(|bucket| &*bucket.owner)), [TOM, "tom", "tom"]);
+    test.0.check_invariants();
+}
+
+#[tokio::test]
+async fn an_assigned_name_gains_nothing_outside_the_tenants_buckets() {
+    let test = Tenants::new().await;
+    let give = |volume: &str| {
+        Op::UpdateVolume(om::UpdateVolume { volume: volume.into(), owner: Some("tom".into()), ..Default::default() })
+    };
+    test.run("root", [give("acme"), add_acl("acme", "user:tom:a"), assign("acme", "root")]).await;
+    test.run("root", [Op::CreateBucket(create("acme/roots"))]).await;
+    let outside = [Op::CreateBucket(create("s3v/toms")), link("acme/out", "s3v/toms"), put("acme/out", "k")];
+    test.run("tom", outside).await;
+    test.run("tom", [Op::CreateBucket(create("rival/toms")), put("acme/roots", "k")]).await;
+
+    let secret = |user: &str| Op::GetSecret(om::GetSecret { user: user.into(), ..Default::default() });
+    let cancel = Op::CancelUserTokens(om::CancelUserTokens { user: "tom".into() });
+    test.refuse(TOM, [give("acme"), add_acl("acme", "user:eve:a"), put("acme/roots", "k"), secret("tom"), cancel])
+        .await;
+    test.refuse(TOM, [put("s3v/toms", "k"), put("rival/toms", "k"), put("acme/out", "k"), status("acme/out", "k")])
+        .await;
+    test.refuse(TOM, [share("acme/out", TOM), change_tom("rival", TenantUserChange::GetTenantSecret)]).await;
+    let volume = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
+    test.refuse("acme$root", [volume, give("acme"), secret("root"), put("s3v/toms", "k"), assign("acme", "eve")]).await;
+
+    // Nor does the assignment take anything from the name outside the tenant, or from an admin.
+    test.run("root", [attach(TOM, "Deny", "s3:*"), attach("acme$root", "Deny", "s3:*")].concat()).await;
+    test.run("root", [suspend(TOM), suspend("acme$root"), put("acme/roots", "k")]).await;
+    test.run("tom", [put("s3v/toms", "k"), put("rival/toms", "k"), put("acme/out", "k")]).await;
+    let origin = om::CallOrigin { session_policy: policy("Allow", "s3:*"), ..Default::default() };
+    test.run("root", [add_acl("acme", "user:root:r")]).await;
+    let request = OmRequest { op: Some(put("acme/roots", "k")), origin: Some(origin), ..Default::default() };
+    test.0.call_as(gateway(), test.0.sequence(), "root", request).await.unwrap();
+}
+
+#[tokio::test]
+async fn restrictions_of_a_tenants_user_bind_both_names() {
+    let revoke = change_tom("acme", TenantUserChange::RevokeUser);
+    // The changes, and whether `tom` and `acme$tom` may then write.
+    for (changes, expected) in [
+        (vec![], [true, true]),
+        (attach(TOM, "Allow", "s3:PutObject"), [true, true]),
+        (attach(TOM, "Allow", "s3:GetObject"), [false, false]),
+        ([attach(TOM, "Allow", "s3:*"), attach(TOM, "Deny", "s3:PutObject")].concat(), [false, false]),
+        ([attach(TOM, "Allow", "s3:GetObject"), attach("tom", "Allow", "s3:*")].concat(), [false, false]),
+        (attach("tom", "Allow", "s3:GetObject"), [true, true]),
+        (attach("tom", "Deny", "s3:PutObject"), [false, true]),
+        (vec![suspend(TOM)], [false, false]),
+        (vec![revoke], [false, false]),
+    ] {
+        let test = Tenants::new().await;
+        test.run(TOM, [Op::CreateBucket(create("acme/data")), link("acme/inner", "acme/data")]).await;
+        test.run("tom", [link("s3v/into", "acme/data"), put("s3v/into", "k")]).await;
+        test.run("root", changes.clone()).await;
+        for (user, is_allowed) in ["tom", TOM].into_iter().zip(expected) {
+            let expected = (!is_allowed).then_some(ErrorCode::PermissionDenied);
+            for path in ["acme/data", "acme/inner", "s3v/into"] {
+                assert_eq!(test.call(user, put(path, "k")).await.err(), expected, "{user} {path}: {changes:?}");
+            }
+        }
+        // A gateway that allows a request by `tom`'s own key has not seen the rules of `acme$tom`.
+        assert_eq!(test.over_s3("tom", put("s3v/into", "k")).await.is_ok(), expected[0], "{changes:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_suspension_ends_the_role_under_both_names() {
+    let test = Tenants::new().await;
+    test.run("root", [change_tom("acme", TenantUserChange::AssignAdmin), Op::CreateBucket(create("acme/roots"))]).await;
+    test.run("tom", [assign("acme", "eve"), put("acme/roots", "k")]).await;
+    test.run("root", [suspend(TOM)]).await;
+    let secret = change_tom("acme", TenantUserChange::GetTenantSecret);
+    test.refuse("tom", [assign("acme", "mallory"), secret, put("acme/roots", "k"), info("acme")]).await;
+    assert_eq!(test.list("tom", "", 9).await, ["rival"]);
+}
+
+#[tokio::test]
+async fn an_upgraded_cluster_keeps_two_users_until_it_opts_in() {
+    let test = Tenants::new().await;
+    let mut batch = Batch::default();
+    meta::put(&mut batch, meta::GlobalCounter::StrictAccess, 0);
+    test.0.om.log.store.write(&batch).unwrap();
+    test.run(TOM, [Op::CreateBucket(create("acme/data")), put("acme/data", "k")]).await;
+    assert_eq!(test.owner(TOM, status("acme/data", "k")).await, TOM);
+    test.refuse("tom", [info("acme"), put("acme/data", "k")]).await;
+    test.run("root", [Op::EnableStrictAccess(om::EnableStrictAccess {})]).await;
+    test.run("tom", [put("acme/data", "k"), add_acl("acme/data", "user:eve:r")]).await;
+    test.run(TOM, [put("acme/data", "k")]).await;
+}
+
+#[tokio::test]
+async fn a_request_is_refused_if_its_bucket_entered_or_left_the_tenant() {
+    let test = Tenants::new().await;
+    test.run("tom", [Op::CreateBucket(create("acme/data")), Op::CreateBucket(create("s3v/data"))]).await;
+    test.run("root", [add_acl("acme", "user:tom:r")]).await;
+    for (user, before, after) in [(TOM, "acme/data", "s3v"), ("tom", "s3v/data", "acme")] {
+        test.run("root", [link("acme/link", before)]).await;
+        test.run(user, [put("acme/link", "k")]).await;
+        // The link changes behind the service's cache, as it does for a request in flight.
+        let mut row = bucket::get(&test.0.om.log.view(), "acme", "link").unwrap().unwrap();
+        row.link.as_mut().unwrap().volume = after.into();
+        let mut batch = Batch::default();
+        batch.put(bucket::TABLE, bucket::key("acme", "link"), encode(&row));
+        test.0.om.log.store.write(&batch).unwrap();
+        test.refuse(user, [put("acme/link", "k")]).await;
+        test.run("root", [Op::DeleteBucket(om::DeleteBucket { address: at("acme/link") })]).await;
     }
 }

@@ -35,13 +35,14 @@ impl Authorizer for CallerRights {
         let bucket = om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() };
         // A listing without a delimiter covers all keys below the prefix, as the figures do.
         let listing = om::ListKeys { bucket: Some(bucket), prefix: prefix.to_vec().into(), ..Default::default() };
-        let mut check = self.check_for(&om_request::Op::ListKeys(listing))?;
+        let mut check = self.check_for(view, &om_request::Op::ListKeys(listing))?;
         let permissions = check.run(view)?;
         read(permissions.as_ref())
     }
 
     fn read_volume(&self, view: &NamespaceView<'_>, volume: &VolumeName) -> Result<(), CoreError> {
-        let mut check = self.check_for(&om_request::Op::InfoVolume(om::InfoVolume { volume: volume.to_string() }))?;
+        let mut check =
+            self.check_for(view, &om_request::Op::InfoVolume(om::InfoVolume { volume: volume.to_string() }))?;
         check.run(view).map(drop)
     }
 }

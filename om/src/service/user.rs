@@ -3,15 +3,17 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::is_federated_name;
+use ozone_iam::{Action, is_federated_name};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::identity::check_identity_name;
 use super::{Context, Om, reply};
-use crate::core::command::{Caller, Command, UserChange};
+use crate::core::command::{Address, Caller, Command, RequiredAccess, UserChange};
 use crate::core::identity::user;
 use crate::log::Log;
 use crate::prepare::policy::{BucketRulesCache, Probe, Subject, parse_action};
@@ -95,15 +97,25 @@ impl<L: Log> Om<L> {
         let (own_address, is_own_encrypted) = (identity.origin.address, identity.is_encrypted);
         let (settings, now_ms) = (self.config.settings(), self.env.clock.now_ms());
         let superuser_group = self.config.superuser_group.clone();
+        let tenancies = self.authorizer.tenancies.detached();
         let explanation = self.read_blocking(move |view| {
             let principal = Arc::new(Principal::read(view, &user, groups)?);
             let buckets = BucketRulesCache::default();
+            let volume = VolumeName::new(principal.volume())?;
+            let required = match action {
+                Action::ListAllMyBuckets | Action::CreateBucket | Action::DeleteBucket => {
+                    RequiredAccess::to_pass(volume)
+                }
+                _ => RequiredAccess::to_reach(Address { volume, bucket: BucketName::new(bucket.as_str())? }),
+            };
+            let tenancy = tenancies.resolve(|| view, (&principal, is_admin), &[required], Duration::ZERO)?;
             let probe = |address: Option<IpAddr>, is_encrypted: bool| Probe {
                 view,
                 settings,
                 buckets: &buckets,
                 subject: Subject {
                     principal: principal.clone(),
+                    tenancy: tenancy.clone(),
                     // The S3 gateway treats no federated user as an admin.
                     is_admin: is_admin && !is_federated_name(&user),
                     session: None,
@@ -115,6 +127,7 @@ impl<L: Log> Om<L> {
                 caller: Caller {
                     user: user.clone(),
                     groups: principal.groups.clone(),
+                    member: tenancy.as_ref().and_then(|tenancy| tenancy.principal.as_ref()?.member.clone()),
                     admin: is_admin,
                     superuser: !superuser_group.is_empty() && principal.groups.contains(&superuser_group),
                     ..Caller::default()

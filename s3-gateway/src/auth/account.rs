@@ -19,6 +19,8 @@ pub(crate) struct Account {
     pub is_tenant_admin: bool,
     /// The policies attached to the user and their groups. `None` means the default permissions of an account.
     pub policies: Option<Vec<Policy>>,
+    /// Whether the cluster has strict access rules.
+    pub is_strict: bool,
     /// The source text of `policies`, kept to detect changes without parsing again.
     documents: Vec<String>,
 }
@@ -37,6 +39,7 @@ impl Account {
             volume: S3_VOLUME.into(),
             is_tenant_admin: false,
             policies: None,
+            is_strict: false,
             documents: Vec::new(),
         }
     }
@@ -44,6 +47,16 @@ impl Account {
     /// Returns the user's name without the tenant prefix.
     pub fn name(&self) -> &str {
         ozone_iam::short_name(&self.user, &self.volume)
+    }
+
+    /// Returns the name under which the user owns buckets and objects in the user's volume.
+    pub fn owner_name(&self) -> &str {
+        ozone_iam::plain_name(&self.user, &self.volume).filter(|_| self.is_strict).unwrap_or(&self.user)
+    }
+
+    /// Returns whether the user is `TENANT$USER`, and also `USER` in that tenant.
+    pub fn has_two_names(&self) -> bool {
+        self.owner_name().len() < self.user.len()
     }
 
     /// Returns the account ID used in ARNs. The users of a tenant share one ID; every other user has their own.
@@ -62,6 +75,7 @@ impl Account {
         let is_tenant_admin = matches!(response.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin);
         if let Some(previous) = previous
             && previous.documents == response.policies
+            && previous.is_strict == response.strict_access
             && (&*previous.user, previous.is_admin, &*previous.volume, previous.is_tenant_admin)
                 == (response.user.as_str(), response.admin, volume, is_tenant_admin)
         {
@@ -76,6 +90,7 @@ impl Account {
             volume: volume.into(),
             is_tenant_admin,
             policies: (!has_default_permissions).then(|| response.policies.iter().map(parse_policy).collect()),
+            is_strict: response.strict_access,
             documents: response.policies.clone(),
         })
     }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
 use ozone_iam::{Acl, Action, CannedAcl, Ownership, Permission};
 
@@ -37,7 +38,7 @@ fn is_owner_full_control(requested: &RequestedAcl, owner: &str) -> bool {
 fn is_in_owners_account(request: &Request, bucket: &Bucket) -> bool {
     let account = request.identity.account();
     let shares_volume = *account.volume != *S3_VOLUME || account.policies.is_some();
-    *account.user == *bucket.owner
+    bucket.is_owned_by(&account.user)
         || account.is_admin
         || shares_volume && !evaluator(request, Some(bucket), Action::PutObject).is_cross_account()
 }
@@ -62,9 +63,14 @@ fn check_public_access_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
 impl<B: Backend> Gateway<B> {
     /// Rejects grants to users that do not exist. Otherwise a typo would grant access to any user created under that
     /// name later.
-    pub(super) async fn check_grantees(&self, requested: &RequestedAcl) -> S3Result<()> {
+    pub(super) async fn check_grantees(&self, request: &Request, requested: &RequestedAcl) -> S3Result<()> {
+        let account = request.identity.account();
         for user in requested.users() {
-            if !self.authenticator.has_user(user).await? {
+            // A tenant's user may have no key under the name without the tenant.
+            let exists = self.authenticator.has_user(user).await?
+                || account.has_two_names()
+                    && self.authenticator.has_user(&format!("{}${user}", account.volume)).await?;
+            if !exists {
                 return Err(S3Error::invalid_argument(
                     "CanonicalUser/ID",
                     user.as_bytes(),
@@ -89,7 +95,7 @@ impl<B: Backend> Gateway<B> {
         meta: &mut om::ObjectMeta,
     ) -> S3Result<()> {
         let requested = acl_from_headers(&request.headers)?;
-        let user = &**request.identity.user();
+        let user = bucket.owner_name(request.identity.user());
         let yields_ownership =
             requested.as_ref().is_some_and(|requested| is_owner_full_control(requested, &bucket.owner));
         let is_bucket_owned = match bucket.rules().ownership {
@@ -109,7 +115,7 @@ impl<B: Backend> Gateway<B> {
         if let Some(requested) = requested.filter(|_| !is_bucket_owned) {
             let acl = requested.to_acl(owner, &bucket.owner);
             check_public_access_block(bucket, &acl)?;
-            self.check_grantees(&requested).await?;
+            self.check_grantees(request, &requested).await?;
             self.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned).await?;
             meta.acl = Some(acl_to_om(&acl));
         }
@@ -148,7 +154,7 @@ impl<B: Backend> Gateway<B> {
             Some(requested) => requested,
             None => acl_from_document(document.map_or(&[], |(bytes, _)| bytes), owner)?,
         };
-        self.check_grantees(&requested).await?;
+        self.check_grantees(request, &requested).await?;
         Ok(requested)
     }
 
@@ -201,33 +207,28 @@ impl<B: Backend> Gateway<B> {
         let bucket = self.fresh_bucket(&request).await?;
         let object = self.target_object(&request)?;
         let version = version_of(&request.query)?.to_owned();
-        let lookup = om::LookupKey {
-            bucket: Some(object.address()),
-            key: object.key.clone(),
-            version: version.clone(),
-            only_range: true,
-            ..Default::default()
-        };
+        let (address, key) = (Some(object.address()), object.key.clone());
+        let set = om::SetS3Acl { bucket: address, key, version: version.clone(), ..Default::default() };
         let om::KeyInfo { owner, generation, .. } =
-            self.client.lookup_key(&object.ctx, lookup).await?.info.unwrap_or_default();
+            match self.stat_as(&request, request.admission, &object, &version).await {
+                // Native ACLs can allow the change without allowing a read.
+                Err(error) if error.code == ErrorCode::PermissionDenied => {
+                    self.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set.clone())).await?;
+                    self.stat_as(&request, Admission::ByS3Rules, &object, &version).await?
+                }
+                found => found?,
+            };
         // ORDER: authorize again after the lookup. Otherwise the ACL could be set on a different object than the one
         // that was authorized.
         self.authorize_after_body(&mut request).await?;
         if !bucket.rules().ownership.acls_enabled() {
-            let set = om::SetS3Acl { bucket: Some(object.address()), key: object.key, version, ..Default::default() };
             self.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set)).await?;
             self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }
         let acl = self.requested_acl(&request, document.as_ref(), &owner).await?.to_acl(&owner, &bucket.owner);
         check_public_access_block(&bucket, &acl)?;
-        let set = om::SetS3Acl {
-            bucket: Some(object.address()),
-            key: object.key,
-            version,
-            acl: Some(acl_to_om(&acl)),
-            if_generation: generation,
-        };
+        let set = om::SetS3Acl { acl: Some(acl_to_om(&acl)), if_generation: generation, ..set };
         let changed = self.client.set_s3_acl(&self.ctx(&request), set).await?;
         let mut response = Response::ok();
         put_version(&mut response.headers, &changed.version);

@@ -95,18 +95,22 @@ pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, ac
         is_admin: account.is_admin,
         is_tenant_admin: account.is_tenant_admin,
         policies: account.policies.as_deref(),
+        restrictions: &[],
         session: request.identity.session_policy(),
         // An S3 request cannot name another volume.
         is_confined: true,
+        has_tenant_account: account.has_two_names(),
     };
     let scope = match bucket {
         Some(bucket) => bucket.scope(action, volume),
         None => {
             let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
-            Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true }
+            Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true, joins_names: false }
         }
     };
-    Evaluator { caller, scope, observer: None }
+    // A bucket's lookup tells the tenant of its source, but not that of a link itself or of a new bucket.
+    let joins_names = scope.joins_names || scope.volume == volume && account.has_two_names();
+    Evaluator { caller, scope: Scope { joins_names, ..scope }, observer: None }
 }
 
 /// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.
@@ -399,11 +403,22 @@ impl<B: Backend> Gateway<B> {
     /// Same as [`Gateway::authorize`].
     async fn authorize_request_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         if depends_on_object(request, bucket, action) {
-            let mut object = self.target_object(request)?;
-            let version = version_of(&request.query)?.to_owned();
-            self.lookup_authorized(request, action, &mut object, om::LookupKey { version, ..Default::default() })
-                .await?;
-            return Ok(object.admission);
+            // These actions change the object, which native ACLs can allow without allowing a read.
+            let (object, version) = (self.target_object(request)?, version_of(&request.query)?);
+            let admission = match self.stat_as(request, Admission::ByS3Rules, &object, version).await {
+                Ok(info) => self.authorize_row(request, bucket, action, &object, (&info, version))?,
+                Err(error) if is_missing(&error) => {
+                    if self.authorize_missing(request, bucket, &object.key)? == Admission::ByS3Rules {
+                        return Err(error.into());
+                    }
+                    Admission::ByNativeAcls.and(self.authorize_key(request, bucket, action, (&object.key, version))?)
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if admission != Admission::ByS3Rules && evaluator(request, Some(bucket), action).needs_allow(action) {
+                return Err(access_denied(request, action));
+            }
+            return Ok(admission);
         }
         let key = request.key()?.as_bytes();
         let decided = self.authorize_key(request, bucket, action, (key, version_of(&request.query)?));
@@ -518,11 +533,7 @@ impl<B: Backend> Gateway<B> {
             {
                 Admission::ByS3Rules
             }
-            // Only a user that may list the bucket may learn that the key does not exist.
-            None => {
-                let listing = Subject { prefix: Some(&object.key), ..Subject::default() };
-                self.authorize_action(request, &bucket, Action::ListBucket, listing)?
-            }
+            None => self.authorize_missing(request, &bucket, &object.key)?,
         };
         if after_lookup == Admission::ByNativeAcls {
             self.set_admission(request, object, after_lookup);
@@ -535,6 +546,28 @@ impl<B: Backend> Gateway<B> {
             return Ok(found);
         }
         Ok(found?)
+    }
+
+    /// Authorizes learning that `key` does not exist, which only a user that may list the bucket may.
+    fn authorize_missing(&self, request: &Request, bucket: &Bucket, key: &[u8]) -> S3Result<Admission> {
+        self.authorize_action(request, bucket, Action::ListBucket, Subject { prefix: Some(key), ..Subject::default() })
+    }
+
+    /// Looks up the metadata of a version under `admission`, for the gateway's own use.
+    ///
+    /// # Errors
+    /// The errors of the lookup.
+    pub(super) async fn stat_as(
+        &self,
+        request: &Request,
+        admission: Admission,
+        object: &ObjectRef,
+        version: &str,
+    ) -> Result<om::KeyInfo, Error> {
+        let (bucket, key, version) = (Some(object.address()), object.key.clone(), version.to_owned());
+        let lookup = om::LookupKey { bucket, key, version, omit_keys: true, only_range: true, ..Default::default() };
+        let found = self.client.lookup_key(&self.ctx_with(request, admission), lookup).await?;
+        found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))
     }
 
     fn set_admission(&self, request: &Request, object: &mut ObjectRef, admission: Admission) {

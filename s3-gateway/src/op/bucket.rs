@@ -83,7 +83,7 @@ impl<B: Backend> Gateway<B> {
         }
         truncated &= !other_region;
         Ok(Response::xml(document("ListAllMyBucketsResult", |out| {
-            write_owner(out, "Owner", user);
+            write_owner(out, "Owner", account.owner_name());
             out.element("Buckets", |out| {
                 for bucket in &buckets {
                     out.element("Bucket", |out| {
@@ -149,7 +149,7 @@ impl<B: Backend> Gateway<B> {
             Ok(_) => {}
             Err(error) if error.code == ErrorCode::BucketAlreadyExists => {
                 let existing = self.bucket(&request, request.bucket()?.as_str()).await?;
-                let is_owner = ctx.user.as_deref() == Some(existing.owner.as_str());
+                let is_owner = existing.is_owned_by(request.identity.user());
                 let code = if is_owner { S3Code::BucketAlreadyOwnedByYou } else { S3Code::BucketAlreadyExists };
                 return Err(S3Error::from(code).detail("BucketName", request.bucket()?.as_str()));
             }
@@ -181,7 +181,7 @@ impl<B: Backend> Gateway<B> {
             settings.push(public_access_block_setting(None));
         }
         let Some(requested) = acl_from_headers(&request.headers)? else { return Ok(settings) };
-        let owner = request.identity.user();
+        let owner = request.identity.account().owner_name();
         let acl = requested.to_acl(owner, owner);
         if acl.is_private(owner) {
             return Ok(settings);
@@ -192,7 +192,7 @@ impl<B: Backend> Gateway<B> {
         if self.config.block_public_access && acl.is_public() {
             return Err(S3Code::InvalidBucketAclWithBlockPublicAccessError.into());
         }
-        self.check_grantees(&requested).await?;
+        self.check_grantees(request, &requested).await?;
         settings.push(acl_setting(&acl));
         Ok(settings)
     }

@@ -40,6 +40,8 @@ pub(crate) struct Bucket {
     pub name: String,
     /// The bucket's owner. For a link, this is the owner of its source bucket.
     pub owner: String,
+    /// With strict access rules, the tenant that contains the bucket or a link's source. Otherwise it is empty.
+    tenant: String,
     /// Whether native ACLs are enforced. They decide requests that the S3 rules neither allow nor deny.
     pub has_native_acls: bool,
     /// Whether a native ACL opens the bucket to all users.
@@ -62,7 +64,18 @@ impl Bucket {
             (None, _) => (addressed_volume, self.rules()),
         };
         let has_directories = self.layout != "OBJECT_STORE";
-        Scope { name: &self.name, addressed_volume, volume, bucket: Some(rules), has_directories }
+        let joins_names = volume == self.tenant;
+        Scope { name: &self.name, addressed_volume, volume, bucket: Some(rules), has_directories, joins_names }
+    }
+
+    /// Returns the name under which `user` owns objects here: `bob` for `acme$bob` in the tenant `acme`.
+    pub fn owner_name<'a>(&self, user: &'a str) -> &'a str {
+        ozone_iam::plain_name(user, &self.tenant).unwrap_or(user)
+    }
+
+    /// Returns whether `user` is a name of the bucket's owner.
+    pub fn is_owned_by(&self, user: &str) -> bool {
+        self.owner_name(user) == self.owner_name(&self.owner)
     }
 
     /// Returns the bucket's access rules. For a link, these are the rules of its source bucket.
@@ -225,6 +238,7 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         info,
         name,
         owner: found.owner,
+        tenant: found.tenant,
         has_native_acls: found.has_lists,
         has_public_native_acl: found.has_public_native_acl,
         settings,

@@ -38,6 +38,8 @@ pub(crate) struct State {
     blocks: HashMap<u64, (String, Bytes)>,
     /// The origin of each key commit, in order.
     pub origins: Vec<om::KeyOrigin>,
+    /// Whether the latest commit continued an inline value.
+    pub extends_inline: bool,
     /// The version ID that each key commit requested, in order.
     pub assigned_versions: Vec<String>,
     data: HashMap<u64, Bytes>,
@@ -65,6 +67,8 @@ pub(crate) struct State {
     pub link_owners: BTreeMap<String, String>,
     /// If set, native ACLs are enabled and give these users full access.
     pub native_acl_users: Option<Vec<&'static str>>,
+    /// Whether native ACLs allow nobody to read a key.
+    pub native_acls_refuse_reads: bool,
 }
 
 pub(crate) struct Bucket {
@@ -118,6 +122,9 @@ impl State {
             _ if ctx.is_judged => Ok(()),
             // The S3 rules do not control which users may create and list buckets.
             ("create_bucket" | "list_buckets", _) if user.is_some_and(|user| !user.is_empty()) => Ok(()),
+            ("lookup_key", _) if self.native_acls_refuse_reads => {
+                Err(Error::new(ErrorCode::PermissionDenied, "no READ"))
+            }
             (_, Some(users)) if user.is_some_and(|user| users.contains(&user)) => Ok(()),
             (_, Some(_)) => Err(Error::new(ErrorCode::PermissionDenied, "denied by native ACLs")),
             (_, None) => panic!("{name} was called for {user:?} without authorization"),
@@ -279,7 +286,7 @@ impl Backend for FakeBackend {
             owner: link_owner.unwrap_or_else(|| bucket.info.owner.clone()),
             info: Some(bucket.info.clone()),
             has_lists,
-            has_public_native_acl: false,
+            ..Default::default()
         })
     }
 
@@ -359,6 +366,7 @@ impl Backend for FakeBackend {
         }
         let (generation, now_ms) = (state.next_sequence(), state.now_ms);
         state.origins.push(request.origin());
+        state.extends_inline = request.extends_inline;
         state.assigned_versions.push(request.version.clone());
         let bucket = state.bucket(request.bucket.clone())?;
         let replication = match bucket.keys.get(&request.key).filter(|_| request.append) {

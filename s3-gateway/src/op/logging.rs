@@ -9,6 +9,7 @@ use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_client::upload::Sink;
+use ozone_common::name::S3_VOLUME;
 use ozone_md5::md5;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -99,7 +100,8 @@ impl<B: Backend> Gateway<B> {
         };
         let target = BucketAddress { volume: request.volume().to_string(), bucket: logging.bucket.clone() };
         let source_owner = owner_of(request.bucket_address()?).await?;
-        if owner_of(target).await.is_ok_and(|owner| owner == source_owner) {
+        let source = self.bucket(&request, request.bucket()?.as_str()).await?;
+        if owner_of(target).await.is_ok_and(|owner| source.owner_name(&owner) == source.owner_name(&source_owner)) {
             self.put_setting(&request, SettingKind::Logging, &logging).await?;
             return Ok(Response::ok());
         }
@@ -141,8 +143,12 @@ impl<B: Backend> Gateway<B> {
         let object = ObjectRef { ctx, admission: Admission::ByS3Rules, volume, bucket, key };
         let fetch = |revision| self.fetch_bucket(&object.ctx, &object.volume, &object.bucket, revision);
         let bucket = self.buckets.get(&object.volume, &object.bucket, fetch).await?;
-        if bucket.owner != batch.owner {
-            // The target bucket now has a different owner than the logged bucket.
+        // A tenant's admin controls the buckets of any name in the tenant, but not that user's buckets outside it.
+        let is_foreign = *batch.volume != *S3_VOLUME
+            && bucket.source.as_ref().is_some_and(|source| source.volume != *batch.volume)
+            && ozone_iam::account_of(&batch.owner) != &*batch.volume;
+        // The target bucket may have changed its owner.
+        if is_foreign || !bucket.is_owned_by(&batch.owner) {
             return Err(S3Code::AccessDenied.into());
         }
         let text = bytes::Bytes::copy_from_slice(batch.text.as_bytes());
@@ -230,6 +236,16 @@ mod tests {
         let key = fixture.backend.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
         let log = fixture.send(call("GET", format!("/logs/{}", String::from_utf8_lossy(&key)))).await.ok();
         assert_eq!((&log.body[..], log.header("content-type")), (batch.text.as_bytes(), Some("text/plain")));
+
+        // A tenant's bucket of the name `alice` must not write to her bucket outside the tenant.
+        fixture.send(call("PUT", "/logs").tenant("acme")).await.ok();
+        let mut from_tenant = batch;
+        from_tenant.volume = "acme".into();
+        gateway.deliver_batch(&from_tenant).await.unwrap();
+        let outside = BucketAddress { volume: "s3v".into(), bucket: "logs".into() };
+        fixture.backend.state.lock().buckets.get_mut("acme/logs").unwrap().info.source = Some(outside);
+        gateway.buckets.invalidate("acme", "logs");
+        assert!(gateway.deliver_batch(&from_tenant).await.is_err());
 
         fixture.send(document("")).await.ok();
         assert!(fixture.send(call("GET", "/bucket?logging")).await.ok().texts(ROOT, "TargetBucket").is_empty());

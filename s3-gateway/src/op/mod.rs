@@ -317,7 +317,7 @@ impl<B: Backend> Gateway<B> {
     /// ownership").
     async fn check_expected_owners(&self, request: &Request) -> S3Result<()> {
         let check = async |bucket: &str, expected: &HeaderValue| match self.bucket(request, bucket).await? {
-            found if found.owner.as_bytes() == expected.as_bytes() => Ok(()),
+            found if str::from_utf8(expected.as_bytes()).is_ok_and(|user| found.is_owned_by(user)) => Ok(()),
             _ => Err(S3Error::from(S3Code::AccessDenied)),
         };
         if request.op != Op::CreateBucket

@@ -1,6 +1,8 @@
 //! The caller of a command, and arguments of the commands for users, groups and tenants.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ozone_common::{Error, ErrorCode};
 
@@ -13,8 +15,12 @@ pub struct Caller {
     pub user: String,
     /// The groups that the user belongs to.
     pub groups: Vec<String>,
-    /// Whether the user is an admin.
+    /// The tenant's user who is one user with the caller, if the request's bucket is in that tenant.
+    pub member: Option<Arc<Member>>,
+    /// Whether the call has an admin's privileges.
     pub admin: bool,
+    /// Whether the user is an admin, even if a session policy restricts this call.
+    pub is_admin_user: bool,
     /// Whether a gateway has already authorized the request under S3's access rules.
     pub gateway_authorized: bool,
     /// Whether the OM has found that a policy allows the request.
@@ -34,6 +40,19 @@ pub struct Caller {
     pub origin: Origin,
 }
 
+/// A tenant's user, who has two names in the tenant's buckets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Member {
+    /// The tenant, such as `acme`.
+    pub tenant: String,
+    /// The name without the tenant, such as `bob`.
+    pub name: String,
+    /// The name with the tenant, such as `acme$bob`.
+    pub qualified_name: String,
+    /// The groups of `qualified_name`.
+    pub groups: Vec<String>,
+}
+
 /// The origin of a request, as bucket notifications report it. It is empty for the OM's own commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Origin {
@@ -46,6 +65,37 @@ pub struct Origin {
 }
 
 impl Caller {
+    /// Returns whether a name that is stored in the request's bucket is the caller's. An anonymous caller has no name.
+    pub fn is(&self, name: &str) -> bool {
+        match &self.member {
+            Some(member) => member.name == name || member.qualified_name == name,
+            None => !self.user.is_empty() && self.user == name,
+        }
+    }
+
+    /// Returns whether the caller is in a group that is named in the request's bucket.
+    pub fn is_in(&self, group: &str) -> bool {
+        self.groups.iter().chain(self.member.iter().flat_map(|member| &member.groups)).any(|name| name == group)
+    }
+
+    /// Returns the name to store as the owner of what the caller creates.
+    pub fn owner_name(&self) -> &str {
+        self.member.as_ref().map_or(&self.user, |member| &member.name)
+    }
+
+    /// Returns whether the request's bucket is in `volume`, and the caller is that tenant's user.
+    pub fn is_member_of(&self, volume: &str) -> bool {
+        self.member.as_ref().is_some_and(|member| member.tenant == volume)
+    }
+
+    /// Returns the caller with only its own name and groups, which is all that counts outside a tenant's buckets.
+    pub(crate) fn without_member(&self) -> Cow<'_, Self> {
+        match self.member {
+            Some(_) => Cow::Owned(Self { user: self.user.clone(), groups: self.groups.clone(), ..Self::default() }),
+            None => Cow::Borrowed(self),
+        }
+    }
+
     /// Returns whether a policy, an S3 ACL or S3's ownership allows the request.
     pub fn is_allowed_by_policy(&self) -> bool {
         self.gateway_authorized || self.policy_allows
@@ -56,7 +106,7 @@ impl Caller {
     /// # Errors
     /// `PermissionDenied` otherwise. The message names `resource`.
     pub fn require_owner(&self, owner: &str, resource: impl std::fmt::Display) -> Result<(), Error> {
-        if self.admin || self.is_allowed_by_policy() || !self.user.is_empty() && self.user == owner {
+        if self.admin || self.is_allowed_by_policy() || self.is(owner) {
             return Ok(());
         }
         let text = format!("user `{}` may not change {resource}: it is owned by `{owner}`", self.user);

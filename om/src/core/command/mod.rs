@@ -22,7 +22,7 @@ pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 pub use self::bucket::{Address, BucketChange, CreateBucket, InlinePolicy, Quota, VolumeChange};
 pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
-pub use self::identity::{Caller, IdentityChange, Origin, TenantChange};
+pub use self::identity::{Caller, IdentityChange, Member, Origin, TenantChange};
 pub use self::key::{
     CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, RewriteKey, SetMeta,
 };

@@ -23,7 +23,7 @@ use super::inherit::{self, NewAttributes, NewEntry};
 use super::path::{Directory, Entry};
 use super::stat;
 use super::tree::find_file_or_directory;
-use crate::core::command::{Address, Command, Rename};
+use crate::core::command::{Address, Caller, Command, Rename};
 use crate::core::identity::acl::owner_of;
 use crate::core::maintenance::time_repair::SLACK_MS;
 use crate::core::transaction::Tx;
@@ -38,6 +38,11 @@ const CURRENT: &str = "Current";
 /// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
 pub(crate) fn contains(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
+}
+
+/// Returns the path of the caller's trash, with a trailing slash.
+pub(crate) fn home(caller: &Caller) -> Vec<u8> {
+    format!("{TRASH}/{}/", trash_home(&caller.user)).into_bytes()
 }
 
 /// Sets the permissions of a missing parent in the trash of a bucket with POSIX permissions.
@@ -63,10 +68,9 @@ pub(crate) fn move_to_trash(
     path: &KeyName,
     source: &Entry,
 ) -> Result<KeyName, CoreError> {
-    let user = trash_home(&tx.caller.user);
-    let current = format!("{TRASH}/{user}/{CURRENT}/").into_bytes();
+    let own_trash = home(&tx.caller);
     let path = path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes());
-    let mut target = current.clone();
+    let mut target = [&own_trash, CURRENT.as_bytes(), b"/"].concat();
     let mut parts = path.split(|byte| *byte == b'/').peekable();
     let mut is_unique = false;
     while let Some(part) = parts.next() {
@@ -97,9 +101,11 @@ pub(crate) fn move_to_trash(
     tx.enforces_quotas = false;
     let (location, existing) = tx.prepare_location(bucket, &target, false, NewEntry::File)?;
     if let Some(home) = location.ancestors.get(1).filter(|_| bucket.posix_permissions)
-        && ![tx.caller.user.as_str(), bucket.owner.as_str()].contains(&owner_of(&home.row, bucket))
+        && owner_of(&home.row, bucket) != bucket.owner
+        && !tx.caller.is(owner_of(&home.row, bucket))
     {
-        let text = format!("cannot move to the trash: `{TRASH}/{user}` belongs to `{}`", owner_of(&home.row, bucket));
+        let (path, owner) = (String::from_utf8_lossy(&own_trash), owner_of(&home.row, bucket));
+        let text = format!("cannot move to the trash: `{}` belongs to `{owner}`", path.trim_end_matches('/'));
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     if existing.is_some() {

@@ -39,7 +39,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         }
     };
     if tx.settings.acl_enabled && !tx.caller.admin && !bucket.posix_permissions {
-        let is_owner = tx.caller.user == controls::effective_owner(tx.view, &bucket, &entry.row)?;
+        let is_owner = tx.caller.is(controls::effective_owner(tx.view, &bucket, &entry.row)?);
         if owner.is_some() || set.group.is_some() && !is_owner {
             let text = format!("user `{}` may not change the owner or group of `{path}`", tx.caller.user);
             return Err(Error::new(ErrorCode::PermissionDenied, text).into());

@@ -18,9 +18,10 @@
 //! A bucket's public access block and object ownership limit the entries and owners in it (see [`controls`]).
 //!
 //! Admins have all permissions. Owners have all permissions on their volume or bucket and everything in it. Renaming or
-//! deleting a whole directory needs a permission only on the directory, because the change is a single step regardless
-//! of the directory's size.
+//! deleting a whole directory needs a permission on the directory. `permissions/contents.rs` checks the entries in it.
 
+use std::borrow::Cow;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use ozone_common::acl::{ACL_LENGTH_MAX, Entry, Right, Rights, Scope, Subject};
@@ -28,15 +29,17 @@ use ozone_common::id::BucketId;
 use ozone_common::name::trash_home;
 use ozone_common::name::{KeyName, VolumeName, split_snapshot};
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::{Action, Aliases};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::tenant;
 use crate::core::buckets::{controls, link};
-use crate::core::command::{Address, Caller, RequiredAccess, VersionId};
+use crate::core::command::{Address, Caller, Member, RequiredAccess, VersionId};
 use crate::core::directories::path::Directory;
 use crate::core::directories::{trash, tree};
 use crate::core::keys::condition::key_not_found;
+use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::snapshots::snapshot;
 use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::{Tx, find_bucket, find_bucket_or_link, volume_not_found};
@@ -44,9 +47,9 @@ use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout};
-use crate::tables::encode;
 use crate::tables::key::KeyRow;
 use crate::tables::volume::{self, VolumeRow};
+use crate::tables::{decode, encode};
 
 /// A resource that can have an ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,12 +88,19 @@ pub enum AclChange {
 
 /// Returns whether the caller is the user `owner`. An anonymous caller owns nothing.
 pub(crate) fn is_owner(caller: &Caller, owner: &str) -> bool {
-    !caller.user.is_empty() && caller.user == owner
+    caller.is(owner)
+}
+
+/// Returns whether an entry grants `right` to the caller, under any of the caller's names.
+fn entry_allows(row: &AclRow, caller: &Caller, right: Right) -> bool {
+    let allows_member =
+        |it: &Member| row.allows(&it.name, &it.groups, right) || row.allows(&it.qualified_name, &[], right);
+    row.allows(&caller.user, &caller.groups, right) || caller.member.as_deref().is_some_and(allows_member)
 }
 
 /// Returns whether the caller is `owner` or has `right` in `entries`. For an outsider, `world` entries are ignored.
 fn is_admitted(caller: &Caller, ignores_world: bool, owner: &str, entries: &[AclRow], right: Right) -> bool {
-    let allows = |row: &AclRow| !(ignores_world && row.is_world()) && row.allows(&caller.user, &caller.groups, right);
+    let allows = |row: &AclRow| !(ignores_world && row.is_world()) && entry_allows(row, caller, right);
     is_owner(caller, owner) || entries.iter().any(allows)
 }
 
@@ -102,7 +112,7 @@ fn has_permission_in(
     (owner, entries): (&str, &[AclRow]),
     right: Right,
 ) -> Result<bool, CoreError> {
-    let mut matching = entries.iter().filter(|row| row.allows(&caller.user, &caller.groups, right)).peekable();
+    let mut matching = entries.iter().filter(|row| entry_allows(row, caller, right)).peekable();
     let has_match = matching.peek().is_some();
     Ok(is_owner(caller, owner)
         || matching.any(|row| !row.is_public())
@@ -110,7 +120,8 @@ fn has_permission_in(
 }
 
 /// Returns whether the caller has `right` on a volume. A tenant's users implicitly have READ, WRITE and LIST on the
-/// tenant's volume, because they create their buckets there.
+/// tenant's volume, because they create their buckets there. The volume's owner and ACL match only the caller's own
+/// name, because a tenant's admin can assign any name.
 fn volume_allows(
     view: &dyn Read,
     caller: &Caller,
@@ -119,11 +130,14 @@ fn volume_allows(
     row: &VolumeRow,
     right: Right,
 ) -> Result<bool, CoreError> {
-    if is_admitted(caller, ignores_world, &row.owner, &row.acl, right) {
+    if is_admitted(&caller.without_member(), ignores_world, &row.owner, &row.acl, right) {
         return Ok(true);
     }
     let is_tenant_right = row.tenant && matches!(right, Right::Read | Right::Write | Right::List);
-    Ok(is_tenant_right && tenant::tenant_of(&caller.user) == Some(name) && tenant::role(view, caller, name)? != 0)
+    let is_named_in_tenant = caller.is_member_of(name) || tenant::tenant_of(&caller.user) == Some(name);
+    Ok(is_tenant_right
+        && (is_named_in_tenant || tenant::is_joined(view, caller, name)?)
+        && tenant::role(view, caller, name)? != 0)
 }
 
 /// Returns the error for a missing permission.
@@ -169,12 +183,9 @@ pub(crate) fn reach_bucket(
         }
         AclTarget::Bucket(address) | AclTarget::Key(address, ..) | AclTarget::Prefix(address, _) => address.clone(),
     };
-    let is_bucket = matches!(required.target, AclTarget::Bucket(_));
-    let creates_bucket = is_bucket && right == Right::Create;
-    // On a bucket link, these permissions apply to the link itself. All others apply to the bucket that it points to.
-    let applies_to_link = is_bucket && matches!(right, Right::Delete | Right::ReadAcl | Right::WriteAcl);
+    let creates_bucket = matches!(required.target, AclTarget::Bucket(_)) && right == Right::Create;
     loop {
-        let mut owns_volume = false;
+        let (mut owns_volume, mut is_tenant) = (false, false);
         let is_outsider = is_enabled && tenant::is_outsider(view, &caller.user, address.volume.as_str())?;
         if is_enabled {
             let ignores_world = is_outsider && creates_bucket;
@@ -188,17 +199,26 @@ pub(crate) fn reach_bucket(
             if !volume_allows(view, caller, ignores_world, address.volume.as_str(), &volume, volume_right)? {
                 return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume)));
             }
-            owns_volume = is_owner(caller, &volume.owner);
+            (owns_volume, is_tenant) = (!caller.user.is_empty() && caller.user == volume.owner, volume.tenant);
         }
         let bucket = bucket::get(view, address.volume.as_str(), address.bucket.as_str())?;
         let Some(bucket) = bucket.filter(|_| !creates_bucket) else { return Ok(None) };
-        let Some(link_target) = link::target(&bucket)?.filter(|_| !applies_to_link) else {
+        let is_member = caller.is_member_of(address.volume.as_str());
+        let Some(link_target) = link::target(&bucket)?.filter(|_| required.follows_links()) else {
+            // The caller's tenancy was resolved before the request ran, and a link or an assignment may have changed.
+            if !is_member
+                && (caller.member.is_some() || is_tenant && tenant::is_joined(view, caller, address.volume.as_str())?)
+            {
+                let text = format!("the tenant of {} changed during the request; try again", required.target);
+                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            }
             return Ok(Some(ReachedBucket { address, bucket, owns_volume, is_outsider }));
         };
+        let at_link = if is_member { Cow::Borrowed(caller) } else { caller.without_member() };
         if is_enabled
             && !caller.is_allowed_by_policy()
             && !owns_volume
-            && !is_admitted(caller, is_outsider, &bucket.owner, &bucket.acl, Right::Read)
+            && !is_admitted(&at_link, is_outsider, &bucket.owner, &bucket.acl, Right::Read)
         {
             return Err(denied(caller, Right::Read, &AclTarget::Bucket(address)));
         }
@@ -224,6 +244,24 @@ impl ReachedBucket {
             && has_permission_in(view, &self.bucket, caller, (owner, acl), right)?)
     }
 
+    /// Returns whether the caller owns the bucket or its volume. For a link, that is the source's volume.
+    pub fn is_owned_by(&self, caller: &Caller) -> bool {
+        self.owns_volume || is_owner(caller, &self.bucket.owner)
+    }
+
+    /// Returns whether the ACLs of the bucket and of the entry `row` give the caller `right` on the entry.
+    pub fn entry_allows(
+        &self,
+        view: &dyn Read,
+        caller: &Caller,
+        row: &KeyRow,
+        right: Right,
+    ) -> Result<bool, CoreError> {
+        let owner = controls::effective_owner(view, &self.bucket, row)?;
+        Ok(self.allows(view, caller, parent_right(right))?
+            && has_permission_in(view, &self.bucket, caller, (owner, &row.acl), right)?)
+    }
+
     /// Returns whether the caller is an outsider whom the bucket's ACL does not admit for this access.
     pub fn excludes_outsider(
         &self,
@@ -239,9 +277,8 @@ impl ReachedBucket {
     /// # Errors
     /// `PermissionDenied`, which names the missing permission and its target.
     pub fn check(&self, view: &NamespaceView<'_>, caller: &Caller, required: &RequiredAccess) -> Result<(), CoreError> {
-        let (Self { address, bucket, owns_volume, .. }, right) = (self, required.right);
-        // A volume's owner owns the buckets in the volume, but not the targets of its links.
-        if *owns_volume || caller.is_allowed_by_policy() || is_owner(caller, &bucket.owner) {
+        let (Self { address, bucket, .. }, right) = (self, required.right);
+        if caller.is_allowed_by_policy() || self.is_owned_by(caller) {
             return Ok(());
         }
         let check_bucket = |right| match self.allows(view, caller, right)? {
@@ -305,7 +342,13 @@ impl ReachedBucket {
 impl Tx<'_> {
     /// Returns the owner to store in a new row: the caller, or an empty string if the caller owns the bucket.
     pub fn owner_for_new_row(&self, bucket: &BucketRow) -> String {
-        if self.caller.user == bucket.owner { String::new() } else { self.caller.user.clone() }
+        self.stored_owner(bucket, self.caller.owner_name().to_owned())
+    }
+
+    /// Returns the form in which a row stores `owner`, which is empty for the bucket's owner.
+    pub fn stored_owner(&self, bucket: &BucketRow, owner: String) -> String {
+        let owns_bucket = owner == bucket.owner || self.caller.is(&owner) && self.caller.is(&bucket.owner);
+        if owns_bucket { String::new() } else { owner }
     }
 }
 
@@ -369,21 +412,57 @@ fn prefix_allows(
     if !path.ends_with(b"/") && find_row(view, bucket, key, version)?.is_some_and(|row| row.directory != 0) {
         path.push(b'/');
     }
+    path_allows(view, caller, bucket, &path, right)
+}
+
+/// Like [`prefix_allows`], for a path that is not in a snapshot, and that ends in `/` if it is a directory's.
+pub(crate) fn path_allows(
+    view: &dyn Read,
+    caller: &Caller,
+    bucket: &BucketRow,
+    path: &[u8],
+    right: Right,
+) -> Result<bool, CoreError> {
     let allows = |path: &[u8]| -> Result<bool, CoreError> {
         let Some(row) = longest_prefix(view, bucket, path)? else { return Ok(true) };
         has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)
     };
     if bucket.layout() == Layout::FileSystemOptimized
-        && let Some((home, original_path)) = trash::split(&path)
+        && let Some((home, _)) = trash::split(path)
     {
-        // A name that collides in the trash gets a numeric suffix, so it may no longer match its original prefix. Other
-        // users are therefore denied all access to a user's trash.
-        let is_own_trash = home == trash_home(&caller.user).as_bytes();
-        if !is_own_trash || (right == Right::Read && !allows(original_path)?) {
+        // The original path is not always known, so other users are denied all access to a user's trash.
+        let is_home_of = |user: &str| home == trash_home(user).as_bytes();
+        let is_own_trash = is_home_of(caller.owner_name())
+            || caller.member.as_ref().is_some_and(|member| is_home_of(&member.qualified_name));
+        if !is_own_trash {
             return Ok(false);
         }
+        let action = if right == Right::Read { Action::GetObject } else { Action::PutObject };
+        for original in Aliases::of(path, action, true).originals {
+            if !allows(&original)? {
+                return Ok(false);
+            }
+        }
     }
-    allows(&path)
+    allows(path)
+}
+
+/// Returns whether a prefix ACL below `directory` may refuse the caller `right`.
+pub(crate) fn refuses_below(
+    view: &dyn Read,
+    caller: &Caller,
+    bucket: &BucketRow,
+    directory: &[u8],
+    right: Right,
+) -> Result<bool, CoreError> {
+    let start = acl::key(BucketId(bucket.id), directory);
+    for (index, entry) in view.scan_prefix(acl::TABLE, &start, Bound::Unbounded)?.enumerate() {
+        let row: PrefixRow = decode(acl::TABLE, entry?.1)?;
+        if index == TREE_PATHS_MAX || !has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the row of the longest prefix of `key` that has an ACL.
@@ -599,8 +678,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
                 return Err(prefix_not_found(target));
             }
             let is_new = existing.is_none();
-            let mut row =
-                existing.unwrap_or_else(|| PrefixRow { owner: tx.caller.user.clone(), ..PrefixRow::default() });
+            let mut row = existing
+                .unwrap_or_else(|| PrefixRow { owner: tx.caller.owner_name().to_owned(), ..PrefixRow::default() });
             // A prefix ACL without entries restricts the prefix to its owner. The ACL is deleted if it is set to an
             // empty list, or if the owner's entry is removed when no other entries remain.
             let delete_row = match change {

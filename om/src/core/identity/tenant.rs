@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{TenantRole, om_response::Op};
 
-use super::{credentials, policy, secret};
+use super::{access_rules, credentials, policy, secret};
 use crate::core::CoreError;
 use crate::core::command::{Caller, NewSecret, TenantChange};
 use crate::core::transaction::Tx;
@@ -41,6 +41,23 @@ pub(crate) fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bo
     Ok(volume::get(view, name)?.is_some_and(|row| row.tenant))
 }
 
+/// Returns whether `TENANT$USER` and `USER` are one user in the buckets of `volume`.
+pub(crate) fn joins_names(view: &dyn Read, volume: &str) -> Result<bool, CoreError> {
+    Ok(is_tenant(view, volume)? && access_rules::is_strict(view)?)
+}
+
+/// Returns the name of the tenant's user who, if assigned, is one user with `user`. An admin has none, because a tenant
+/// must not be able to restrict an admin.
+pub(crate) fn qualified_name(user: &str, is_admin: bool, tenant: &str) -> Option<String> {
+    (!is_admin && ozone_iam::is_plain_name(user)).then(|| format!("{tenant}${user}"))
+}
+
+/// Returns whether the caller is named `USER`, and is one user with the assigned `TENANT$USER`.
+pub(crate) fn is_joined(view: &dyn Read, caller: &Caller, tenant: &str) -> Result<bool, CoreError> {
+    let Some(name) = qualified_name(&caller.user, caller.is_admin_user, tenant) else { return Ok(false) };
+    Ok(rows::get(view, IdentityKind::User, &name)?.role != 0 && access_rules::is_strict(view)?)
+}
+
 /// Rejects a name `TENANT$USER` if the tenant exists and the user is not assigned to it. A tenant's users get their
 /// credentials only while they are assigned.
 pub(super) fn require_assigned(view: &dyn Read, user: &str) -> Result<(), CoreError> {
@@ -62,14 +79,16 @@ pub(crate) fn has_users(view: &dyn Read, tenant: &str) -> Result<bool, CoreError
 }
 
 /// Returns the caller's role in a tenant, or 0 if the caller has none. The caller may be named `TENANT$USER` or `USER`.
-/// Cluster admins count as delegated admins.
+/// Cluster admins count as delegated admins. A suspended user has no role.
 pub(crate) fn role(view: &dyn Read, caller: &Caller, tenant: &str) -> ozone_kvstore::Result<u32> {
-    match caller {
-        Caller { admin: true, .. } => Ok(DELEGATED_ADMIN),
-        Caller { user, .. } if user.is_empty() => Ok(0),
-        Caller { user, .. } if tenant_of(user) == Some(tenant) => Ok(rows::get(view, IdentityKind::User, user)?.role),
-        Caller { user, .. } => Ok(rows::get(view, IdentityKind::User, &format!("{tenant}${user}"))?.role),
-    }
+    let row = match &caller.user {
+        _ if caller.admin => return Ok(DELEGATED_ADMIN),
+        user if tenant_of(user) == Some(tenant) => rows::get(view, IdentityKind::User, user)?,
+        user if user.is_empty() || user.contains('$') => return Ok(0),
+        user => rows::get(view, IdentityKind::User, &format!("{tenant}${user}"))?,
+    };
+    // A suspension that has an end only outlasts the sessions of a deleted user, under both names.
+    Ok(if row.suspended_until_ms == u64::MAX { 0 } else { row.role })
 }
 
 /// Returns whether the caller is an admin of the tenant. Admins can assign and list the tenant's users.

@@ -164,7 +164,6 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     usage.uploads = usage.uploads.saturating_sub(1);
     part_lengths.into_iter().for_each(|length| usage.subtract_part(replication, length));
     let owned_by_bucket_owner = upload.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner);
-    let uses_bucket_owner = owned_by_bucket_owner || upload.owner == bucket_row.owner;
     let mut meta = upload.meta;
     if let Some(encryption) = meta.as_mut().and_then(|meta| meta.encryption.as_mut()) {
         encryption.overhead = parts.iter().map(|part| part.overhead).sum();
@@ -174,9 +173,10 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let id = complete.upload.into();
     let is_available =
         assigned_id::is_available(tx.view, &bucket_row, (&location.name, existing.as_ref()), tx.stamp.sequence, id)?;
-    let owner = if uses_bucket_owner { String::new() } else { upload.owner };
+    let initiator = tx.stored_owner(&bucket_row, upload.owner);
+    let owner = if owned_by_bucket_owner { String::new() } else { initiator.clone() };
     let (owner, attributes) =
-        tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, None));
+        tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, Some(initiator)), None)?;
     let row = KeyRow {
         generation: tx.stamp.sequence,
         assigned_id: is_available.then_some(id),

@@ -61,14 +61,14 @@ impl<'a> Inode<'a> {
         if self.is_owned_by(caller) {
             return covers(self.mode >> 6);
         }
-        let is_member = |group: &[u8]| caller.groups.iter().any(|name| name.as_bytes() == group);
+        let is_member = |group: &[u8]| str::from_utf8(group).is_ok_and(|group| caller.is_in(group));
         // With access entries, these bits are the mask, and the owning group has its own entry.
         let group_bits = self.mode >> 3;
         let (mut has_entries, mut groups_allow) = (false, None);
         for (kind, name, bits) in access_entries(self.acl) {
             has_entries = true;
             match kind {
-                b"user" if !name.is_empty() && name == caller.user.as_bytes() => return covers(bits & group_bits),
+                b"user" if str::from_utf8(name).is_ok_and(|name| caller.is(name)) => return covers(bits & group_bits),
                 b"group" if is_member(if name.is_empty() { self.group.as_bytes() } else { name }) => {
                     groups_allow = Some(groups_allow == Some(true) || covers(bits & group_bits));
                 }

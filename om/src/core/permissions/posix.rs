@@ -245,10 +245,10 @@ impl Permissions<'_> {
                 self.require_owner(row, resolved)
             }
             (Operation::Share, Some(row)) if !self.is_covered_by_grant(row) => self.require_owner(row, resolved),
-            (Operation::SetOwner(owner), _) if owner != user => {
+            (Operation::SetOwner(owner), _) if !self.caller.is(owner) => {
                 Err(denied(format!("User {user} is not a super user (non-super user cannot change owner).")))
             }
-            (Operation::SetGroup(group), _) if !self.caller.groups.contains(group) => {
+            (Operation::SetGroup(group), _) if !self.caller.is_in(group) => {
                 Err(denied(format!("User {user} does not belong to {group}")))
             }
             (Operation::ChangeAttribute(name), _) if !name.starts_with(USER_NAMESPACE) => {

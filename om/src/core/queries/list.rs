@@ -358,7 +358,7 @@ pub(crate) fn volumes(
     Ok(page)
 }
 
-/// Returns one page of a volume's buckets.
+/// Returns one page of a volume's buckets. `is_visible` applies the request's `owner`, who can have two names.
 pub(crate) fn buckets(
     view: &dyn Read,
     request: &om::ListBuckets,
@@ -377,7 +377,7 @@ pub(crate) fn buckets(
         let (row_key, value) = entry?;
         let row: BucketRow = decode(bucket::TABLE, value)?;
         let (volume, name) = bucket::split(&row_key)?;
-        if !request.owner.is_empty() && request.owner != row.owner || !is_visible(name, &row.owner)? {
+        if !is_visible(name, &row.owner)? {
             continue;
         }
         if page.buckets.len() == limit {

@@ -10,6 +10,7 @@ use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, acl_from_om, re
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use crate::prepare::principal::Principal;
+use crate::prepare::tenancy::Tenancy;
 use crate::tables::key::Pair;
 
 /// The caller of a request.
@@ -17,6 +18,8 @@ use crate::tables::key::Pair;
 pub(crate) struct Subject {
     /// The user's groups and policies.
     pub principal: Arc<Principal>,
+    /// The tenant that contains the request's bucket.
+    pub tenancy: Option<Tenancy>,
     /// Whether the user is an admin. A session policy restricts an admin's permissions like anyone else's.
     pub is_admin: bool,
     /// The policy that restricts the caller's session.
@@ -29,6 +32,13 @@ pub(crate) struct Subject {
     pub is_encrypted: bool,
     /// The time of the request, in milliseconds since the Unix epoch.
     pub now_ms: u64,
+}
+
+impl Subject {
+    /// Returns the user whose policies and role apply: the tenant's user who is one with the caller, or else the caller.
+    pub fn acting(&self) -> &Principal {
+        self.tenancy.as_ref().and_then(|tenancy| tenancy.principal.as_deref()).unwrap_or(&self.principal)
+    }
 }
 
 /// The properties of a change that an S3 request has in its headers or its body.
@@ -118,7 +128,7 @@ pub(super) struct Conditions<'a> {
 
 impl RequestContext for Conditions<'_> {
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
-        let Subject { principal, address, is_encrypted, is_session, now_ms, .. } = self.subject;
+        let Subject { address, is_encrypted, is_session, now_ms, .. } = self.subject;
         let value: Option<Cow<'_, str>> = match key {
             ConditionKey::SourceIp => address.map(|address| address.to_canonical().to_string().into()),
             ConditionKey::SecureTransport => Some(is_encrypted.to_string().into()),
@@ -135,7 +145,11 @@ impl RequestContext for Conditions<'_> {
             ConditionKey::RequestTagNames => {
                 return self.request_tags.keys().map(|name| name.as_str().into()).collect();
             }
-            ConditionKey::Header(name) => self.change.header(name, &principal.user, self.bucket_owner),
+            ConditionKey::Header(name) => {
+                let acting = self.subject.acting();
+                let writer = acting.member.as_ref().filter(|_| self.subject.tenancy.is_some());
+                self.change.header(name, writer.map_or(&acting.user, |member| &member.name), self.bucket_owner)
+            }
             ConditionKey::ObjectCreation => self.change.creates.map(|creates| creates.to_string().into()),
             ConditionKey::RetentionDays => {
                 let om::Lock { mode, until_ms, .. } = self.change.lock;

@@ -19,6 +19,7 @@ use crate::core::command::Address;
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::files::file::find_open_file;
 use crate::core::identity::access_rules;
+use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
@@ -27,10 +28,6 @@ use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::upload::{self, UploadId};
 use crate::tables::{decode, usage};
-
-/// LIMIT: paths that one rename or recursive delete evaluates per action, if the policies tell the entries of its
-/// directory apart.
-const TREE_PATHS_MAX: usize = if cfg!(test) { 100 } else { 50_000 };
 
 /// The subject of one decision: the bucket, a listing or an object.
 #[derive(Clone, Copy, Default)]
@@ -72,6 +69,8 @@ pub(super) struct Evaluator<'a> {
     bucket: Option<Bucket>,
     /// Whether native ACLs outside the caller's S3 volume give no more than the caller's identity policies allow.
     is_confined: bool,
+    /// Whether the caller is a tenant's user under strict access rules.
+    has_tenant_account: bool,
     observer: Option<Observer<'a>>,
 }
 
@@ -93,10 +92,12 @@ impl<'a> Evaluator<'a> {
         needs: &'a Needs,
         cache: &BucketRulesCache,
     ) -> Result<Option<Self>, CoreError> {
-        let account = subject.principal.volume();
-        let is_confined = is_federated_name(&subject.principal.user)
-            || account != S3_VOLUME && subject.principal.policies.is_some() && access_rules::is_strict(view)?;
-        let evaluator = Self { view, subject, needs, source: None, bucket: None, is_confined, observer: None };
+        let principal = subject.acting();
+        let has_tenant_account =
+            principal.volume() != S3_VOLUME && (subject.tenancy.is_some() || access_rules::is_strict(view)?);
+        let is_confined = is_federated_name(&principal.user) || has_tenant_account && principal.policies.is_some();
+        let evaluator =
+            Self { view, subject, needs, source: None, bucket: None, is_confined, has_tenant_account, observer: None };
         let Scope::Bucket(address) = &needs.scope else { return Ok(Some(evaluator)) };
         let (source, mut row) = found(link::follow(view, address))?.unzip();
         let source = source.flatten();
@@ -111,15 +112,18 @@ impl<'a> Evaluator<'a> {
 
     /// Describes the caller and the bucket to `ozone-iam`.
     fn rules(&self) -> ozone_iam::Evaluator<'_> {
-        let Subject { principal, is_admin, session, .. } = self.subject;
+        let (Subject { principal: own, tenancy, is_admin, session, .. }, principal) =
+            (self.subject, self.subject.acting());
         let caller = ozone_iam::Caller {
             user: &principal.user,
             volume: principal.volume(),
             is_admin: *is_admin,
             is_tenant_admin: principal.is_tenant_admin,
             policies: principal.policies.as_deref(),
+            restrictions: own.policies.as_deref().filter(|_| own.user != principal.user).unwrap_or_default(),
             session: session.as_deref(),
             is_confined: self.is_confined,
+            has_tenant_account: self.has_tenant_account,
         };
         let (addressed_volume, name) = match &self.needs.scope {
             Scope::Bucket(address) => (address.volume.as_str(), address.bucket.as_str()),
@@ -127,10 +131,12 @@ impl<'a> Evaluator<'a> {
         };
         let (source, bucket) = (self.source.as_ref(), self.bucket.as_ref());
         let is_link_itself = bucket.is_some_and(|bucket| bucket.row.link.is_some());
+        let volume = source.filter(|_| !is_link_itself).map_or(addressed_volume, |source| source.volume.as_str());
         let scope = ozone_iam::Scope {
             name: source.map_or(name, |source| source.bucket.as_str()),
             addressed_volume,
-            volume: source.filter(|_| !is_link_itself).map_or(addressed_volume, |source| source.volume.as_str()),
+            volume,
+            joins_names: tenancy.as_ref().is_some_and(|tenancy| *tenancy.tenant == *volume),
             bucket: bucket.map(|Bucket { row, access }| access.rules(&row.owner)),
             has_directories: bucket.is_some_and(|bucket| bucket.row.layout() != Layout::ObjectStore),
         };
@@ -145,6 +151,16 @@ impl<'a> Evaluator<'a> {
     /// Returns whether the decision on `action` depends on the object's owner, ACL or tags.
     pub fn depends_on_object(&self, action: Action) -> bool {
         self.rules().depends_on_object(action)
+    }
+
+    /// See [`ozone_iam::Evaluator::may_reveal`].
+    pub fn may_reveal(&self, from: &[u8], to: &[u8]) -> bool {
+        self.rules().may_reveal(from, to, &self.conditions(Query::default()))
+    }
+
+    /// See [`ozone_iam::Evaluator::needs_allow`].
+    pub fn needs_allow(&self, action: Action) -> bool {
+        self.rules().needs_allow(action)
     }
 
     /// Returns whether the bucket contains `key`.
@@ -302,14 +318,12 @@ impl<'a> Evaluator<'a> {
         }
         // A policy knows a snapshot's entries by the directory's current path, and they may no longer be in the tree.
         let id = BucketId(bucket.id);
-        if action == Action::GetObject
-            && !is_uniform(Statements::Deny)
-            && usage::get(self.view, id, directory)?.snapshots != 0
-        {
-            return Err(self
-                .refuse(need, "a policy denies access to parts of the directory, and it has snapshots")
-                .into());
+        let has_snapshots = action == Action::GetObject && usage::get(self.view, id, directory)?.snapshots != 0;
+        if has_snapshots && !is_uniform(Statements::Deny) {
+            let reason = "a policy denies access to parts of the directory, and it has snapshots";
+            return Err(self.refuse(need, reason).into());
         }
+        let verdict = if has_snapshots { verdict.min(Verdict::Undecided) } else { verdict };
         Ok(verdict.min(self.descendants(id, need, directory, top.clone())?))
     }
 

@@ -243,7 +243,7 @@ impl Probe<'_> {
             Reason::BucketPolicy => AccessRule::BucketPolicy,
             Reason::Acl => AccessRule::S3Acl,
             _ if self.subject.is_admin => AccessRule::Admin,
-            _ if self.subject.principal.is_tenant_admin => AccessRule::TenantAdmin,
+            _ if self.subject.acting().is_tenant_admin => AccessRule::TenantAdmin,
             _ if bucket.is_none() => AccessRule::Account,
             _ => AccessRule::Owner,
         }
@@ -282,7 +282,7 @@ impl Probe<'_> {
         bucket: Option<&BucketRow>,
         outcome: &Outcome,
     ) -> Result<Vec<om::MatchedStatement>, CoreError> {
-        let (view, principal) = (self.view, &self.subject.principal);
+        let (view, principal) = (self.view, self.subject.acting());
         let row = identity::get(view, IdentityKind::User, &principal.user)?;
         let names = Vec::from_iter(policy::names(view, &row, &principal.groups)?);
         let bucket_policy = match bucket {

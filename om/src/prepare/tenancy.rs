@@ -1,0 +1,108 @@
+//! Finds out who a caller is in the tenant that a request addresses.
+//!
+//! With strict access rules, an assigned `acme$bob` and `bob` are one user in the buckets of `/acme`. A tenant's admin
+//! can assign any name and holds its secret, so the two must share nothing else. This module alone joins them, and
+//! only for a request whose bucket is in that volume. The core refuses a request whose bucket has moved since.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::Error;
+use ozone_kvstore::Read;
+
+use super::principal::{Principal, Recent};
+use crate::config::groups_in;
+use crate::core::CoreError;
+use crate::core::buckets::link;
+use crate::core::command::{AclTarget, Member, RequiredAccess};
+use crate::core::identity::{tenant, user_state};
+
+/// The tenant that contains the target of a request, under strict access rules.
+#[derive(Clone, Debug)]
+pub(crate) struct Tenancy {
+    pub tenant: Arc<str>,
+    /// The tenant's user who is one user with the caller, if there is one.
+    pub principal: Option<Arc<Principal>>,
+    /// Whether a link leads into the tenant from another volume.
+    pub is_behind_link: bool,
+}
+
+impl Tenancy {
+    /// Returns the caller's names and groups in the tenant.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the tenant's user is suspended. Only a federated user's suspension ends by itself.
+    pub fn active_member(&self) -> Result<Option<Arc<Member>>, Error> {
+        let Some(principal) = &self.principal else { return Ok(None) };
+        match principal.suspended_until_ms {
+            0 => Ok(principal.member.clone()),
+            _ => Err(user_state::suspended(&principal.user)),
+        }
+    }
+}
+
+/// Resolves tenancies. It caches what it reads, so that most requests read no row for it.
+pub(crate) struct TenancyResolver {
+    /// The setting `om.groups`. A tenant's users have no groups in the operating system.
+    groups: Arc<BTreeMap<String, Vec<String>>>,
+    /// The tenant of a volume, or of a bucket after its links.
+    tenants: Recent<Option<Arc<str>>>,
+    principals: Recent<Arc<Principal>>,
+}
+
+impl TenancyResolver {
+    pub fn new(groups: Arc<BTreeMap<String, Vec<String>>>) -> Self {
+        Self { groups, tenants: Recent::default(), principals: Recent::default() }
+    }
+
+    /// Returns a resolver with its own cache, for a long request that reads one snapshot of the rows.
+    pub fn detached(&self) -> Self {
+        Self::new(self.groups.clone())
+    }
+
+    /// Discards the cache, after a change to a user, a volume or the set of buckets.
+    pub fn invalidate(&self) {
+        self.tenants.invalidate();
+        self.principals.invalidate();
+    }
+
+    /// Returns the tenancy of a request by `caller` that needs `required`, or `None` outside tenants.
+    pub fn resolve<V: Deref<Target: Read + Sized>>(
+        &self,
+        view: impl Fn() -> V,
+        (caller, is_admin): (&Arc<Principal>, bool),
+        required: &[RequiredAccess],
+        now: Duration,
+    ) -> Result<Option<Tenancy>, CoreError> {
+        let Some(required) = required.first() else { return Ok(None) };
+        let (volume, bucket) = match &required.target {
+            AclTarget::Volume(volume) => (volume.as_str(), None),
+            AclTarget::Bucket(address) | AclTarget::Key(address, ..) | AclTarget::Prefix(address, _) => {
+                (address.volume.as_str(), required.follows_links().then_some(address))
+            }
+        };
+        let key = [volume, bucket.map_or("", |address| address.bucket.as_str())].join("/");
+        let tenant = self.tenants.get_or_load(&key, now, || {
+            let view = view();
+            let source = match bucket.map(|address| link::follow(&*view, address)) {
+                Some(Ok((source, _))) => source,
+                // The operation itself reports a missing bucket.
+                None | Some(Err(CoreError::Rejected(_))) => None,
+                Some(Err(stop)) => return Err(stop),
+            };
+            let volume = source.as_ref().map_or(volume, |source| source.volume.as_str());
+            Ok(tenant::joins_names(&*view, volume)?.then(|| Arc::from(volume)))
+        })?;
+        let Some(tenant) = tenant else { return Ok(None) };
+        let principal = match tenant::qualified_name(&caller.user, is_admin, &tenant) {
+            Some(name) => self.principals.get_or_load(&name, now, || {
+                Principal::read(&*view(), &name, groups_in(&self.groups, &name)).map(Arc::new)
+            })?,
+            None => caller.clone(),
+        };
+        let principal = Some(principal).filter(|it| it.member.as_ref().is_some_and(|member| *member.tenant == *tenant));
+        Ok(Some(Tenancy { is_behind_link: *tenant != *volume, tenant, principal }))
+    }
+}
