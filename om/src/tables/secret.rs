@@ -38,6 +38,11 @@ pub struct SecretRow {
 }
 
 impl SecretRow {
+    /// Returns the user who owns this row's key. A key with one user's name may be another user's additional key.
+    pub fn owner<'a>(&'a self, access_key: &'a str) -> &'a str {
+        if self.user.is_empty() { access_key } else { &self.user }
+    }
+
     /// Returns whether the key has expired at `now_ms`.
     pub const fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms != 0 && self.expires_ms <= now_ms
@@ -53,6 +58,11 @@ impl std::fmt::Debug for SecretRow {
 /// Reads the row of an access key.
 pub fn get(view: &dyn Read, access_key: &str) -> Result<Option<SecretRow>> {
     super::get(view, TABLE, access_key.as_bytes())
+}
+
+/// Reads the row of an access key if it belongs to `user`.
+pub fn get_owned(view: &dyn Read, user: &str, access_key: &str) -> Result<Option<SecretRow>> {
+    Ok(get(view, access_key)?.filter(|row| row.owner(access_key) == user))
 }
 
 #[cfg(test)]

@@ -15,8 +15,7 @@ use crate::tables::identity::{self, IdentityKind, IdentityRow};
 pub(crate) fn end_all(tx: &mut Tx<'_>, user: &str) -> Result<IdentityRow, CoreError> {
     let mut row = identity::get(tx.view, IdentityKind::User, user)?;
     let mut access_keys = std::mem::take(&mut row.access_keys);
-    // The key with the user's name may be another user's additional key.
-    if crate::tables::secret::get(tx.view, user)?.is_some_and(|key| key.user.is_empty()) {
+    if crate::tables::secret::get_owned(tx.view, user, user)?.is_some() {
         access_keys.push(user.to_owned());
     }
     secret::remove(tx, &access_keys);

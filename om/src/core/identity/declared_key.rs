@@ -42,7 +42,7 @@ pub(crate) fn inspect(view: &dyn Read, key: &DeclaredKey) -> Result<Found, CoreE
     };
     tenant::require_assigned(view, user)?;
     let row = secret::get(view, access_key)?;
-    let owner = row.as_ref().map(|row| if row.user.is_empty() { access_key.clone() } else { row.user.clone() });
+    let owner = row.as_ref().map(|row| row.owner(access_key).to_owned());
     let (previous_user, was_root) = (owner.filter(|owner| owner != user), row.as_ref().is_some_and(|row| row.is_root));
     if was_root && !*is_root {
         return Err(conflict("is the root credential, which only the root variables can change".into()));
@@ -53,8 +53,7 @@ pub(crate) fn inspect(view: &dyn Read, key: &DeclaredKey) -> Result<Found, CoreE
     let mut keys = identity::get(view, IdentityKind::User, user)?.access_keys;
     let mut replaced = Vec::new();
     for other in keys.iter().chain([user]).filter(|other| *is_root && *other != access_key) {
-        let is_own = |row: &SecretRow| other != user || row.user.is_empty();
-        if secret::get(view, other)?.is_some_and(|row| row.is_root && is_own(&row)) {
+        if secret::get_owned(view, user, other)?.is_some_and(|row| row.is_root) {
             replaced.push(other.clone());
         }
     }

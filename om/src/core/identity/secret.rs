@@ -30,7 +30,7 @@ fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, exp
 /// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
 pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecret) -> Result<Op, CoreError> {
     match secret::get(tx.view, user)? {
-        Some(row) if !row.user.is_empty() => {
+        Some(row) if row.owner(user) != user => {
             let text = format!("`{user}` is the name of another user's access key; use an additional access key");
             Err(Error::new(ErrorCode::SecretAlreadyExists, text).into())
         }
@@ -55,7 +55,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<
 /// Sets a secret that the caller chose for the access key that equals the user's name.
 pub(crate) fn set_chosen(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<Op, CoreError> {
     tenant::require_assigned(tx.view, user)?;
-    if secret::get(tx.view, user)?.is_some_and(|row| !row.user.is_empty()) {
+    if secret::get(tx.view, user)?.is_some_and(|row| row.owner(user) != user) {
         let text = format!("`{user}` is an additional access key, whose secret cannot be changed; create a new key");
         return Err(Error::new(ErrorCode::SecretAlreadyExists, text).into());
     }
@@ -88,9 +88,7 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     let (mut revoked, remaining): (Vec<_>, Vec<_>) =
         std::mem::take(&mut row.access_keys).into_iter().partition(|key| access_key.is_empty() || key == access_key);
-    if (access_key.is_empty() || access_key == user)
-        && secret::get(tx.view, user)?.is_some_and(|own| own.user.is_empty())
-    {
+    if (access_key.is_empty() || access_key == user) && secret::get_owned(tx.view, user, user)?.is_some() {
         revoked.push(user.to_owned());
     }
     if revoked.is_empty() {
@@ -116,7 +114,7 @@ pub(crate) fn reply_without_secret(user: String) -> Op {
 
 /// Converts a secret to its wire form, in which the service must still decrypt it.
 pub(crate) fn describe(access_key: &str, row: SecretRow, created: bool) -> om::Secret {
-    let user = if row.user.is_empty() { access_key.to_owned() } else { row.user };
+    let user = row.owner(access_key).to_owned();
     om::Secret {
         access_key: access_key.to_owned(),
         secret_key: row.secret_key,

@@ -20,9 +20,7 @@ pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om:
     let IdentityRow { policies, memberships: groups, access_keys, role, .. } = row;
     let mut keys = Vec::new();
     for access_key in [name.clone()].into_iter().chain(access_keys) {
-        // The key with the user's name may be another user's additional key.
-        let is_own = |row: &SecretRow| access_key != name || row.user.is_empty();
-        if let Some(row) = secret::get(view, &access_key)?.filter(is_own) {
+        if let Some(row) = secret::get_owned(view, &name, &access_key)? {
             let (is_expired, SecretRow { created_ms, is_root, expires_ms, last_used_ms, .. }) =
                 (row.is_expired(now_ms), row);
             keys.push(om::AccessKeyInfo { access_key, created_ms, is_root, expires_ms, is_expired, last_used_ms });
