@@ -264,7 +264,8 @@ pub(crate) async fn serve<L: Log>(
     let cluster = om.cluster;
     let group = om.clone();
     let warnings = Arc::new(move || [group.log.problems().warnings, Vec::from_iter(group.restore_warning())].concat());
-    let token = om.config.metrics_token_file.clone().map(crate::bucket_metrics::token_check);
+    let throttle = Arc::new(ozone_rpc::login_throttle::LoginThrottle::new("status", om.env.clock.clone()));
+    let token = om.config.metrics_token_file.clone().map(|file| (crate::bucket_metrics::token_check(file), throttle));
     let checks = status_http::Checks { ready: readiness_check(om), warnings, token };
     let status = status_http::serve_checks(listeners.status, checks, shutdown.clone());
     track_status_server("OM", &tasks, status);

@@ -9,14 +9,15 @@
 //! An axum router handles the requests. Connections are served with hyper directly, because `axum::serve` has no
 //! settings for the connection limit, the timeouts or the buffer size.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::connections::ConnectionHandle;
 use crate::keep_alive::announce_close;
 use crate::listener;
+use crate::login_throttle::{Client, LoginThrottle};
 
 // LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
 const CONNECTIONS_MAX: usize = 16;
@@ -74,7 +76,9 @@ async fn serve_connection(stream: TcpStream, handle: ConnectionHandle, router: R
     // The endpoints need no credential, so a full port spares every connection whose request is being handled.
     handle.set_authenticated();
     let router = TowerToHyperService::new(router);
-    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+    let address = stream.peer_addr().ok().map(|peer| peer.ip());
+    let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(address);
         let (open, response) = (handle.open_request(), router.call(request));
         async move {
             let _open = open;
@@ -108,8 +112,8 @@ pub struct Checks {
     pub ready: ReadinessCheck,
     /// Returns the problems that do not stop the role from serving.
     pub warnings: ReadinessCheck,
-    /// Verifies the bearer token of a scrape that has one. If `None`, every scrape is anonymous.
-    pub token: Option<TokenCheck>,
+    /// Verifies the bearer token of a scrape that has one, and limits wrong tokens. If `None`, scrapes are anonymous.
+    pub token: Option<(TokenCheck, Arc<LoginThrottle>)>,
 }
 
 impl std::fmt::Debug for Checks {
@@ -129,17 +133,31 @@ fn router(checks: Checks) -> Router {
 }
 
 /// Renders the metrics on the blocking pool, because thousands of series take milliseconds.
-async fn scrape(State(checks): State<Checks>, headers: HeaderMap) -> Response {
-    let render = move || match checks.token.zip(bearer_token(&headers)) {
-        None => Some(render_metrics_for(Scraper::Anonymous)),
-        Some((is_valid, token)) => is_valid(token).then(|| render_metrics_for(Scraper::Authenticated)),
-    };
-    match tokio::task::spawn_blocking(render).await {
-        Ok(Some(text)) => text_response(StatusCode::OK, text),
-        Ok(None) => {
-            let response = text_response(StatusCode::UNAUTHORIZED, "the bearer token is wrong\n");
-            ([(header::WWW_AUTHENTICATE, "Bearer")], response).into_response()
+async fn scrape(
+    State(checks): State<Checks>,
+    Extension(address): Extension<Option<IpAddr>>,
+    headers: HeaderMap,
+) -> Response {
+    let mut scraper = Scraper::Anonymous;
+    if let Some(((is_valid, throttle), token)) = checks.token.zip(bearer_token(&headers).map(<[u8]>::to_vec)) {
+        let verify = async move {
+            match tokio::task::spawn_blocking(move || is_valid(&token)).await {
+                Ok(true) => Ok(()),
+                Ok(false) => Err((StatusCode::UNAUTHORIZED, "the bearer token is wrong\n".to_owned())),
+                Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, format!("failed to check the token: {error}\n"))),
+            }
+        };
+        let is_wrong = |(status, _): &(StatusCode, String)| *status == StatusCode::UNAUTHORIZED;
+        match throttle.attempt(Client { address, connection: None }, b"metrics", verify, is_wrong).await {
+            Ok(Ok(())) => scraper = Scraper::Authenticated,
+            Ok(Err((status, text))) => {
+                return ([(header::WWW_AUTHENTICATE, "Bearer")], text_response(status, text)).into_response();
+            }
+            Err(throttled) => return text_response(StatusCode::TOO_MANY_REQUESTS, format!("{throttled}\n")),
         }
+    }
+    match tokio::task::spawn_blocking(move || render_metrics_for(scraper)).await {
+        Ok(text) => text_response(StatusCode::OK, text),
         Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to render metrics: {error}\n")),
     }
 }
@@ -178,6 +196,10 @@ mod tests {
 
     use super::*;
 
+    fn throttled(check: TokenCheck) -> (TokenCheck, Arc<LoginThrottle>) {
+        (check, Arc::new(LoginThrottle::new("test", Arc::new(ozone_common::env::ManualClock::at(0)))))
+    }
+
     async fn send_request(address: std::net::SocketAddr, request: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -193,17 +215,18 @@ mod tests {
                 metrics::gauge!("ozone_test_private").set(1);
             }
         });
-        let is_right: TokenCheck = Arc::new(|token: &[u8]| token == b"right");
-        for (token, authorization, expected) in [
-            (Some(&is_right), "bearer right", (200, true)),
-            (Some(&is_right), "Bearer wrong", (401, false)),
-            (Some(&is_right), "Basic right", (200, false)),
-            (None, "Bearer right", (200, false)),
-        ] {
+        let is_right = throttled(Arc::new(|token: &[u8]| token == b"right"));
+        let guesses = std::iter::repeat_n((Some(&is_right), 1, "Bearer wrong", (401, false)), 20);
+        for (token, host, authorization, expected) in guesses.chain([
+            (Some(&is_right), 1, "Bearer right", (429, false)),
+            (Some(&is_right), 2, "bearer right", (200, true)),
+            (Some(&is_right), 1, "Basic right", (200, false)),
+            (None, 1, "Bearer right", (200, false)),
+        ]) {
             let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: token.cloned() };
             let headers =
                 HeaderMap::from_iter([(header::AUTHORIZATION, http::HeaderValue::from_static(authorization))]);
-            let response = scrape(State(checks), headers).await;
+            let response = scrape(State(checks), Extension(Some(IpAddr::from([127, 0, 0, host]))), headers).await;
             let status = response.status().as_u16();
             let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
             assert_eq!((status, String::from_utf8_lossy(&body).contains("ozone_test_private")), expected);
@@ -219,7 +242,7 @@ mod tests {
             Arc::new(move |_: &[u8]| started_sender.send(()).is_ok() && finished.lock().recv().is_ok());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: Some(token) };
+        let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: Some(throttled(token)) };
         let server = serve_checks(listener, checks, shutdown.clone());
         let request = "GET /metrics HTTP/1.1\r\nhost: x\r\nauthorization: Bearer x\r\nconnection: close\r\n\r\n";
         let scrape = tokio::spawn(send_request(address, request));
