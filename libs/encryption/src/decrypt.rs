@@ -46,6 +46,21 @@ impl FrameDecryptor {
         Ok((decryptor, segment::stored_range(segments, range)))
     }
 
+    /// Decrypts the whole range from all of its stored bytes.
+    ///
+    /// # Errors
+    /// Those of [`Self::decrypt_next`], and `Corrupt` if `stored` is too short.
+    pub fn decrypt_all(mut self, stored: Bytes) -> Result<Bytes, Error> {
+        let (mut stored, mut plaintext) = (Some(stored), Vec::new());
+        while self.remaining > 0 {
+            match self.decrypt_next()? {
+                Some(bytes) => plaintext.extend_from_slice(&bytes),
+                None => self.push(stored.take())?,
+            }
+        }
+        Ok(plaintext.into())
+    }
+
     /// Returns the number of plaintext bytes that are left to return.
     pub fn remaining(&self) -> u64 {
         self.remaining

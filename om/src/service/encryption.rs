@@ -101,6 +101,11 @@ impl<L: Log> Om<L> {
             }
         };
         let Some(default) = default else { return Ok(None) };
+        // Only a writer may use the KMS. The command refuses other users, unless an earlier attempt succeeded.
+        match self.read_checked(context, |_, _| Ok(())).await {
+            Err(error) if error.code == ErrorCode::PermissionDenied => return Ok(None),
+            checked => checked?,
+        }
         Ok(Some(self.generate_data_key(&context.identity.user, default).await?.1))
     }
 
@@ -177,16 +182,7 @@ impl<L: Log> Om<L> {
         self.add_segment_keys(context, &mut found, 0..length).await;
         let decrypt = || {
             found.key_error.map_or(Ok(()), |error| Err(Error::from(error)))?;
-            let (mut decryptor, _) = FrameDecryptor::new(&found.segments, &(0..length))?;
-            decryptor.push(Some(std::mem::take(&mut opened.inline)))?;
-            let mut plaintext = Vec::new();
-            while decryptor.remaining() > 0 {
-                match decryptor.decrypt_next()? {
-                    Some(bytes) => plaintext.extend_from_slice(&bytes),
-                    None => decryptor.push(None)?,
-                }
-            }
-            Ok::<_, Error>(Bytes::from(plaintext))
+            FrameDecryptor::new(&found.segments, &(0..length))?.0.decrypt_all(std::mem::take(&mut opened.inline))
         };
         match decrypt() {
             Ok(inline) => {
