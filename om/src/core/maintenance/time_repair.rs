@@ -1,8 +1,9 @@
 //! Resets timestamps that an incorrect clock left in the future.
 //!
 //! A timestamp is in the future if no command executed now could have written it. Until that time, its row would keep
-//! blocks from being freed, or keep a grant, lease, upload, token or pin alive. The dates and retention periods of
-//! objects are never changed.
+//! blocks from being freed, or keep a grant, lease, upload, token or pin alive, a deleted user suspended, or an access
+//! key's uses unrecorded. The dates and retention periods of objects are never changed. Neither is the expiry of an
+//! access key, which is a date that a client chose by its own clock.
 
 use std::ops::Bound;
 
@@ -18,7 +19,9 @@ use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::grant::{self, GrantRow};
 use crate::tables::hold::{self, HoldRow};
+use crate::tables::identity::{self, IdentityRow};
 use crate::tables::open::{self, HolderRow};
+use crate::tables::secret::{self, SecretRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::{decode, encode, meta};
 
@@ -29,8 +32,11 @@ const SCANNED_MAX: usize = 10_000;
 /// LIMIT: bytes of the rows that one command rewrites, apart from its last row.
 const REWRITTEN_BYTES_MAX: usize = 64 << 10;
 
+/// How long an STS session with a wrong expiry can last, until the SCM drops its key under the default settings.
+const SESSION_KEY_LIFETIME_MS: u64 = 37 * 3_600_000;
+
 /// The tables whose rows contain a deadline. The queues that feed `deleted` come before it.
-pub(crate) const TABLES: [Table; 8] = [
+pub(crate) const TABLES: [Table; 10] = [
     deleted::DIRECTORIES,
     deleted::PARTS,
     deleted::TABLE,
@@ -39,6 +45,8 @@ pub(crate) const TABLES: [Table; 8] = [
     upload::TABLE,
     delegation::TABLE,
     meta::TABLE,
+    identity::TABLE,
+    secret::TABLE,
 ];
 
 /// Rows of one table to repair.
@@ -75,6 +83,13 @@ fn restart_pin(row: HoldRow, now_ms: u64) -> Option<Bytes> {
     is_future.then(|| encode(&HoldRow { created_ms: now_ms, expires_ms, ..row }))
 }
 
+/// Returns an access key whose creation and last use are not in the future, if either was.
+fn redate_key(row: SecretRow, now_ms: u64) -> Option<Bytes> {
+    let (created_ms, last_used_ms) = (row.created_ms.min(now_ms), row.last_used_ms.min(now_ms));
+    let is_future = row.created_ms.max(row.last_used_ms) > now_ms.saturating_add(SLACK_MS);
+    is_future.then(|| encode(&SecretRow { created_ms, last_used_ms, ..row }))
+}
+
 /// Returns the repaired form of a row, if it needs repair.
 fn repaired(table: Table, key: &[u8], value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Result<Option<Bytes>> {
     let (freed_ms, granted_ms) =
@@ -88,6 +103,11 @@ fn repaired(table: Table, key: &[u8], value: Bytes, now_ms: u64, lifetimes: Life
         upload::TABLE => clamp(table, value, now_ms, |row: &mut UploadRow| &mut row.initiated_ms),
         delegation::TABLE => clamp(table, value, now_ms + RENEW_INTERVAL_MS, |row: &mut TokenRow| &mut row.expires_ms),
         meta::TABLE if hold::is_key(key) => Ok(restart_pin(decode(table, value)?, now_ms)),
+        // An admin's suspension has no end.
+        identity::TABLE if decode::<IdentityRow>(table, value.clone())?.suspended_until_ms != u64::MAX => {
+            clamp(table, value, now_ms + SESSION_KEY_LIFETIME_MS, |row: &mut IdentityRow| &mut row.suspended_until_ms)
+        }
+        secret::TABLE => Ok(redate_key(decode(table, value)?, now_ms)),
         _ => Ok(None),
     }
 }
