@@ -147,21 +147,15 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
         let roles = activity.roles.iter().filter(|role| role.alerts.contains(&i32::from(alert)));
         report(problems, code, &roles.map(|role| role.address.clone()).collect::<Vec<_>>(), noun, predicate);
     }
-    for (service, alert, noun, advice) in [
-        ("s3", RoleAlert::PlaintextHttp, "S3 gateway", "s3.plain = false"),
-        ("fs", RoleAlert::PlaintextHttp, "WebHDFS gateway", "fs.plain = false"),
-        (
-            "fs",
-            RoleAlert::PlaintextHdfs,
-            "HDFS gateway",
-            "fs.rpc_protection and fs.data_transfer_protection to privacy",
-        ),
-        ("console", RoleAlert::PlaintextHttp, "console", "console.tls_certificate"),
+    for (service, alert, noun) in [
+        ("s3", RoleAlert::PlaintextHttp, "S3 gateway"),
+        ("fs", RoleAlert::PlaintextHttp, "WebHDFS gateway"),
+        ("fs", RoleAlert::PlaintextHdfs, "HDFS gateway"),
+        ("console", RoleAlert::PlaintextHttp, "console"),
     ] {
         let roles = activity.roles.iter().filter(|role| role.service == service && role.alerts.contains(&alert.into()));
         let addresses: Vec<_> = roles.map(|role| role.address.trim_end_matches(":0").to_owned()).collect();
-        let predicate = format!("will accept unencrypted clients until you set {advice}");
-        report(problems, Code::PlaintextClients, &addresses, noun, &predicate);
+        report(problems, Code::PlaintextClients, &addresses, noun, "will accept unencrypted clients");
     }
     let full_disks = activity.roles.iter().flat_map(|role| {
         // A role that serves no clients reports the port 0.

@@ -5,6 +5,7 @@
 mod groups;
 mod keys;
 mod policies;
+mod stepwise_delete;
 mod tenants;
 mod tester;
 mod users;

@@ -9,7 +9,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::keys::NewAccessKey;
-use super::{NamePrefix, locks_out, unless_gone};
+use super::{NamePrefix, locks_out, stepwise_delete, unless_gone};
 use crate::auth::{Admin, Caller};
 use crate::error::ApiError;
 use crate::extract::{Json, Path, Query};
@@ -183,7 +183,7 @@ async fn list_tenant_users(
     Ok(Json(Page { items: page.identities.into_iter().filter_map(to_user).collect(), next }))
 }
 
-async fn change_user(
+pub(super) async fn change_user(
     state: &State,
     caller: &Caller,
     tenant: &str,
@@ -285,8 +285,7 @@ async fn remove_tenant_user(
     if caller.is_admin {
         unless_gone(revoked)?;
         // An OM of 0.1.1 keeps the tokens of a revoked user.
-        let request = om::CancelUserTokens { user: name };
-        while state.client.cancel_user_tokens(&caller.context(), request.clone()).await?.truncated {}
+        stepwise_delete::cancel_tokens(&state, &caller, &name).await?;
     } else {
         revoked?;
     }

@@ -11,7 +11,7 @@ use utoipa_axum::routes;
 
 use super::keys::NewAccessKey;
 use super::tenants::RoleInTenant;
-use super::{NamePrefix, already_exists, locks_out};
+use super::{NamePrefix, already_exists, locks_out, stepwise_delete};
 use crate::auth::{Admin, Caller};
 use crate::error::ApiError;
 use crate::extract::{Json, Query};
@@ -208,12 +208,17 @@ async fn change(state: &State, caller: &Caller, user: String, change: UserChange
     if user == caller.user && change != UserChange::ResumeUser {
         return Err(locks_out("you cannot suspend or delete yourself; ask another admin"));
     }
-    let request = om::ChangeUser { user, change: change.into() };
-    state.client.change_user(&caller.context(), request).await.map_err(advise_on_upgrade)?;
+    let request = om::ChangeUser { user: user.clone(), change: change.into() };
+    match state.client.change_user(&caller.context(), request).await {
+        Err(error) if error.code == ErrorCode::NotSupported && change == UserChange::DeleteUser => {
+            stepwise_delete::delete(state, caller, &fetch(state, caller, &user).await?).await?;
+        }
+        outcome => outcome.map(drop).map_err(advise_on_upgrade)?,
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Tells the admin how to lock out a user while the OM is older than the console, or the upgrade is not finalized.
+/// Tells the admin how to lock out a user who cannot be suspended yet.
 fn advise_on_upgrade(mut error: Error) -> Error {
     if error.code == ErrorCode::NotSupported {
         error.message.push_str(
