@@ -263,8 +263,9 @@ async fn same_client_id_shares_nothing(alice: &Client, bob: &Client) {
     alice.renew_grant(&context(), renewal).await.unwrap();
 }
 
-/// Returns the key set of a new identity provider, and a token that it issued to `eve` in the group `analysts`.
-fn oidc_provider() -> (String, String) {
+/// Returns the key set of a new identity provider, and two tokens that it issued to `eve` in the group `analysts`. Only
+/// the first says that this name, her e-mail address, is verified.
+fn oidc_provider() -> (String, [String; 2]) {
     let (algorithm, rng) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
     let key = EcdsaKeyPair::generate_pkcs8(algorithm, &rng).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &rng).unwrap();
@@ -272,15 +273,19 @@ fn oidc_provider() -> (String, String) {
     let keys =
         json!({"keys": [{"kty": "EC", "kid": "1", "crv": "P-256", "x": BASE64.encode(x), "y": BASE64.encode(y)}]});
     let expiry = SystemClock.now_ms() / 1000 + 3600;
-    let claims = json!({"iss": "https://idp.test", "aud": "o3", "sub": "eve", "groups": ["analysts"], "exp": expiry});
-    let message = [json!({"alg": "ES256", "kid": "1"}), claims].map(|part| BASE64.encode(part.to_string())).join(".");
-    let signature = BASE64.encode(key.sign(&rng, message.as_bytes()).unwrap());
-    (keys.to_string(), format!("{message}.{signature}"))
+    let tokens = ["email_verified", "phone_number_verified"].map(|flag| {
+        let mut claims = json!({"iss": "https://idp.test", "aud": "o3", "email": "eve", "exp": expiry});
+        (claims["groups"], claims[flag]) = (json!(["analysts"]), true.into());
+        let message =
+            [json!({"alg": "ES256", "kid": "1"}), claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        format!("{message}.{}", BASE64.encode(key.sign(&rng, message.as_bytes()).unwrap()))
+    });
+    (keys.to_string(), tokens)
 }
 
 #[test]
 fn login_exchanges_an_oidc_token_or_a_kerberos_ticket_for_a_session() {
-    let (kdc, (keys, oidc_token)) = (Kdc::start(), oidc_provider());
+    let (kdc, (keys, [oidc_token, unverified])) = (Kdc::start(), oidc_provider());
     let mut cluster = Cluster::unstarted(Options { datanodes: 3, ..Options::default() });
     let (keytab, key_file) =
         (kdc.keytab("gateway", &["nn/localhost", "HTTP/localhost"]), cluster.scratch().join("jwks"));
@@ -288,7 +293,10 @@ fn login_exchanges_an_oidc_token_or_a_kerberos_ticket_for_a_session() {
     for setting in [
         format!("fs.kerberos.keytab={}", keytab.display()),
         "fs.kerberos.principal=nn/localhost@O3.TEST".to_owned(),
-        format!("s3.oidc={{issuer='https://idp.test', client_id='o3', keys='file:{}'}}", key_file.display()),
+        format!(
+            "s3.oidc={{issuer='https://idp.test', client_id='o3', user_claim='email', keys='file:{}'}}",
+            key_file.display()
+        ),
     ] {
         cluster.set(setting);
     }
@@ -306,7 +314,9 @@ fn login_exchanges_an_oidc_token_or_a_kerberos_ticket_for_a_session() {
     admin(&cluster, "s3 policy attach read --group oidc:analysts");
     admin(&cluster, "sh bucket create /s3v/lake");
     admin(&cluster, "sh key put /s3v/lake/key Cargo.toml");
-    fs::write(shell.path("forged"), oidc_provider().1).unwrap();
+    fs::write(shell.path("unverified"), unverified).unwrap();
+    shell.refused(&format!("login {s3} --oidc-token unverified"), &["trust_email"]);
+    fs::write(shell.path("forged"), &oidc_provider().1[0]).unwrap();
     shell.refused(&format!("login {s3} --oidc-token forged"), &["InvalidIdentityToken"]);
     assert!(!shell.path(".config/ozone/session").exists());
     fs::write(shell.path("jwt"), oidc_token + "\n").unwrap();

@@ -32,10 +32,18 @@ const PENDING_MAX: usize = 100_000;
 pub(crate) struct KeyUses(Mutex<BTreeMap<String, u64>>);
 
 impl KeyUses {
+    /// Returns whether neither the row of an access key nor a note has a recent use.
+    pub fn is_due(&self, access_key: &str, row: &SecretRow, now_ms: u64) -> bool {
+        // A wrong clock may have left a time in the future.
+        let is_recent = |used_ms: &u64| *used_ms != 0 && used_ms.abs_diff(now_ms) < PRECISION_MS;
+        // A note from before the key's creation is about a secret that was replaced.
+        let is_noted = |used_ms: &u64| is_recent(used_ms) && row.created_ms <= *used_ms;
+        !is_recent(&row.last_used_ms) && !self.0.lock().get(access_key).is_some_and(is_noted)
+    }
+
     /// Notes that the access key with this row is used.
     pub fn note(&self, access_key: &str, row: &SecretRow, now_ms: u64) {
-        // A wrong clock may have left a time in the future.
-        if row.last_used_ms != 0 && row.last_used_ms.abs_diff(now_ms) < PRECISION_MS {
+        if !self.is_due(access_key, row, now_ms) {
             return;
         }
         let mut pending = self.0.lock();

@@ -131,9 +131,14 @@ impl<L: Log> Om<L> {
             // The gateway has not checked the signature yet, so the message does not name the user.
             return Err(Error::new(ErrorCode::PermissionDenied, "the user of this credential is suspended"));
         }
-        if let Some(key) = key {
-            self.key_uses.note(&request.access_key, &key, now_ms);
+        match key {
+            Some(key) if request.is_unverified => {
+                secret.is_use_due = self.key_uses.is_due(&request.access_key, &key, now_ms);
+            }
+            Some(key) => self.key_uses.note(&request.access_key, &key, now_ms),
+            None => {}
         }
+        secret.strict_access = crate::core::identity::access_rules::is_strict(&view)?;
         let groups = self.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {

@@ -252,6 +252,12 @@ async fn the_last_use_costs_one_entry_per_hour_and_survives_a_restart() {
     fixture.assert_refused(&UserCredential { secret: "wrong".into(), ..key.clone() }, "is wrong").await;
     let probe = om::LookupSecret { access_key: "alice".into(), exists_only: true, ..Default::default() };
     fixture.call_from(&gateway(), Op::LookupSecret(probe)).await.unwrap();
+    let is_due = async |fixture: &ServiceFixture| {
+        let lookup = om::LookupSecret { access_key: "alice".into(), is_unverified: true, ..Default::default() };
+        let reply = fixture.call_from(&gateway(), Op::LookupSecret(lookup)).await;
+        matches!(reply.unwrap(), Reply::Secret(secret) if secret.is_use_due)
+    };
+    assert!(is_due(&fixture).await);
     assert_eq!(last_use(&fixture, "alice").await, 0);
 
     let start_ms = fixture.om.now_ms();
@@ -259,8 +265,10 @@ async fn the_last_use_costs_one_entry_per_hour_and_survives_a_restart() {
         fixture.clock.advance(pause_ms);
         assert!(fixture.om.can_run_background_work().await);
         let applied = fixture.om.log.state().applied;
+        assert_eq!(is_due(&fixture).await, entries == 1);
         for _ in 0..3 {
             fixture.verify_from(&key, 1).await.unwrap();
+            assert!(!is_due(&fixture).await);
             assert_eq!(fixture.lookup_error("bob").await, None);
         }
         assert_eq!(last_use(&fixture, "alice").await, expected_ms);

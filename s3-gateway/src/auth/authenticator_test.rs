@@ -59,6 +59,10 @@ impl TestRequest {
     }
 
     async fn authenticate_at(&self, now_ms: u64) -> S3Result<AuthenticatedRequest> {
+        self.authenticate_with(&new_authenticator(), now_ms).await
+    }
+
+    async fn authenticate_with(&self, authenticator: &Authenticator, now_ms: u64) -> S3Result<AuthenticatedRequest> {
         let uri: http::Uri = self.uri.parse().unwrap();
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
@@ -76,7 +80,7 @@ impl TestRequest {
             other_hosts: &[],
             client: Client::default(),
         };
-        new_authenticator().authenticate(head, now_ms).await
+        authenticator.authenticate(head, now_ms).await
     }
 
     async fn check(&self, expected: Result<(), S3Code>) {
@@ -452,7 +456,7 @@ async fn session_ends_on_expiry_or_parent_secret_change() {
         authenticator.create_session(&caller(ACCESS_KEY, None).await, claims.clone(), &rng).await.unwrap();
     let resolve_user = async |authenticator: &Authenticator, access_key: &str, token: &str, now_ms| {
         let found = authenticator.resolve_access_key(access_key, Some(token.as_bytes()), now_ms).await;
-        found.map(|key_owner| key_owner.account.user.to_string()).map_err(|error| error.code)
+        found.map(|key_owner| key_owner.entry.account.user.to_string()).map_err(|error| error.code)
     };
     let (access_key, token) = (&*credentials.access_key, &*credentials.token);
     assert_eq!(resolve_user(&authenticator, access_key, token, NOW_MS + 999).await.as_deref(), Ok("alice"));
@@ -491,4 +495,26 @@ async fn session_ends_on_expiry_or_parent_secret_change() {
         Err(S3Code::InvalidToken),
         "the secret was replaced"
     );
+}
+
+#[tokio::test]
+async fn only_a_right_signature_is_reported_as_a_use_and_only_if_the_om_asks() {
+    for is_use_due in [true, false] {
+        let uses = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let (reported, lookup) = (uses.clone(), lookup());
+        let fetcher: SecretFetcher = Box::new(move |request| {
+            reported.lock().extend((!request.is_unverified).then(|| request.access_key.clone()));
+            let found = lookup(request);
+            Box::pin(async move { Ok(om::Secret { is_use_due, ..found.await? }) })
+        });
+        let secrets = SecretCache::new(fetcher, Arc::new(ManualClock::at(NOW_MS)), Duration::from_secs(10));
+        let authenticator = Authenticator { secrets, ..new_authenticator() };
+        let tampered = get_object().header("range", "bytes=0-8");
+        assert!(tampered.authenticate_with(&authenticator, NOW_MS).await.is_err());
+        assert!(uses.lock().is_empty());
+        for _ in 0..3 {
+            assert!(get_object().authenticate_with(&authenticator, NOW_MS).await.is_ok());
+        }
+        assert_eq!(*uses.lock(), Vec::from_iter(is_use_due.then_some(ACCESS_KEY)));
+    }
 }

@@ -1,10 +1,11 @@
 //! Finds the tenant of a request whose signature is not verified: a CORS preflight, or a request that failed.
 //!
-//! The result selects only a bucket's CORS rules and its access log. It never authorizes anything.
+//! The result selects only a bucket's CORS rules and its access log. It never authorizes anything. Only the
+//! credential is parsed, so that a request with a malformed scope or signature stays out of the logs of other tenants.
 
 use std::sync::Arc;
 
-use super::Authenticator;
+use super::{Authenticator, sigv2, sigv4};
 
 /// The credential that a request names.
 #[derive(Default)]
@@ -27,9 +28,9 @@ impl<'a> ClaimedKey<'a> {
             } else if is("awsaccesskeyid") {
                 found.access_key = text;
             } else if is("authorization") {
-                found.access_key = text.and_then(|text| match text.split_once("Credential=") {
-                    Some((_, credential)) => without_scope(credential),
-                    None => Some(text.strip_prefix("AWS ")?.rsplit_once(':')?.0),
+                found.access_key = text.and_then(|text| match sigv4::header_fields(text) {
+                    Some(fields) => without_scope(fields.flatten().find(|(name, _)| *name == "Credential")?.1),
+                    None => Some(sigv2::header_fields(text)?.0),
                 });
             }
         }
@@ -42,7 +43,7 @@ impl Authenticator {
     pub async fn claimed_volume(&self, claimed: ClaimedKey<'_>) -> Option<Arc<str>> {
         // No session has expired at time 0. A page must be able to read the error `ExpiredToken`.
         match self.resolve_access_key(claimed.access_key?, claimed.token, 0).await {
-            Ok(owner) => Some(owner.account.volume.clone()),
+            Ok(owner) => Some(owner.entry.account.volume.clone()),
             Err(error) => {
                 tracing::debug!(%error, "failed to find the tenant of an unverified request");
                 None

@@ -7,6 +7,7 @@ use ozone_iam::FormPolicy;
 use ozone_rpc::login_throttle::Client;
 use ring::hmac;
 
+use super::sigv4::{Credential, parse_credential};
 use super::{AuthMethod, Authenticator, VerifiedIdentity};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::time::parse_amz_date;
@@ -54,12 +55,8 @@ impl Authenticator {
                 let invalid = |name, value: &str| {
                     S3Error::invalid_argument(name, value.as_bytes(), "the form field has an invalid value")
                 };
-                let mut scope = credential.rsplitn(5, '/');
-                let (Some("aws4_request"), Some("s3"), Some(region), Some(day), Some(access_key)) =
-                    (scope.next(), scope.next(), scope.next(), scope.next(), scope.next())
-                else {
-                    return Err(invalid("x-amz-credential", credential));
-                };
+                let Credential { access_key, day, region } =
+                    parse_credential(credential, "s3").map_err(|_| invalid("x-amz-credential", credential))?;
                 let date_ms = parse_amz_date(date.as_bytes()).filter(|_| date.starts_with(day));
                 let date_ms = date_ms.ok_or_else(|| invalid("x-amz-date", date))?;
                 if !self.rules.accepts_region(region) {
@@ -67,8 +64,9 @@ impl Authenticator {
                 }
                 let signature = hex::decode(signature).map_err(|_| invalid("x-amz-signature", signature))?;
                 let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
-                let key = key_owner.secret.signing_key(day, region);
-                self.throttled(client, access_key, || verify_policy_signature(&key, policy, &signature)).await?;
+                let key = key_owner.secret().signing_key(day, region);
+                self.throttled(client, access_key, &key_owner, || verify_policy_signature(&key, policy, &signature))
+                    .await?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV4, Some(date_ms))
             }
             (Some(other), None) => {
@@ -82,8 +80,9 @@ impl Authenticator {
                 let (access_key, signature) = (required_field("awsaccesskeyid")?, required_field("signature")?);
                 let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
                 let signature = STANDARD.decode(signature).map_err(|_| S3Code::SignatureDoesNotMatch)?;
-                let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret.bytes());
-                self.throttled(client, access_key, || verify_policy_signature(&key, policy, &signature)).await?;
+                let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret().bytes());
+                self.throttled(client, access_key, &key_owner, || verify_policy_signature(&key, policy, &signature))
+                    .await?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV2, None)
             }
         };

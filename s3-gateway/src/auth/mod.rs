@@ -38,7 +38,7 @@ use ring::digest;
 pub(crate) use self::account::Account;
 pub(crate) use self::claim::ClaimedKey;
 pub(crate) use self::secret_cache::SecretFetcher;
-use self::secret_cache::{Secret, SecretCache};
+use self::secret_cache::{CacheEntry, Secret, SecretCache};
 use self::session::Sessions;
 #[cfg(test)]
 pub(crate) use self::session::test_keys;
@@ -97,9 +97,14 @@ impl AuthMethod {
 
 /// The account, STS session and secret that an access key belongs to.
 struct KeyOwner {
-    account: Arc<Account>,
+    entry: Arc<CacheEntry>,
     session: Option<Arc<Session>>,
-    secret: Arc<Secret>,
+}
+
+impl KeyOwner {
+    fn secret(&self) -> &Secret {
+        self.session.as_ref().map_or(&self.entry.secret, |session| &session.secret)
+    }
 }
 
 /// A user whose signature was verified, or the anonymous user for an unsigned request. The fields are private to
@@ -114,8 +119,7 @@ pub(crate) struct VerifiedIdentity {
 
 impl VerifiedIdentity {
     fn new(key_owner: KeyOwner, auth_method: AuthMethod, signed_ms: Option<u64>) -> Self {
-        let KeyOwner { account, session, .. } = key_owner;
-        Self { account, session, auth_method, signed_ms }
+        Self { account: key_owner.entry.account.clone(), session: key_owner.session, auth_method, signed_ms }
     }
 
     fn anonymous() -> Self {
@@ -275,8 +279,7 @@ impl Authenticator {
     /// `InvalidAccessKeyId`, `InvalidToken` or `ExpiredToken` for invalid credentials. 503 if the OM is unavailable.
     async fn resolve_access_key(&self, access_key: &str, token: Option<&[u8]>, now_ms: u64) -> S3Result<KeyOwner> {
         let Some(token) = token else {
-            let entry = self.secrets.get(access_key).await?;
-            return Ok(KeyOwner { account: entry.account.clone(), session: None, secret: entry.secret.clone() });
+            return Ok(KeyOwner { entry: self.secrets.get(access_key).await?, session: None });
         };
         let session = self.sessions.decode(token)?;
         if session.access_key != access_key {
@@ -296,7 +299,7 @@ impl Authenticator {
         } else {
             self.secrets.get_federated(&claims.federated_user, &claims.groups).await?
         };
-        Ok(KeyOwner { account: entry.account.clone(), secret: session.secret.clone(), session: Some(session) })
+        Ok(KeyOwner { entry, session: Some(session) })
     }
 
     /// Issues temporary credentials to `caller`. Temporary credentials cannot create further ones, which could outlive
@@ -317,6 +320,14 @@ impl Authenticator {
         let claims =
             SessionClaims { access_key: caller.access_key.clone(), user: caller.identity.user().to_string(), ..claims };
         self.sessions.issue(&claims, Some(&entry.secret), rng)
+    }
+
+    /// Returns whether the cluster has strict access rules, from the lookup that the user's session needs anyway.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the user is suspended. 503 if the OM is unavailable.
+    pub async fn is_strict_for(&self, user: &str, groups: &[String]) -> S3Result<bool> {
+        Ok(self.secrets.get_federated(user, groups).await?.account.is_strict)
     }
 
     /// Issues temporary credentials to a federated user, who was authenticated by an external identity provider.
@@ -347,10 +358,10 @@ impl Authenticator {
         check_time(&params, now_ms)?;
         let key_owner = self.resolve_access_key(&params.access_key, security_token(query, headers)?, now_ms).await?;
         sigv4::check_signed_headers(&params, headers)?;
-        let key = sigv4::signing_key(key_owner.secret.bytes(), &params.day, &params.region, params.service);
+        let key = sigv4::signing_key(key_owner.secret().bytes(), &params.day, &params.region, params.service);
         let payload = hex::encode(digest::digest(&digest::SHA256, body));
         let verify = || sigv4::verify(&params, head, payload.as_bytes(), &key);
-        self.throttled(head.client, &params.access_key, verify).await?;
+        self.throttled(head.client, &params.access_key, &key_owner, verify).await?;
         let identity = VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(params.date_ms));
         Ok(StsCaller { access_key: params.access_key, identity })
     }
@@ -386,9 +397,9 @@ impl Authenticator {
         let hash = HashHeader::parse(payload)?;
         let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
         sigv4::check_signed_headers(params, headers)?;
-        let key = key_owner.secret.signing_key(&params.day, &params.region);
+        let key = key_owner.secret().signing_key(&params.day, &params.region);
         let verify = || sigv4::verify(params, head, payload, &key);
-        let signed_host = self.throttled(head.client, &params.access_key, verify).await?.cloned();
+        let signed_host = self.throttled(head.client, &params.access_key, &key_owner, verify).await?.cloned();
         let verifier = hash
             .signed_chunks
             .then(|| Box::new(ChunkVerifier::new(key, &params.date, &params.scope(), &params.signature)));
@@ -435,8 +446,10 @@ impl Authenticator {
             ));
         }
         let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
-        self.throttled(head.client, &params.access_key, || sigv2::verify(params, head, key_owner.secret.bytes()))
-            .await?;
+        self.throttled(head.client, &params.access_key, &key_owner, || {
+            sigv2::verify(params, head, key_owner.secret().bytes())
+        })
+        .await?;
         Ok(AuthenticatedRequest {
             identity: VerifiedIdentity::new(key_owner, auth_method, signed_ms),
             hash,
@@ -452,6 +465,7 @@ impl Authenticator {
         &self,
         client: Client<'_>,
         access_key: &str,
+        owner: &KeyOwner,
         verify: impl FnOnce() -> S3Result<T>,
     ) -> S3Result<T> {
         let is_wrong = |error: &S3Error| error.code == S3Code::SignatureDoesNotMatch;
@@ -461,6 +475,10 @@ impl Authenticator {
             attempt.await.map_err(|throttled| S3Error::new(S3Code::TooManyRequests, throttled.to_string()))??;
         if let Some(connection) = client.connection {
             connection.set_authenticated();
+        }
+        if owner.entry.due_key.is_some() {
+            // Boxed, to keep the rarely used state out of every request's future.
+            Box::pin(self.secrets.report_use(&owner.entry)).await;
         }
         Ok(verified)
     }

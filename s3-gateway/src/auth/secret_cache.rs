@@ -68,6 +68,9 @@ impl Secret {
 pub(super) struct CacheEntry {
     pub account: Arc<Account>,
     pub secret: Arc<Secret>,
+    /// The access key, if the OM has asked to be told of its next use.
+    pub due_key: Option<String>,
+    is_reported: AtomicBool,
     fetched_at: Duration,
     refreshing: AtomicBool,
 }
@@ -94,10 +97,22 @@ impl SecretCache {
         if access_key.len() > ACCESS_KEY_MAX || access_key.starts_with(FEDERATED_PREFIX) {
             return Err(unknown_access_key(access_key));
         }
-        let make_request = || LookupSecret { access_key: access_key.to_owned(), ..LookupSecret::default() };
+        let make_request =
+            || LookupSecret { access_key: access_key.to_owned(), is_unverified: true, ..LookupSecret::default() };
         let entry = self.get_or_fetch(access_key, make_request).await?;
         // Reject an empty secret, because anyone could sign with it.
         if entry.secret.text.is_empty() { Err(unknown_access_key(access_key)) } else { Ok(entry) }
+    }
+
+    /// Tells the OM that a signature of the entry's key was right, if the OM has asked for that. It asks once per hour,
+    /// and again at the next lookup if this call fails.
+    pub async fn report_use(&self, entry: &CacheEntry) {
+        if let Some(access_key) = entry.due_key.clone()
+            && !entry.is_reported.swap(true, Ordering::Relaxed)
+            && let Err(error) = (self.lookup)(LookupSecret { access_key, ..LookupSecret::default() }).await
+        {
+            tracing::debug!(%error, "failed to report the use of an access key");
+        }
     }
 
     /// Returns the account of a federated user, including the policies of `groups`.
@@ -166,7 +181,14 @@ impl SecretCache {
             Some(previous) if previous.secret.text == response.secret_key => previous.secret.clone(),
             _ => Arc::new(Secret::new(response.secret_key)),
         };
-        let entry = Arc::new(CacheEntry { account, secret, fetched_at, refreshing: AtomicBool::new(false) });
+        let entry = Arc::new(CacheEntry {
+            account,
+            secret,
+            due_key: response.is_use_due.then_some(response.access_key),
+            is_reported: AtomicBool::new(false),
+            fetched_at,
+            refreshing: AtomicBool::new(false),
+        });
         let mut entries = self.entries.lock();
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(name) {
             entries.retain(|_, cached| fetched_at.saturating_sub(cached.fetched_at) < self.ttl);

@@ -85,12 +85,17 @@ fn parse_signature(text: &str) -> Option<[u8; 20]> {
     STANDARD.decode(text).ok()?.try_into().ok()
 }
 
+/// Returns the access key and the signature of an `Authorization` header.
+pub(super) fn header_fields(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix("AWS ")?.trim().rsplit_once(':')
+}
+
 /// Parses an `Authorization` header of the form `AWS ACCESS_KEY:SIGNATURE`.
 ///
 /// # Errors
 /// `InvalidArgument` if the header has another form. `AccessDenied` if the request has no valid date.
 pub(super) fn from_header(value: &[u8], headers: &HeaderMap) -> S3Result<SignatureParams> {
-    let fields = std::str::from_utf8(value).ok().and_then(|text| text.strip_prefix("AWS ")?.trim().rsplit_once(':'));
+    let fields = std::str::from_utf8(value).ok().and_then(header_fields);
     let Some((access_key, signature)) = fields.filter(|(access_key, _)| !access_key.is_empty()) else {
         let message = "the authorization header must have the form `AWS ACCESS_KEY:SIGNATURE`";
         return Err(S3Error::invalid_argument("Authorization", value, message));

@@ -47,13 +47,15 @@ impl SignatureParams {
     }
 }
 
-struct Credential<'a> {
-    access_key: &'a str,
-    day: &'a str,
-    region: &'a str,
+/// An access key and the scope of its signature.
+pub(super) struct Credential<'a> {
+    pub access_key: &'a str,
+    pub day: &'a str,
+    pub region: &'a str,
 }
 
-fn parse_credential<'a>(text: &'a str, expected_service: &'static str) -> Result<Credential<'a>, String> {
+/// Parses `ACCESS_KEY/DAY/REGION/SERVICE/aws4_request`. The error is the reason why the text is malformed.
+pub(super) fn parse_credential<'a>(text: &'a str, expected_service: &'static str) -> Result<Credential<'a>, String> {
     let fields: Vec<&str> = text.split('/').collect();
     let [access_key, day, region, service, terminator] = fields[..] else {
         return Err(format!(
@@ -81,6 +83,13 @@ fn parse_signature(text: &str) -> Option<[u8; 32]> {
     Some(signature)
 }
 
+/// Returns the name and value of each field of an `Authorization` header, or `None` if it has another algorithm. A field
+/// without `=` yields `None`.
+pub(super) fn header_fields(text: &str) -> Option<impl Iterator<Item = Option<(&str, &str)>>> {
+    let fields = text.strip_prefix(ALGORITHM).filter(|rest| rest.starts_with([' ', ',']))?;
+    Some(fields.split(',').map(str::trim).filter(|field| !field.is_empty()).map(|field| field.split_once('=')))
+}
+
 /// Parses the `Authorization` header of a request to `service`.
 ///
 /// # Errors
@@ -96,7 +105,7 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
     if text.is_empty() {
         return Err(S3Error::new(S3Code::AccessDenied, "the authorization header is empty"));
     }
-    let Some(fields) = text.strip_prefix(ALGORITHM).filter(|rest| rest.starts_with([' ', ','])) else {
+    let Some(fields) = header_fields(text) else {
         if text.starts_with("AWS ") {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
@@ -106,8 +115,8 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
         return Err(S3Error::invalid_argument("Authorization", value, "unsupported authorization type"));
     };
     let (mut scope, mut signed_headers, mut signature) = (None, None, None);
-    for field in fields.split(',').map(str::trim).filter(|field| !field.is_empty()) {
-        let slot_and_value = match field.split_once('=') {
+    for field in fields {
+        let slot_and_value = match field {
             Some(("Credential", value)) => (&mut scope, value),
             Some(("SignedHeaders", value)) => (&mut signed_headers, value),
             Some(("Signature", value)) => (&mut signature, value),

@@ -27,6 +27,8 @@ pub(super) struct FederatedIdentity {
     pub groups: Vec<String>,
     /// The provider's ID for the user, from the `sub` claim.
     pub subject: String,
+    /// Whether the name is an e-mail address for which neither the token nor `trust_email` vouches.
+    pub is_unconfirmed_email: bool,
 }
 
 pub(super) fn invalid(reason: impl Into<String>) -> S3Error {
@@ -84,28 +86,34 @@ pub(super) fn identify(claims: &Claims, config: &Oidc, prefix: &str, now_ms: u64
         let claim = &config.user_claim;
         invalid(format!("the claim `{claim}` must be a string of 1 to {USER_MAX} bytes without control characters"))
     })?;
-    check_verified(claims, &config.user_claim, user)?;
+    let is_unconfirmed_email = check_verified(claims, &config.user_claim, user)? && !config.trust_email;
     let subject = claims.get("sub").and_then(Value::as_str).unwrap_or(user).to_owned();
     Ok(FederatedIdentity {
         user: [prefix, user].concat(),
         groups: groups(claims, &config.groups_claim, prefix)?,
         subject,
+        is_unconfirmed_email,
     })
 }
 
 /// Refuses a user name that the provider marks as unverified, because anybody may have entered it (OpenID Connect Core
 /// 1.0 §5.7). Some providers also copy the e-mail address to another claim, such as `preferred_username`.
-fn check_verified(claims: &Claims, user_claim: &str, user: &str) -> S3Result<()> {
+///
+/// Returns whether the name is an e-mail address that the token marks neither way.
+fn check_verified(claims: &Claims, user_claim: &str, user: &str) -> S3Result<bool> {
     let email = claims.get("email").and_then(Value::as_str);
-    let is_email = user_claim != "sub" && email.is_some_and(|email| email.eq_ignore_ascii_case(user));
+    let is_copy = user_claim != "sub" && email.is_some_and(|email| email.eq_ignore_ascii_case(user));
+    let is_email = is_copy || user_claim.rsplit(['.', '/']).next() == Some("email");
     let own_flag = format!("{user_claim}_verified");
     // `xms_edov` is Entra ID's flag.
     let email_flags = ["email_verified", "xms_edov"].into_iter().filter(|_| is_email);
     // Amazon Cognito sends a string.
     let is_true = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
-    match email_flags.chain([own_flag.as_str()]).find(|flag| find(claims, flag).is_some_and(|value| !is_true(value))) {
-        Some(flag) => Err(invalid(format!("the provider has not verified `{user_claim}`: `{flag}` is not true"))),
-        None => Ok(()),
+    let flags: Vec<_> =
+        email_flags.chain([own_flag.as_str()]).filter_map(|flag| Some((flag, find(claims, flag)?))).collect();
+    match flags.iter().find(|(_, value)| !is_true(value)) {
+        Some((flag, _)) => Err(invalid(format!("the provider has not verified `{user_claim}`: `{flag}` is not true"))),
+        None => Ok(is_email && flags.is_empty()),
     }
 }
 

@@ -31,6 +31,9 @@ pub struct Oidc {
     pub allow_http: bool,
     /// The claim that contains the user name. In O3, the user is called `oidc:NAME`.
     pub user_claim: String,
+    /// Whether to accept an e-mail address as a user name from a token that has neither `email_verified` nor `xms_edov`.
+    /// Set it only if users cannot choose their address. Without strict access rules, such a token is always accepted.
+    pub trust_email: bool,
     /// The claim that contains the user's groups, such as `groups` or the nested `realm_access.roles`. In O3, each
     /// group is called `oidc:NAME`. If empty, users have no groups.
     pub groups_claim: String,
@@ -47,6 +50,7 @@ impl Default for Oidc {
             ca_file: None,
             allow_http: false,
             user_claim: "sub".into(),
+            trust_email: false,
             groups_claim: "groups".into(),
             required_claims: BTreeMap::new(),
         }

@@ -271,6 +271,11 @@ async fn assume_role_with_web_identity<B>(
     }
     let request = SessionRequest::from_form(form, now_ms)?;
     let (provider, identity) = gateway.oidc_providers.verify(form.require("WebIdentityToken")?).await?;
+    if identity.is_unconfirmed_email && gateway.authenticator.is_strict_for(&identity.user, &identity.groups).await? {
+        let text = "the user name is an e-mail address, but the token has neither `email_verified` nor `xms_edov`; have \
+                    the provider send one, or set `trust_email`";
+        return Err(S3Error::new(S3Code::InvalidIdentityToken, text));
+    }
     let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..request.claims.clone() };
     let credentials = gateway.authenticator.create_federated_session(&claims, &*gateway.env.rng).await?;
     audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, client);

@@ -108,23 +108,30 @@ async fn only_google_may_omit_the_scheme_of_its_issuer() {
 #[tokio::test]
 async fn an_unverified_address_is_no_user_name() {
     let (signer, oidc, _directory) = signer_with_file();
-    for (user_claim, mut claims, is_accepted) in [
-        ("email", json!({}), true),
-        ("email", json!({"email_verified": true}), true),
-        ("email", json!({"email_verified": "true"}), true),
-        ("email", json!({"email_verified": false}), false),
-        ("email", json!({"email_verified": "false"}), false),
-        ("email", json!({"email_verified": null}), false),
-        ("email", json!({"xms_edov": false}), false),
-        ("sub", json!({"email_verified": false}), true),
-        ("name", json!({"name": "ann", "email_verified": false}), true),
-        ("name", json!({"name": "Ann@example.org", "email_verified": false}), false),
-        ("user.email", json!({"user": {"email": "bob@example.org", "email_verified": false}}), false),
+    let (refused, confirmed, unconfirmed) = (Err(InvalidIdentityToken), Ok(false), Ok(true));
+    for (user_claim, mut claims, expected) in [
+        ("email", json!({}), unconfirmed),
+        ("email", json!({"email_verified": true}), confirmed),
+        ("email", json!({"email_verified": "true"}), confirmed),
+        ("email", json!({"email_verified": false}), refused),
+        ("email", json!({"email_verified": "false"}), refused),
+        ("email", json!({"email_verified": null}), refused),
+        ("email", json!({"xms_edov": true}), confirmed),
+        ("email", json!({"xms_edov": false}), refused),
+        ("sub", json!({"email_verified": false}), confirmed),
+        ("name", json!({"name": "ann", "email_verified": false}), confirmed),
+        ("name", json!({"name": "Ann@example.org", "email_verified": false}), refused),
+        ("name", json!({"name": "Ann@example.org"}), unconfirmed),
+        ("user.email", json!({"user": {"email": "bob@example.org", "email_verified": false}}), refused),
+        ("user.email", json!({"user": {"email": "bob@example.org"}}), unconfirmed),
     ] {
         claims["email"] = "ann@example.org".into();
-        let fixture = Fixture::new(Oidc { user_claim: user_claim.into(), ..oidc.clone() }, &[]);
-        let error = fixture.verify(&signer.token(claims.clone())).await.err();
-        assert_eq!(error, (!is_accepted).then_some(InvalidIdentityToken), "{user_claim} {claims}");
+        let token = signer.token(claims.clone());
+        for trust_email in [false, true] {
+            let fixture = Fixture::new(Oidc { user_claim: user_claim.into(), trust_email, ..oidc.clone() }, &[]);
+            let found = fixture.verify(&token).await.map(|identity| identity.is_unconfirmed_email);
+            assert_eq!(found, expected.map(|is_unconfirmed| is_unconfirmed && !trust_email), "{user_claim} {claims}");
+        }
     }
 }
 
@@ -140,7 +147,12 @@ async fn accepts_only_valid_tokens_from_the_provider() {
         signer.token(json!({"aud": "account", "azp": "o3"})),
         signer.token(json!({"aud": null, "azp": "o3"})),
     ] {
-        let expected = FederatedIdentity { user: "oidc:bob".into(), groups: Vec::new(), subject: "bob".into() };
+        let expected = FederatedIdentity {
+            user: "oidc:bob".into(),
+            groups: Vec::new(),
+            subject: "bob".into(),
+            is_unconfirmed_email: false,
+        };
         assert_eq!(fixture.verify(&token).await, Ok(expected));
     }
     for changes in [
