@@ -52,6 +52,7 @@ def pytest_addoption(parser):
     parser.addoption("--verdicts", help="write one line a case to this file")
     parser.addoption("--before", help="such a file of an earlier run, to compare with")
     parser.addoption("--excluded-too", action="store_true", help="run what aside.tsv leaves out, too")
+    parser.addoption("--secure", action="store_true", help="the cluster is secure: the cases marked `differs` must fail")
 
 
 def pytest_configure(config):
@@ -68,6 +69,9 @@ class Judge:
         return next((verdict for verdict, pattern, _ in self.rules if pattern.fullmatch(name.split("[")[0])), "counts")
 
     def pytest_collection_modifyitems(self, config, items):
+        for item in items:
+            if config.getoption("secure") and self.rule(item.originalname) == "differs":
+                item.add_marker(pytest.mark.xfail(raises=AssertionError, strict=True))
         if config.getoption("excluded_too"):
             return
         left_out = [item for item in items if self.rule(item.originalname) == "excluded"]
@@ -82,7 +86,8 @@ class Judge:
             why = crash.message.splitlines()[0][:200] if crash and crash.message else ""
             # What goes wrong around a case is its failure too, but does not hide its own.
             if self.verdicts.get(name, ("passed",))[0] == "passed":
-                self.verdicts[name] = (report.outcome, why if report.when == "call" else f"{report.when}: {why}".rstrip(": "))
+                outcome = "differs" if hasattr(report, "wasxfail") else report.outcome
+                self.verdicts[name] = (outcome, why if report.when == "call" else f"{report.when}: {why}".rstrip(": "))
 
     def pytest_sessionfinish(self, session, exitstatus):
         """Lets the run succeed if every case ran and only contested ones failed."""
@@ -107,7 +112,7 @@ class Judge:
             judged = count["passed"] + count["failed"]
             if judged or count["contested"]:
                 write(f"{group:20} {count['passed']:4} of {judged:4}" + (f", {count['contested']} contested" if count["contested"] else ""))
-        write(f"{'all':20} {total['passed']:4} of {total['passed'] + total['failed']:4}, {total['contested']} contested, {total['skipped']} skipped")
+        write(f"{'all':20} {total['passed']:4} of {total['passed'] + total['failed']:4}, {total['differs']} different, {total['contested']} contested, {total['skipped']} skipped")
         if before := self.config.getoption("before"):
             earlier = dict(line.split("\t")[:2] for line in pathlib.Path(before).read_text().splitlines())
             for name, (outcome, _) in sorted(self.verdicts.items()):

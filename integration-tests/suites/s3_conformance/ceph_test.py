@@ -1,7 +1,9 @@
-"""Runs ceph/s3-tests against the S3 gateway. integration-tests/s3-tests/aside.tsv lists the cases that do not count.
+"""Runs ceph/s3-tests against the S3 gateway, with and without security.
+
+integration-tests/s3-tests/aside.tsv lists the cases that do not count, and those that differ in a secure cluster.
 
 OZONE_S3_TESTS        a checkout of the suite (default: a clone in the cache)
-OZONE_S3_TESTS_SET    further settings of the cluster, separated by spaces, such as `om.acl_enabled=true`
+OZONE_S3_TESTS_SET    further settings of the cluster, separated by spaces, such as `s3.audit_reads=true`
 OZONE_S3_TESTS_ARGS   options of the suite's pytest and of judge.py, such as `-k multipart --verdicts /tmp/new.txt`
 """
 
@@ -55,13 +57,16 @@ def write_configuration(path, cluster):
         configuration.write(file)
 
 
-def run_cases(directory, settings, arguments):
-    """Fails if a case that counts fails, or if no case runs. Returns the names of the skipped cases."""
+def run_cases(directory, flags, settings, arguments):
+    """Fails if a case that counts fails, or if no case runs. Returns the names of the skipped cases.
+
+    `flags` go to both `ozone dev` and judge.py.
+    """
     source = checkout()
     programs = install("the packages of ceph/s3-tests", "scripts/clients.sh ../s3-tests/requirements.txt")
     command = [f"{programs}/python3", *"-m pytest -p judge -p no:cacheprovider -q --tb=no -rN -W ignore".split()]
-    command += ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py", *arguments]
-    with dev_cluster(directory, settings=SETTINGS + settings) as cluster:
+    command += ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py", *flags, *arguments]
+    with dev_cluster(directory, *flags, settings=SETTINGS + settings) as cluster:
         write_configuration(path := directory / "s3tests.conf", cluster)
         variables = {"S3TEST_CONF": str(path), "AWS_DEFAULT_REGION": cluster.environment["AWS_REGION"]}
         variables["PYTHONPATH"] = str(ROOT / "integration-tests/s3-tests")
@@ -69,12 +74,13 @@ def run_cases(directory, settings, arguments):
     return set(re.findall(r"^skipped\t\S+\t(\S+)", output, re.MULTILINE))
 
 
-def test_every_case_that_counts_passes(directory):
+@pytest.mark.parametrize("flags", [[], ["--secure"]], ids=["without_security", "secure"])
+def test_every_case_that_counts_passes(directory, flags):
     settings = os.environ.get("OZONE_S3_TESTS_SET", "").split()
     arguments = shlex.split(os.environ.get("OZONE_S3_TESTS_ARGS", ""))
-    assert run_cases(directory, settings, arguments) <= {LOCATION_CASE}
+    assert run_cases(directory, flags, settings, arguments) <= {LOCATION_CASE}
 
 
 def test_location_case_passes_in_another_region(directory):
     """The suite skips this case in us-east-1."""
-    assert run_cases(directory, ["s3.region=eu-central-1"], ["-k", LOCATION_CASE]) == set()
+    assert run_cases(directory, [], ["s3.region=eu-central-1"], ["-k", LOCATION_CASE]) == set()
