@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Options, client, python, run, tool, wait_until};
+use ozone_integration_tests::{Cluster, Options, Security, client, python, run, tool, wait_until};
 
 #[test]
 fn objects_listings_uploads_and_errors() {
@@ -21,6 +21,13 @@ fn detailed_s3_semantics() {
     run(&mut python(&cluster, "s3_behaviours.py"));
     run(&mut python(&cluster, "s3_settings.py"));
     cluster.assert_no_secrets_in_logs(&run(&mut python(&cluster, "s3_access.py")));
+}
+
+/// Without native ACLs the gateway refuses what S3's rules do not allow, whereas a secure cluster asks the OM.
+#[test]
+fn s3_access_without_security() {
+    let cluster = Cluster::start(Options { security: Security::Off, ..Options::default() });
+    run(&mut python(&cluster, "s3_access.py"));
 }
 
 #[test]
