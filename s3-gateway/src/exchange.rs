@@ -194,7 +194,7 @@ async fn serve<B: Backend>(
     info: &mut RequestInfo,
 ) -> S3Result<Response> {
     let now_ms = gateway.env.clock.now_ms();
-    let network_body = NetworkBody::new(incoming, &parts.headers, gateway.drain.clone());
+    let network_body = NetworkBody::new(incoming, &parts.headers);
     // LIMIT: the number of concurrent requests. Further requests would only queue until their clients time out.
     let Ok(_permit) = gateway.request_permits.try_acquire() else {
         gateway.metrics.rejected.increment(1);

@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 
 use crate::access_log::AccessLog;
 use crate::auth::{Authenticator, SecretFetcher, SignatureRules};
-use crate::body::Drain;
 use crate::config::Config;
 use crate::encryption::Keyring;
 use crate::exchange::RequestIds;
@@ -53,8 +52,6 @@ pub(crate) struct Gateway<B = Client> {
     pub limiter: Limiter,
     /// Spawns and tracks the tasks of HTTP/2 requests.
     pub http2_executor: RequestExecutor,
-    /// Reads and discards the bodies of requests that ended early.
-    pub drain: Drain,
     /// The phases of the gateway's shutdown.
     pub shutdown: ozone_rpc::drain::Drain,
     /// The key that signs continuation tokens, so that invalid tokens are detected. All gateways of a cluster use the
@@ -98,7 +95,6 @@ impl<B> Gateway<B> {
             request_permits: Semaphore::new(config.requests_max.min(Semaphore::MAX_PERMITS)),
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             http2_executor: RequestExecutor::default(),
-            drain: Drain::default(),
             shutdown: ozone_rpc::drain::Drain::default(),
             md5: Pool::default(),
             uploads: Uploads::new(config.uncommitted_max),

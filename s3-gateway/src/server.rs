@@ -60,7 +60,6 @@ impl Handle {
     pub async fn join(self) -> Result<(), Error> {
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
         self.gateway.http2_executor.join().await;
-        self.gateway.drain.join().await;
         self.gateway.client.shutdown().await;
         Ok(())
     }

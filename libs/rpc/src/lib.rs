@@ -13,7 +13,7 @@
 //! - [`address_range`]: ranges of IP addresses in settings.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
 //! - [`https`]: the reloadable certificate of a gateway's HTTPS endpoint.
-//! - [`keep_alive`]: tells an HTTP client when its connection will be closed.
+//! - [`keep_alive`]: discards unread HTTP bodies, and tells a client when its connection will be closed.
 //! - [`rate_limit`]: request and bandwidth limits per user and per bucket.
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: the socket options of TCP connections that carry data.

@@ -1,7 +1,9 @@
 //! The rules of S3 that the S3 gateway and the console share, so that both store and report the same values. This crate
 //! performs no I/O. Authorization is in `ozone-iam`.
 
+pub mod checksum;
 pub mod etag;
 pub mod lifecycle;
 pub mod range;
 pub mod signature;
+pub mod upload;

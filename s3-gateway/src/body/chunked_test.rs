@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::chunked::{ChunkError, ChunkVerifier, Decoder, LINE_MAX, TRAILERS_MAX};
 use crate::auth::test_signer::{DATE, SCOPE, key, sha256, sign};
+use crate::body::Algorithm;
 use crate::body::Hasher;
-use crate::body::checksum::Algorithm;
 
 fn verifier(seed: &str) -> ChunkVerifier {
     let mut bytes = [0; 32];

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use ozone_common::Error;
 use ozone_md5::{Batch, Context, Pool};
 use ozone_rpc::data::Payload;
+use ozone_s3::upload::DataDigests;
 use ring::digest;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
@@ -44,6 +45,14 @@ pub(crate) struct Digests {
     pub declared: Option<Checksum>,
     /// The checksum selected by [`DigestOptions::stored`].
     pub stored: Option<Checksum>,
+}
+
+impl Digests {
+    /// Returns the digests to store with the data. Fails unless both were selected.
+    pub fn to_store(self) -> Result<DataDigests, Error> {
+        let both = self.md5.zip(self.stored).map(|(md5, checksum)| DataDigests { md5, checksum });
+        both.ok_or_else(|| Error::internal("the data ended without an MD5 or checksum"))
+    }
 }
 
 /// The state of all hashes except MD5.

@@ -10,7 +10,6 @@
 
 #[cfg(test)]
 mod body_test;
-mod checksum;
 mod chunked;
 #[cfg(test)]
 mod chunked_test;
@@ -18,11 +17,11 @@ mod claims;
 mod digest;
 mod form;
 
-pub(crate) use checksum::{Algorithm, Checksum, Hasher, is_checksum_of_empty_body};
 pub(crate) use chunked::{ChunkVerifier, EMPTY_SHA256};
 pub(crate) use claims::{BodyClaims, CONTENT_SHA256, ContentHash, HashHeader};
 pub(crate) use digest::{DigestOptions, Digester, Digests};
 pub(crate) use form::{Form, FormFile, boundary};
+pub(crate) use ozone_s3::checksum::{Algorithm, Checksum, Hasher, is_checksum_of_empty_body};
 
 use std::future::Future;
 use std::pin::pin;
@@ -35,8 +34,8 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use ozone_common::telemetry::traffic;
 use ozone_md5::Pool;
+use ozone_rpc::keep_alive::discard_rest;
 use tokio::time::Instant;
-use tokio_util::task::TaskTracker;
 
 use self::chunked::{ChunkError, Decoder};
 use crate::error::{S3Code, S3Error, S3Result};
@@ -54,10 +53,6 @@ enum Source {
 const RATE_MIN: u64 = 1 << 10;
 /// LIMIT: maximum idle time of a body that has a minimum rate, even if `s3.body_timeout` is longer.
 const DOCUMENT_IDLE_MAX: Duration = Duration::from_secs(60);
-
-// LIMIT: maximum number of bytes and maximum time spent on discarding the rest of an unread body.
-const DRAIN_MAX: usize = 64 << 20;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum State {
     Reading,
@@ -81,12 +76,11 @@ pub(crate) struct Body {
     idle_timeout: Duration,
 }
 
-/// A raw body received from the network. If it is dropped before its end, a [`Drain`] discards the rest.
+/// A raw body received from the network. If it is dropped before its end, the rest is discarded.
 pub(crate) struct NetworkBody {
     incoming: Option<Incoming>,
-    drain: Drain,
     /// Whether the client has started to send the body. A client that expects `100 Continue` starts only on the first
-    /// read, and a drain must not trigger that.
+    /// read, and discarding must not trigger that.
     is_sending: bool,
     /// Number of bytes received so far.
     received_bytes: u64,
@@ -99,12 +93,11 @@ pub(crate) struct NetworkBody {
 
 impl NetworkBody {
     /// Wraps the unread body of a request with these headers.
-    pub fn new(incoming: Incoming, headers: &HeaderMap, drain: Drain) -> Self {
+    pub fn new(incoming: Incoming, headers: &HeaderMap) -> Self {
         let incoming = Some(incoming).filter(|incoming| !incoming.is_end_stream());
         let is_sending = !headers.contains_key(header::EXPECT);
         Self {
             incoming,
-            drain,
             is_sending,
             received_bytes: 0,
             waited: Duration::ZERO,
@@ -132,7 +125,7 @@ impl NetworkBody {
         if let Ok(Some(bytes)) = &outcome {
             self.received_bytes += bytes.len() as u64;
         }
-        // After the end of the body, a timeout or a connection error, there is nothing left to drain.
+        // After the end of the body, a timeout or a connection error, there is nothing left to discard.
         if !matches!(outcome, Ok(Some(_))) {
             self.incoming = None;
         }
@@ -145,37 +138,8 @@ impl Drop for NetworkBody {
         if let Some(incoming) = self.incoming.take()
             && self.is_sending
         {
-            self.drain.discard_rest(incoming);
+            discard_rest(incoming);
         }
-    }
-}
-
-/// Reads and discards the rest of abandoned bodies. Otherwise a client that is still sending would not see the
-/// response.
-#[derive(Clone, Default)]
-pub(crate) struct Drain {
-    tasks: TaskTracker,
-}
-
-impl Drain {
-    fn discard_rest(&self, mut incoming: Incoming) {
-        self.tasks.spawn(async move {
-            let mut remaining = DRAIN_MAX;
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
-                while let Ok(Some(bytes)) = receive(&mut incoming, Instant::now() + DRAIN_TIMEOUT).await
-                    && remaining > bytes.len()
-                {
-                    remaining -= bytes.len();
-                }
-            })
-            .await; // If the client exceeds the size or time limit, its connection is closed.
-        });
-    }
-
-    /// Waits until all bodies have been drained.
-    pub async fn join(&self) {
-        self.tasks.close();
-        self.tasks.wait().await;
     }
 }
 
@@ -189,10 +153,8 @@ impl Body {
     pub fn empty(pool: Pool) -> S3Result<Self> {
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
         let claims = BodyClaims::from_headers(&HeaderMap::new(), hash, None, false)?;
-        let drain = Drain::default();
         let network_body = NetworkBody {
             incoming: None,
-            drain,
             is_sending: false,
             received_bytes: 0,
             waited: Duration::ZERO,

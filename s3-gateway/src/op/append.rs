@@ -107,8 +107,9 @@ impl<B: Backend> Gateway<B> {
         let conditions = object::put_conditions(&request.headers)?.unwrap_or_default();
         let info = found.info.unwrap_or_default();
         let bucket = self.bucket(&request, &object.bucket).await?;
-        if found.is_inline && bucket.rules().ownership.acls_enabled() && info.owner != **request.identity.user() {
-            // Appending rewrites an inline value and makes the writer its owner. Require read access, so that an append
+        let is_owner = bucket.owner_name(&info.owner) == bucket.owner_name(request.identity.user());
+        if found.is_inline && bucket.rules().ownership.acls_enabled() && !is_owner {
+            // An OM of 0.1 makes the writer the owner of the rewritten value. Require read access, so that an append
             // cannot be used to gain it.
             self.authorize_on_found_object(&request, &object, Action::GetObject, &info, "").await?;
         }
@@ -119,14 +120,14 @@ impl<B: Backend> Gateway<B> {
         let mut meta = info.meta.unwrap_or_default();
         // Use the object's checksum algorithm if it is a CRC, because only CRCs can be combined.
         let algorithm = meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
-        let algorithm = algorithm.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::Crc64Nvme);
+        let algorithm = algorithm.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::DEFAULT);
         // Authorize only the metadata that the request sets. The existing metadata is kept and needs no permission.
         let mut requested_meta = object_meta::from_headers(&request.headers)?;
         self.apply_ownership(&request, &bucket, &object.key, &mut requested_meta).await?;
         meta.is_bucket_owners = requested_meta.is_bucket_owners;
         // An inline value is rewritten together with the new bytes. Existing blocks stay in place.
         let (write_bucket, origin) = match found.is_inline {
-            true => (self.apply_storage_class(&bucket, &mut meta)?.into_owned(), Origin::Put),
+            true => (self.apply_storage_class(&bucket, &mut meta)?.into_owned(), Origin::AppendedInline),
             false => {
                 let bucket = (**bucket).clone();
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
@@ -135,9 +136,9 @@ impl<B: Backend> Gateway<B> {
         let (commit, body) = (object.planned_commit(&meta.replication, None, !found.is_inline), &mut request.body);
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let (length, tags) = (info.length + stored.length, meta.tags.clone());
-        meta.checksum = Some(stored.checksum.to_om()).filter(|_| !found.is_inline);
+        meta.checksum = Some(stored.digests.checksum.to_om()).filter(|_| !found.is_inline);
         (meta.etag_md5, meta.etag_parts) = (Bytes::new(), 0);
-        let checksum = stored.client_checksum.unwrap_or(stored.checksum).to_om();
+        let checksum = stored.client_checksum.unwrap_or(stored.digests.checksum).to_om();
         let committed = self.commit(&object, &write_bucket, stored.written, meta, Some(conditions), origin).await;
         let committed = finish_upload(stored.upload, committed).map_err(map_write_conflict)?;
         let mut response = Response::ok();

@@ -15,9 +15,9 @@
 
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
-use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
+use ozone_s3::upload::UploadSettings;
 
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
@@ -473,13 +473,7 @@ impl<B: Backend> Gateway<B> {
 
     async fn find_upload(&self, request: &Request) -> S3Result<Option<om::PartList>> {
         let object = self.target_object(request)?;
-        let list = om::ListParts {
-            bucket: Some(object.address()),
-            key: object.key,
-            upload: request.upload_id()?,
-            after_part: PART_NUMBER_MAX,
-            limit: 1,
-        };
+        let list = UploadSettings::request(object.address(), object.key, request.upload_id()?);
         match self.client.list_parts(&request.call_context(Admission::ByS3Rules, self.timeout()), list).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.code == ErrorCode::UploadNotFound => Ok(None),

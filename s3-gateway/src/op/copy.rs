@@ -210,13 +210,10 @@ impl<B: Backend> Gateway<B> {
             ))
             .into());
         }
-        let digests = digester.finish().await?;
-        let (Some(md5), Some(checksum)) = (digests.md5, digests.stored) else {
-            return Err(Error::internal("the copy finished without an MD5 or checksum").into());
-        };
+        let digests = digester.finish().await?.to_store()?;
         let written = writer.finish(&destination.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - length;
-        Ok(StoredBody { upload, written, md5, checksum, client_checksum: None, salt, overhead, length })
+        Ok(StoredBody { upload, written, digests, client_checksum: None, salt, overhead, length })
     }
 
     /// Creates an object by copying another object's data.
@@ -246,7 +243,7 @@ impl<B: Backend> Gateway<B> {
         }
         let source_meta = resolved.info.meta.clone().unwrap_or_default();
         let from_source = source_meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
-        let algorithm = requested.or(from_source).unwrap_or(Algorithm::Crc64Nvme);
+        let algorithm = requested.or(from_source).unwrap_or(Algorithm::DEFAULT);
         let tags = if tagging == Directive::Copy { source_meta.tags } else { request_meta.tags.clone() };
         let mut meta = match directive {
             Directive::Replace => request_meta,
@@ -294,9 +291,7 @@ impl<B: Backend> Gateway<B> {
             let stored =
                 gateway.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
             meta.encryption = stored.encryption(lock.as_ref());
-            let checksum = stored.checksum.to_om();
-            meta.etag_md5 = Bytes::copy_from_slice(&stored.md5);
-            meta.checksum = Some(checksum.clone());
+            stored.digests.describe(&mut meta);
             let origin = Origin::Copy { version: *version.get_or_init(|| None) };
             let committed = gateway.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await;
             let committed = finish_upload(stored.upload, committed)?;
@@ -304,8 +299,8 @@ impl<B: Backend> Gateway<B> {
             put_expiration(&mut headers, &bucket, &destination.key, length, &tags, committed.modified_ms);
             let result = document("CopyObjectResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
-                out.text("ETag", &ETag::Md5 { md5: stored.md5, parts: 0 }.quoted());
-                write_checksum(out, Some(&checksum), true);
+                out.text("ETag", &stored.digests.etag().quoted());
+                write_checksum(out, Some(&stored.digests.checksum.to_om()), true);
             });
             Ok::<_, S3Error>(Response::xml(result).with_headers(headers))
         };

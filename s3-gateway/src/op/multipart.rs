@@ -12,6 +12,7 @@ use ozone_common::limits::{PART_NUMBER_MAX, PUT_LENGTH_MAX};
 use ozone_common::{Error, ErrorCode};
 use ozone_s3::etag::ETag;
 use ozone_s3::range::parse_copy_range;
+use ozone_s3::upload::{ChecksumKind, UploadSettings, part_md5};
 use tokio::task::spawn_blocking;
 
 use super::backend::Backend;
@@ -34,47 +35,27 @@ use crate::xml::{Element, document, parse};
 /// about 2.5 MiB.
 const COMPLETE_MAX: usize = 8 << 20;
 
-/// The checksum algorithm and type (composite or full-object) of a multipart object.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct ChecksumKind {
-    algorithm: Algorithm,
-    composite: bool,
-}
-
-/// The checksum that S3 stores if the client requests none.
-const DEFAULT_CHECKSUM_KIND: ChecksumKind = ChecksumKind { algorithm: Algorithm::Crc64Nvme, composite: false };
-
-impl ChecksumKind {
-    /// Parses the checksum headers of CreateMultipartUpload.
-    ///
-    /// # Errors
-    /// `InvalidRequest` for combinations that S3 does not support: a full-object SHA hash, a composite CRC64NVME, or a
-    /// type without an algorithm.
-    fn from_headers(headers: &HeaderMap) -> S3Result<Option<Self>> {
-        let invalid = |message: String| Err(S3Error::new(S3Code::InvalidRequest, message));
-        let composite = is_composite_requested(headers)?;
-        let Some(algorithm) = requested_algorithm(headers)? else {
-            return match composite {
-                Some(_) => invalid("x-amz-checksum-type requires x-amz-checksum-algorithm".to_owned()),
-                None => Ok(None),
-            };
+/// Parses the checksum headers of CreateMultipartUpload.
+///
+/// # Errors
+/// `InvalidRequest` for combinations that S3 does not support: a full-object SHA hash, a composite CRC64NVME, or a type
+/// without an algorithm.
+fn requested_kind(headers: &HeaderMap) -> S3Result<Option<ChecksumKind>> {
+    let invalid = |message: String| Err(S3Error::new(S3Code::InvalidRequest, message));
+    let composite = is_composite_requested(headers)?;
+    let Some(algorithm) = requested_algorithm(headers)? else {
+        return match composite {
+            Some(_) => invalid("x-amz-checksum-type requires x-amz-checksum-algorithm".to_owned()),
+            None => Ok(None),
         };
-        let composite = composite.unwrap_or(algorithm != Algorithm::Crc64Nvme);
-        let is_supported = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
-        if !is_supported {
-            return invalid(format!(
-                "the checksum type {} cannot be used with {}",
-                checksum_type(composite),
-                algorithm.name()
-            ));
-        }
-        Ok(Some(Self { algorithm, composite }))
+    };
+    let composite = composite.unwrap_or(algorithm != Algorithm::Crc64Nvme);
+    let is_supported = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
+    if !is_supported {
+        let (kind, name) = (checksum_type(composite), algorithm.name());
+        return invalid(format!("the checksum type {kind} cannot be used with {name}"));
     }
-
-    fn from_meta(meta: Option<&om::ObjectMeta>) -> Option<Self> {
-        let sum = meta?.checksum.as_ref()?;
-        Some(Self { algorithm: Algorithm::from_number(sum.algorithm)?, composite: sum.composite })
-    }
+    Ok(Some(ChecksumKind { algorithm, composite }))
 }
 
 /// Returns whether `x-amz-checksum-type` is `COMPOSITE`, or `None` if the header is absent.
@@ -87,24 +68,11 @@ fn is_composite_requested(headers: &HeaderMap) -> S3Result<Option<bool>> {
     }
 }
 
-/// The settings that apply to all parts of an upload.
-struct UploadSettings {
-    kind: ChecksumKind,
-    encryption: Option<om::Encryption>,
-    /// The replication of the parts, or empty to use the bucket's.
-    replication: String,
-}
-
-/// Returns the upload ID and part number of a request.
-fn upload_and_part(request: &Request) -> S3Result<(String, u32)> {
+/// Returns the commit of a request's part, without its data.
+fn planned_part(request: &Request, object: &ObjectRef) -> S3Result<om::CommitPart> {
     let part = object::part_number(request.query.bytes("partNumber").unwrap_or_default())?;
-    Ok((request.upload_id()?, part))
-}
-
-/// Returns the commit of a part, without data, for the OM to authorize.
-fn planned_part(object: &ObjectRef, upload: &str, part: u32) -> om::authorize::Op {
-    let (bucket, key, upload) = (Some(object.address()), object.key.clone(), upload.to_owned());
-    om::authorize::Op::CommitPart(om::CommitPart { bucket, key, upload, part, ..Default::default() })
+    let (bucket, key, upload) = (Some(object.address()), object.key.clone(), request.upload_id()?);
+    Ok(om::CommitPart { bucket, key, upload, part, ..Default::default() })
 }
 
 /// Parses the part list of a CompleteMultipartUpload request.
@@ -124,10 +92,7 @@ fn parse_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
         };
         // An ETag that is not an MD5 matches no part. Let the OM report that, because it first checks that the upload
         // exists.
-        let md5 = match ETag::parse(element.require("ETag")?) {
-            Some(ETag::Md5 { md5, parts: 0 }) => Bytes::copy_from_slice(&md5),
-            _ => Bytes::new(),
-        };
+        let md5 = part_md5(element.require("ETag")?).unwrap_or_default();
         // If a part is listed twice in a row, the last entry wins.
         parts.pop_if(|previous: &mut om::CompletedPart| previous.part == part);
         parts.push(om::CompletedPart { part, md5, checksum: part_checksum(element)? });
@@ -196,10 +161,9 @@ impl<B: Backend> Gateway<B> {
     /// Starts a multipart upload.
     pub(super) async fn create_multipart_upload(&self, request: Request) -> S3Result<Response> {
         let object = self.target_object(&request)?;
-        let requested = ChecksumKind::from_headers(&request.headers)?;
+        let requested = requested_kind(&request.headers)?;
         let mut meta = object_meta::from_headers(&request.headers)?;
-        let ChecksumKind { algorithm, composite } = requested.unwrap_or(DEFAULT_CHECKSUM_KIND);
-        meta.checksum = Some(om::Checksum { algorithm: algorithm as u32, composite, ..Default::default() });
+        meta.checksum = Some(requested.unwrap_or(ChecksumKind::DEFAULT).to_om());
         let bucket = self.bucket(&request, &object.bucket).await?;
         self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
         meta.encryption =
@@ -227,67 +191,41 @@ impl<B: Backend> Gateway<B> {
     /// Fetches an upload's checksum, encryption and replication settings. This also verifies that the upload exists
     /// before any data of a part is read.
     async fn upload_settings(&self, object: &ObjectRef, upload: &str) -> Result<UploadSettings, Error> {
-        let request = om::ListParts {
-            bucket: Some(object.address()),
-            key: object.key.clone(),
-            upload: upload.to_owned(),
-            after_part: PART_NUMBER_MAX,
-            limit: 1,
-        };
-        let meta = self.client.list_parts(&object.ctx, request).await?.meta;
-        let kind = ChecksumKind::from_meta(meta.as_ref()).unwrap_or(DEFAULT_CHECKSUM_KIND);
-        let om::ObjectMeta { encryption, replication, .. } = meta.unwrap_or_default();
-        Ok(UploadSettings { kind, encryption, replication })
+        let request = UploadSettings::request(object.address(), object.key.clone(), upload.to_owned());
+        Ok(UploadSettings::new(self.client.list_parts(&object.ctx, request).await?))
     }
 
     async fn commit_part(
         &self,
         object: &ObjectRef,
-        upload: String,
-        part: u32,
+        part: om::CommitPart,
         stored: StoredBody<B>,
     ) -> S3Result<om::PartCommitted> {
-        let StoredBody { upload: transfer, written, md5, checksum, salt, overhead, .. } = stored;
-        let commit = om::CommitPart {
-            bucket: Some(object.address()),
-            key: object.key.clone(),
-            upload,
-            part,
-            length: written.length,
-            md5: Bytes::copy_from_slice(&md5),
-            checksum: Some(checksum.to_om()),
-            blocks: written.blocks,
-            grants: written.grants,
-            salt,
-            overhead,
-            receipt: Bytes::new(),
-        };
-        let committed = self.client.commit_part(&object.ctx.renewed(self.timeout()), commit).await;
-        finish_upload(transfer, committed.map_err(S3Error::from))
+        let StoredBody { upload, written, digests, salt, overhead, .. } = stored;
+        let (part, _hold) = written.into_part(digests.describe_part(part));
+        // The gateway has encrypted the data itself, so the writer knows neither value.
+        let part = om::CommitPart { salt, overhead, ..part };
+        let committed = self.client.commit_part(&object.ctx.renewed(self.timeout()), part).await;
+        finish_upload(upload, committed.map_err(S3Error::from))
     }
 
-    /// Returns the bucket info to write a part with.
-    ///
-    /// Bypasses the cache, and is called after the upload has been found. An upload cannot outlive its bucket, so the
-    /// part gets the durability of the bucket that really contains the upload, and the upload's own `replication` if it
-    /// has one. Inline storage is disabled because a part's row cannot hold data.
-    async fn bucket_for_parts(&self, object: &ObjectRef, replication: String) -> S3Result<om::BucketInfo> {
-        let info = self.client.info_bucket(&object.ctx, om::InfoBucket { address: Some(object.address()) }).await?;
-        let replication = if replication.is_empty() { info.replication } else { replication };
-        Ok(om::BucketInfo { inline_max: 0, replication, ..info })
+    async fn bucket_for_parts(&self, object: &ObjectRef, settings: &UploadSettings) -> S3Result<om::BucketInfo> {
+        let request = om::InfoBucket { address: Some(object.address()) };
+        Ok(settings.bucket_for_parts(self.client.info_bucket(&object.ctx, request).await?))
     }
 
     /// Stores the request body as a part.
     pub(super) async fn upload_part(&self, mut request: Request) -> S3Result<Response> {
         let object = self.target_object(&request)?;
-        let (upload, part) = upload_and_part(&request)?;
-        let UploadSettings { kind, encryption, replication } = self.upload_settings(&object, &upload).await?;
-        let customer_key = customer_key_for_part(&request.headers, encryption.as_ref())?;
-        let lock = self.keyring.unwrap_key(request.identity.user(), encryption.as_ref(), customer_key.as_ref()).await?;
+        let part = planned_part(&request, &object)?;
+        let settings = self.upload_settings(&object, &part.upload).await?;
+        let (kind, encryption) = (settings.kind, settings.encryption.as_ref());
+        let customer_key = customer_key_for_part(&request.headers, encryption)?;
+        let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
         let announced = request.body.declared_checksum();
         if let Some(announced) = announced
             && announced != kind.algorithm
-            && kind != DEFAULT_CHECKSUM_KIND
+            && kind != ChecksumKind::DEFAULT
         {
             let message = format!(
                 "the part has a {} checksum, but the upload was created with {}",
@@ -296,25 +234,24 @@ impl<B: Backend> Gateway<B> {
             );
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
-        let bucket = self.bucket_for_parts(&object, replication).await?;
-        let (commit, body) = (planned_part(&object, &upload, part), &mut request.body);
+        let bucket = self.bucket_for_parts(&object, &settings).await?;
+        let (commit, body) = (om::authorize::Op::CommitPart(part.clone()), &mut request.body);
         let stored =
             self.store_body(&object, commit, &bucket, Bytes::new(), body, kind.algorithm, lock.as_ref()).await?;
-        let (md5, response_checksum) = (stored.md5, stored.client_checksum.unwrap_or(stored.checksum).to_om());
         let mut response = Response::ok();
-        put_upload_version(&mut response.headers, &bucket, &upload);
-        self.commit_part(&object, upload, part, stored).await?;
-        put_etag(&mut response.headers, ETag::Md5 { md5, parts: 0 });
-        put_checksum(&mut response.headers, Some(&response_checksum));
-        put_encryption_headers(&mut response.headers, encryption.as_ref());
+        put_upload_version(&mut response.headers, &bucket, &part.upload);
+        put_etag(&mut response.headers, stored.digests.etag());
+        put_checksum(&mut response.headers, Some(&stored.client_checksum.unwrap_or(stored.digests.checksum).to_om()));
+        put_encryption_headers(&mut response.headers, encryption);
         response.headers.remove(&CHECKSUM_TYPE);
+        self.commit_part(&object, part, stored).await?;
         Ok(response)
     }
 
     /// Copies an object, or a range of it, into a part.
     pub(super) async fn upload_part_copy(self: Arc<Self>, request: Request) -> S3Result<Response> {
         let object = self.target_object(&request)?;
-        let (upload, part) = upload_and_part(&request)?;
+        let part = planned_part(&request, &object)?;
         let range = match object::strict_text(&request.headers, "x-amz-copy-source-range")? {
             None => None,
             Some(text) => Some(parse_copy_range(text).ok_or_else(|| {
@@ -322,9 +259,10 @@ impl<B: Backend> Gateway<B> {
                 S3Error::invalid_argument("x-amz-copy-source-range", text.as_bytes(), message)
             })?),
         };
-        let UploadSettings { kind, encryption, replication } = self.upload_settings(&object, &upload).await?;
-        let customer_key = customer_key_for_part(&request.headers, encryption.as_ref())?;
-        let lock = self.keyring.unwrap_key(request.identity.user(), encryption.as_ref(), customer_key.as_ref()).await?;
+        let settings = self.upload_settings(&object, &part.upload).await?;
+        let (kind, encryption) = (settings.kind, settings.encryption.as_ref());
+        let customer_key = customer_key_for_part(&request.headers, encryption)?;
+        let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
         let source = self.find_source(&request, range.as_ref()).await?;
         let length = source.info.length;
         let range = match range {
@@ -338,21 +276,21 @@ impl<B: Backend> Gateway<B> {
         if range.end - range.start > PUT_LENGTH_MAX {
             return Err(too_large(range.end - range.start));
         }
-        let bucket = self.bucket_for_parts(&object, replication).await?;
+        let bucket = self.bucket_for_parts(&object, &settings).await?;
         let mut headers = HeaderMap::new();
-        put_encryption_headers(&mut headers, encryption.as_ref());
+        put_encryption_headers(&mut headers, encryption);
         put_source_version(&mut headers, &source.info.version);
-        put_upload_version(&mut headers, &bucket, &upload);
+        put_upload_version(&mut headers, &bucket, &part.upload);
         let work = async move {
-            let commit = planned_part(&object, &upload, part);
+            let commit = om::authorize::Op::CommitPart(part.clone());
             let stored =
                 self.store_copy(&object, commit, &bucket, &source, range, kind.algorithm, lock.as_ref()).await?;
-            let (md5, checksum) = (stored.md5, stored.checksum.to_om());
-            let committed = self.commit_part(&object, upload, part, stored).await?;
+            let digests = stored.digests;
+            let committed = self.commit_part(&object, part, stored).await?;
             Ok(Response::xml(document("CopyPartResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
-                out.text("ETag", &ETag::Md5 { md5, parts: 0 }.quoted());
-                write_checksum(out, Some(&checksum), false);
+                out.text("ETag", &digests.etag().quoted());
+                write_checksum(out, Some(&digests.checksum.to_om()), false);
             })))
         };
         Ok(Response::with_keep_alive(request.id, work.boxed()).await?.with_headers(headers))
@@ -380,7 +318,7 @@ impl<B: Backend> Gateway<B> {
                         format!("the upload was created with the checksum type {}", checksum_type(kind.composite));
                     return Err(S3Error::new(S3Code::InvalidRequest, message));
                 }
-                if kind == DEFAULT_CHECKSUM_KIND {
+                if kind == ChecksumKind::DEFAULT {
                     // The parts could use any checksum algorithm. Those checksums were verified on upload, but only
                     // CRC64NVME was stored.
                     for part in &mut parts {

@@ -8,7 +8,7 @@ use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::upload::{Sink, Source, Upload};
 use ozone_common::limits::PUT_LENGTH_MAX;
-use ozone_s3::etag::ETag;
+use ozone_s3::upload::DataDigests;
 
 use super::backend::Backend;
 use super::bucket_cache::Bucket;
@@ -31,9 +31,7 @@ pub(super) struct StoredBody<B: Backend> {
     /// Pass this to [`finish_upload`] with the result of the commit.
     pub upload: Upload<B>,
     pub written: Written,
-    pub md5: [u8; 16],
-    /// The checksum that is stored with the object.
-    pub checksum: Checksum,
+    pub digests: DataDigests,
     /// The checksum that the client sent.
     pub client_checksum: Option<Checksum>,
     /// The encryption salt, or empty if the data is not encrypted.
@@ -154,13 +152,11 @@ impl<B: Backend> Gateway<B> {
         let prefix_length = prefix.len() as u64;
         writer.write(prefix).await?;
         let length = upload.receive(&mut flow, body, &mut writer).await?;
-        let digests = body.digests().unwrap_or_default();
-        let (Some(md5), Some(checksum)) = (digests.md5, digests.stored) else {
-            return Err(ozone_common::Error::internal("the body ended without an MD5 or checksum").into());
-        };
+        let computed = body.digests().unwrap_or_default();
+        let digests = computed.to_store()?;
         let written = writer.finish(&object.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - prefix_length - length;
-        Ok(StoredBody { upload, written, md5, checksum, client_checksum: digests.declared, salt, overhead, length })
+        Ok(StoredBody { upload, written, digests, client_checksum: computed.declared, salt, overhead, length })
     }
 
     /// Creates or overwrites an object, or appends to it.
@@ -180,7 +176,7 @@ impl<B: Backend> Gateway<B> {
         }
         let bucket = self.bucket(&request, &object.bucket).await?;
         self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
-        let algorithm = request.body.declared_checksum().unwrap_or(Algorithm::Crc64Nvme);
+        let algorithm = request.body.declared_checksum().unwrap_or(Algorithm::DEFAULT);
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
@@ -188,19 +184,17 @@ impl<B: Backend> Gateway<B> {
         let stored =
             self.store_body(&object, commit, &write_bucket, Bytes::new(), body, algorithm, lock.as_ref()).await?;
         meta.encryption = stored.encryption(lock.as_ref());
-        let StoredBody { upload, written, md5, checksum, length, .. } = stored;
-        let checksum = checksum.to_om();
+        let StoredBody { upload, written, digests, length, .. } = stored;
+        digests.describe(&mut meta);
         let mut response = Response::ok();
         put_new_encryption_headers(&mut response.headers, meta.encryption.as_ref());
-        meta.etag_md5 = Bytes::copy_from_slice(&md5);
-        meta.checksum = Some(checksum.clone());
+        put_checksum(&mut response.headers, meta.checksum.as_ref());
         let committed = self.commit(&object, &write_bucket, written, meta, conditions, origin).await;
         let committed = finish_upload(upload, committed);
         let committed = if offset.is_some() { committed.map_err(append::map_write_conflict)? } else { committed? };
         put_expiration(&mut response.headers, &bucket, &object.key, length, &tags, committed.modified_ms);
         put_new_version(&mut response.headers, &committed.version);
-        put_etag(&mut response.headers, ETag::Md5 { md5, parts: 0 });
-        put_checksum(&mut response.headers, Some(&checksum));
+        put_etag(&mut response.headers, digests.etag());
         Ok(if offset.is_some() { response.number(append::OBJECT_SIZE, length) } else { response })
     }
 }

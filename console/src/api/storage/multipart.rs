@@ -3,11 +3,12 @@
 use axum::Extension;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_common::name::KeyName;
 use ozone_s3::etag::ETag;
+use ozone_s3::upload::{ChecksumKind, UploadSettings, part_md5};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -15,7 +16,7 @@ use utoipa_axum::routes;
 
 use super::download::ObjectData;
 use super::transfer::Transfers;
-use super::upload::{CRC64NVME, ObjectWritten, Stored, Upload, conditions, new_meta};
+use super::upload::{ObjectWritten, Stored, Upload, chunks_of, conditions, new_meta};
 use super::{BucketPath, non_empty};
 use crate::auth::Caller;
 use crate::error::ApiError;
@@ -70,7 +71,7 @@ async fn start_upload(
     Json(new): Json<NewUpload>,
 ) -> Result<(StatusCode, Json<StartedUpload>), ApiError> {
     let (key, mut meta) = (KeyName::new(new.key)?.to_shared(), new_meta(new.content_type)?);
-    meta.checksum = Some(om::Checksum { algorithm: CRC64NVME, ..Default::default() });
+    meta.checksum = Some(ChecksumKind::DEFAULT.to_om());
     let bucket = path.info(&state, &caller).await?;
     meta.encryption = state.client.new_encryption(&caller.context(), &bucket).await?;
     let request = om::InitiateUpload { bucket: Some(path.address()), key, meta: Some(meta) };
@@ -113,40 +114,26 @@ async fn upload_part(
     Path(path): Path<BucketPath>,
     Query(address): Query<UploadAddress>,
     Query(query): Query<PartQuery>,
-    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<UploadedPart>, ApiError> {
     if !(1..=PART_NUMBER_MAX).contains(&query.number) {
         return Err(ApiError::bad_request(format!("`number` must be from 1 to {PART_NUMBER_MAX}")));
     }
     let (key, upload, length) = (Bytes::from(address.key), address.upload_id, HttpBody::size_hint(&body).exact());
-    let request = om::ListParts {
-        bucket: Some(path.address()),
-        key: key.clone(),
-        upload: upload.clone(),
-        after_part: PART_NUMBER_MAX,
-        limit: 1,
-    };
-    let meta = state.client.list_parts(&caller.context(), request).await?.meta.unwrap_or_default();
-    if meta.checksum.as_ref().is_some_and(|checksum| checksum.algorithm != CRC64NVME) {
-        return Err(ApiError::bad_request("the upload was started through S3 with a checksum other than CRC64NVME"));
-    }
-    let mut bucket = om::BucketInfo { inline_max: 0, ..path.info(&state, &caller).await? };
-    if let Some(replication) = non_empty(meta.replication) {
-        bucket.replication = replication;
-    }
-    let writer = state.client.part_writer(&caller.context(), &bucket, meta.encryption.as_ref(), length)?;
+    let request = UploadSettings::request(path.address(), key.clone(), upload.clone());
+    let settings = UploadSettings::new(state.client.list_parts(&caller.context(), request).await?);
+    let bucket = settings.bucket_for_parts(path.info(&state, &caller).await?);
+    let writer = state.client.part_writer(&caller.context(), &bucket, settings.encryption.as_ref(), length)?;
     let target = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let request =
-        om::CommitPart { bucket: Some(path.address()), key, upload, part: query.number, ..Default::default() };
-    let Stored { admitted, written, md5, checksum } =
-        target.store_body(om::authorize::Op::CommitPart(request.clone()), writer, &headers, body).await?;
-    let part = UploadedPart { number: query.number, etag: hex::encode(&md5) };
-    let (request, _hold) = written.into_part(om::CommitPart { md5, checksum: Some(checksum), ..request });
-    let committed = state.client.commit_part(&caller.context(), request).await;
+    let part = om::CommitPart { bucket: Some(path.address()), key, upload, part: query.number, ..Default::default() };
+    let commit = om::authorize::Op::CommitPart(part.clone());
+    let Stored { admitted, written, digests } =
+        target.store(commit, settings.kind.algorithm, writer, chunks_of(body)).await?;
+    let (part, _hold) = written.into_part(digests.describe_part(part));
+    let committed = state.client.commit_part(&caller.context(), part).await;
     admitted.finish(committed.as_ref().err());
     committed?;
-    Ok(Json(part))
+    Ok(Json(UploadedPart { number: query.number, etag: digests.etag().to_string() }))
 }
 
 /// The parts that make up an object.
@@ -176,11 +163,9 @@ async fn complete_upload(
     if !(1..=PART_NUMBER_MAX as usize).contains(&completion.parts.len()) {
         return Err(ApiError::bad_request(format!("`parts` must have 1 to {PART_NUMBER_MAX} entries")));
     }
-    let to_stored = |part: &UploadedPart| match ETag::parse(&part.etag) {
-        Some(ETag::Md5 { md5, parts: 0 }) => {
-            Ok(om::CompletedPart { part: part.number, md5: Bytes::copy_from_slice(&md5), checksum: None })
-        }
-        _ => Err(ApiError::bad_request(format!("the `etag` of part {} is not an MD5", part.number))),
+    let to_stored = |part: &UploadedPart| match part_md5(&part.etag) {
+        Some(md5) => Ok(om::CompletedPart { part: part.number, md5, checksum: None }),
+        None => Err(ApiError::bad_request(format!("the `etag` of part {} is not an MD5", part.number))),
     };
     let parts = completion.parts.iter().map(to_stored).collect::<Result<Vec<_>, _>>()?;
     let etag = ETag::from_parts(&parts).to_string();

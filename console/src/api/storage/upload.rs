@@ -1,17 +1,15 @@
 //! Writes objects with the metadata that S3 gives them: uploads in one request, and restores of earlier versions.
 //!
 //! cancel-safe: an object is committed only after its last byte has arrived. The blocks of a request that ends earlier
-//! are released. [`ozone_client::upload`] checks and receives the data, as it does for the S3 gateway.
+//! are released. [`ozone_client::upload`] and [`ozone_s3::upload`] have the code that the S3 gateway shares.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use crc_fast::{CrcAlgorithm, Digest};
-use futures::{Stream, StreamExt, TryStreamExt};
-use http::{HeaderMap, StatusCode, header};
+use futures::{Stream, TryStreamExt};
+use http::StatusCode;
 use ozone_client::flow::NARROW;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::read::check_readable;
@@ -20,8 +18,10 @@ use ozone_client::{Client, KeyWriter, Written};
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
+use ozone_s3::checksum::{Algorithm, Hasher};
+use ozone_s3::upload::DataDigests;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -35,15 +35,8 @@ use crate::error::ApiError;
 use crate::extract::{Json, Path, Query};
 use crate::state::State;
 
-/// The value of `Checksum::algorithm` for CRC64NVME, which S3 stores if its client requests no checksum.
-pub(super) const CRC64NVME: u32 = 3;
 /// LIMIT: maximum length of a content type, in bytes.
 const CONTENT_TYPE_MAX: usize = 1024;
-// LIMIT: maximum number of bytes and maximum time spent on discarding the body of a refused upload.
-const DRAIN_MAX: usize = 64 << 20;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-type Admitted = ozone_client::upload::Upload<Client>;
 
 pub(super) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::new().routes(routes!(upload_object)).routes(routes!(restore_object_version))
@@ -51,10 +44,9 @@ pub(super) fn routes() -> OpenApiRouter<State> {
 
 /// Data that is durable but not committed.
 pub(super) struct Stored {
-    pub admitted: Admitted,
+    pub admitted: ozone_client::upload::Upload<Client>,
     pub written: Written,
-    pub md5: Bytes,
-    pub checksum: om::Checksum,
+    pub digests: DataDigests,
 }
 
 /// The context of a request that writes data.
@@ -68,7 +60,7 @@ pub(super) struct Upload<'a> {
 }
 
 /// Returns the chunks of a request's body. A body that ends before its announced length yields an error.
-fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+pub(super) fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send + Unpin {
     body.into_data_stream().map_err(|error| Error::invalid(format!("the upload was interrupted: {error}")))
 }
 
@@ -76,7 +68,7 @@ fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send {
 struct Hashed<S> {
     chunks: S,
     md5: ozone_md5::Context,
-    crc: Digest,
+    checksum: Hasher,
     idle_timeout: Duration,
     /// The start of the current wait for data.
     idle_since: Option<Instant>,
@@ -96,90 +88,61 @@ impl<S: Stream<Item = Result<Bytes, Error>> + Send + Unpin> Source for Hashed<S>
     async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         let Some(bytes) = self.chunks.try_next().await? else { return Ok(None) };
         self.md5.update(&bytes);
-        self.crc.update(&bytes);
+        self.checksum.update(&bytes);
         self.idle_since = None;
         Ok(Some(bytes))
     }
 
     fn too_large(_length: u64) -> ApiError {
-        too_large()
+        let text =
+            format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
+        Error::new(ErrorCode::TooLarge, text).into()
     }
-}
-
-fn too_large() -> ApiError {
-    let text =
-        format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
-    Error::new(ErrorCode::TooLarge, text).into()
 }
 
 impl Upload<'_> {
-    /// Asks the OM whether it would accept `commit` with this upload's length.
-    async fn admit(&self, commit: om::authorize::Op) -> Result<Admitted, Error> {
-        self.transfers.uploads.begin(&self.state.client, &self.caller.context(), commit, self.length).await
-    }
-
-    /// Stores a request's body, unless the OM would refuse `commit`.
-    pub async fn store_body(
+    /// Writes all of `chunks` and computes their digests. No chunk is read if the OM would refuse `commit`.
+    pub async fn store<S: Stream<Item = Result<Bytes, Error>> + Send + Unpin>(
         &self,
         commit: om::authorize::Op,
-        writer: KeyWriter,
-        headers: &HeaderMap,
-        body: Body,
-    ) -> Result<Stored, ApiError> {
-        if self.length.is_some_and(|length| length > PUT_LENGTH_MAX) {
-            return Err(too_large());
-        }
-        let mut chunks = pin!(chunks_of(body));
-        let refusal = match self.admit(commit).await {
-            Ok(admitted) => return self.store(admitted, writer, chunks).await,
-            Err(refusal) => refusal,
-        };
-        // A browser sees the response only after it has sent the whole body.
-        if !headers.contains_key(header::EXPECT) {
-            let (deadline, mut discarded) = (Instant::now() + DRAIN_TIMEOUT, 0);
-            while discarded <= DRAIN_MAX
-                && let Ok(Some(Ok(bytes))) = timeout_at(deadline, chunks.next()).await
-            {
-                discarded += bytes.len();
-            }
-        }
-        Err(refusal.into())
-    }
-
-    /// Writes all of `chunks`, and computes their digests.
-    async fn store(
-        &self,
-        mut admitted: Admitted,
+        algorithm: Algorithm,
         mut writer: KeyWriter,
-        chunks: impl Stream<Item = Result<Bytes, Error>> + Send + Unpin,
+        chunks: S,
     ) -> Result<Stored, ApiError> {
+        let Self { state, caller, transfers, bucket, length } = self;
+        if let Some(length) = length.filter(|length| *length > PUT_LENGTH_MAX) {
+            return Err(Hashed::<S>::too_large(length));
+        }
+        let mut admitted = transfers.uploads.begin(&state.client, &caller.context(), commit, *length).await?;
         // ORDER: wait before taking memory, so that a write that is waiting for datanodes holds none.
-        self.state.client.await_placement(&self.caller.context(), &self.bucket, self.length).await?;
-        let mut transfer = self.transfers.open(&self.caller.user, self.length).await?;
-        let (md5, crc) = (ozone_md5::Context::default(), Digest::new(CrcAlgorithm::Crc64Nvme));
-        let idle_timeout = self.state.config.body_timeout.duration();
-        let mut source = Hashed { chunks, md5, crc, idle_timeout, idle_since: None };
+        state.client.await_placement(&caller.context(), bucket, *length).await?;
+        let mut transfer = transfers.open(&caller.user, *length).await?;
+        let (md5, checksum) = (ozone_md5::Context::default(), Hasher::new(algorithm));
+        let idle_timeout = state.config.body_timeout.duration();
+        let mut source = Hashed { chunks, md5, checksum, idle_timeout, idle_since: None };
         let received = admitted.receive(transfer.flow(), &mut source, &mut writer).await?;
-        if self.length.is_some_and(|length| length != received) {
+        if length.is_some_and(|length| length != received) {
             return Err(ApiError::bad_request(format!("the data ended after only {received} bytes")));
         }
-        writer.renew(&self.caller.context());
-        let written = writer.finish().await?;
-        let value = Bytes::copy_from_slice(&source.crc.finalize().to_be_bytes());
-        let checksum = om::Checksum { algorithm: CRC64NVME, value, ..Default::default() };
-        Ok(Stored { admitted, written, md5: Bytes::copy_from_slice(&source.md5.finish()), checksum })
+        writer.renew(&caller.context());
+        let digests = DataDigests { md5: source.md5.finish(), checksum: source.checksum.finish() };
+        Ok(Stored { admitted, written: writer.finish().await?, digests })
     }
 
-    /// Commits `stored` as the object that `request` describes.
-    async fn commit(&self, stored: Stored, request: om::CommitKey) -> Result<Json<ObjectWritten>, ApiError> {
-        let Stored { admitted, written, md5, checksum } = stored;
-        let etag = hex::encode(&md5);
-        let meta =
-            om::ObjectMeta { etag_md5: md5, checksum: Some(checksum), ..request.meta.clone().unwrap_or_default() };
-        let (request, _hold) = written.into_commit(om::CommitKey { meta: Some(meta), ..request });
+    /// Stores `chunks` as the object that `request` describes.
+    async fn put(
+        &self,
+        mut request: om::CommitKey,
+        writer: KeyWriter,
+        chunks: impl Stream<Item = Result<Bytes, Error>> + Send + Unpin,
+    ) -> Result<Json<ObjectWritten>, ApiError> {
+        let commit = om::authorize::Op::CommitKey(request.clone());
+        let Stored { admitted, written, digests } = self.store(commit, Algorithm::DEFAULT, writer, chunks).await?;
+        digests.describe(request.meta.get_or_insert_default());
+        let (request, _hold) = written.into_commit(request);
         let committed = self.state.client.commit_key(&self.caller.context(), request).await;
         admitted.finish(committed.as_ref().err());
-        Ok(Json(ObjectWritten { etag, version_id: non_empty(committed?.version) }))
+        Ok(Json(ObjectWritten { etag: digests.etag().to_string(), version_id: non_empty(committed?.version) }))
     }
 }
 
@@ -237,7 +200,6 @@ async fn upload_object(
     Extension(transfers): Extension<Transfers>,
     Path(path): Path<BucketPath>,
     Query(query): Query<UploadQuery>,
-    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ObjectWritten>, ApiError> {
     let request = om::CommitKey {
@@ -251,8 +213,7 @@ async fn upload_object(
     let request = om::CommitKey { bucket: bucket.address.clone(), bucket_id: bucket.id, ..request };
     let writer = state.client.writer(&caller.context(), &bucket, length)?;
     let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let stored = upload.store_body(om::authorize::Op::CommitKey(request.clone()), writer, &headers, body).await?;
-    upload.commit(stored, request).await
+    upload.put(request, writer, chunks_of(body)).await
 }
 
 /// An earlier version of an object.
@@ -284,9 +245,6 @@ async fn restore_object_version(
     let (info, found) = source.look_up(&state, &caller, &path, true).await?;
     reject_customer_key(&info)?;
     check_readable(&found)?;
-    if info.length > PUT_LENGTH_MAX {
-        return Err(too_large());
-    }
     let (bucket, length, ctx) = (path.info(&state, &caller).await?, Some(info.length), caller.context());
     let om::ObjectMeta { mut headers, user, tags, encryption, .. } = info.meta.unwrap_or_default();
     // The copy has the bucket's replication, which the version's storage class may not describe.
@@ -310,7 +268,5 @@ async fn restore_object_version(
         ..Default::default()
     };
     let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
-    let admitted = upload.admit(om::authorize::Op::CommitKey(request.clone())).await?;
-    let stored = upload.store(admitted, writer, chunks).await?;
-    upload.commit(stored, request).await
+    upload.put(request, writer, chunks).await
 }

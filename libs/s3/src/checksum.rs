@@ -7,14 +7,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crc_fast::CrcAlgorithm;
 use http::HeaderName;
-use ozone_client::proto::om::v1 as om;
+use ozone_proto::om::v1 as om;
 use ring::digest;
 use sha1::Digest as _;
 
 /// A checksum algorithm. The discriminants match the numbers in OM messages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u32)]
-pub(crate) enum Algorithm {
+#[expect(missing_docs, reason = "the variants are the names of the algorithms")]
+pub enum Algorithm {
     Crc32 = 1,
     Crc32c = 2,
     Crc64Nvme = 3,
@@ -29,6 +30,8 @@ static SHA1: HeaderName = HeaderName::from_static("x-amz-checksum-sha1");
 static SHA256: HeaderName = HeaderName::from_static("x-amz-checksum-sha256");
 
 impl Algorithm {
+    /// The algorithm that S3 uses if the client requests none.
+    pub const DEFAULT: Self = Self::Crc64Nvme;
     /// All supported algorithms.
     pub const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
 
@@ -114,13 +117,13 @@ const EMPTY_BODY_CHECKSUMS: [(&str, &str); 10] = [
 ];
 
 /// Returns whether `name` is a lowercase checksum header and `value` is that checksum of an empty body.
-pub(crate) fn is_checksum_of_empty_body(name: &[u8], value: &[u8]) -> bool {
+pub fn is_checksum_of_empty_body(name: &[u8], value: &[u8]) -> bool {
     EMPTY_BODY_CHECKSUMS.iter().any(|(header, checksum)| header.as_bytes() == name && checksum.as_bytes() == value)
 }
 
 /// A checksum computed directly over data. It is never a composite checksum of multipart upload parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Checksum {
+pub struct Checksum {
     algorithm: Algorithm,
     bytes: [u8; 32],
 }
@@ -169,7 +172,8 @@ impl fmt::Debug for Checksum {
 }
 
 /// Computes one checksum incrementally.
-pub(crate) enum Hasher {
+#[expect(missing_docs, reason = "the variants are the names of the algorithms")]
+pub enum Hasher {
     Crc(Algorithm, crc_fast::Digest),
     Sha1(sha1::Sha1),
     Sha256(digest::Context),
