@@ -48,6 +48,7 @@ impl Fixture {
             acl_enabled: true,
             public_without_acl: false,
             lease_soft_limit_ms: 60_000,
+            uncommitted_max: 1 << 40,
         };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");

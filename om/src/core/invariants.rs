@@ -337,18 +337,21 @@ impl Checker {
 
     fn check_user_counters(&mut self, view: &dyn Read) -> Result<()> {
         let mut recount = BTreeMap::<Vec<u8>, u64>::new();
-        let mut add = |counter: meta::UserCounter, user: String| {
-            if !user.is_empty() {
-                *recount.entry(counter.key(&user)).or_default() += 1;
+        let mut add = |counter: meta::UserCounter, user: &str, amount: u64| {
+            if !user.is_empty() && amount != 0 {
+                *recount.entry(counter.key(user)).or_default() += amount;
             }
         };
         for (_, value) in rows(view, grant::TABLE)? {
-            add(meta::UserCounter::Grants, decode::<GrantRow>(grant::TABLE, value)?.user);
+            let row: GrantRow = decode(grant::TABLE, value)?;
+            add(meta::UserCounter::Grants, &row.user, 1);
+            add(meta::UserCounter::GrantedBytes, &row.user, row.charged_bytes);
         }
         for (_, value) in rows(view, open::TABLE)? {
-            add(meta::UserCounter::OpenFiles, decode::<OpenRow>(open::TABLE, value)?.user);
+            add(meta::UserCounter::OpenFiles, &decode::<OpenRow>(open::TABLE, value)?.user, 1);
         }
-        let prefixes = [meta::UserCounter::Grants, meta::UserCounter::OpenFiles].map(|counter| counter.key(""));
+        let prefixes = [meta::UserCounter::Grants, meta::UserCounter::GrantedBytes, meta::UserCounter::OpenFiles]
+            .map(|counter| counter.key(""));
         for (key, value) in rows(view, meta::TABLE)? {
             if prefixes.iter().any(|prefix| key.starts_with(prefix))
                 && recount.remove(&key[..]).is_none_or(|count| value[..] != count.to_be_bytes())

@@ -27,6 +27,7 @@ pub(super) const SETTINGS: Settings = Settings {
     acl_enabled: false,
     public_without_acl: false,
     lease_soft_limit_ms: 60_000,
+    uncommitted_max: 1 << 40,
 };
 
 pub(super) type Outcome = Result<Op, ErrorCode>;

@@ -339,6 +339,7 @@ async fn every_other_counter_is_recounted() {
             meta::put(batch, counter, 1000);
         }
         meta::put_for_user(batch, UserCounter::Grants, "alice", 1);
+        meta::put_for_user(batch, UserCounter::GrantedBytes, "alice", 1);
         meta::put_for_user(batch, UserCounter::OpenFiles, "alice", 1);
     });
     test.edit(volume::TABLE, b"vol", |row: &mut VolumeRow| row.bucket_count = 0);

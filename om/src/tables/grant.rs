@@ -16,7 +16,7 @@ pub const USED: Table = Table("grant_used");
 /// Maximum number of blocks in a grant.
 pub const BLOCKS_MAX: u32 = 1024;
 
-/// A live grant. Tags 1–6 in use.
+/// A live grant. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GrantRow {
     /// The writer's 16-byte client id, which changes when its process restarts.
@@ -37,6 +37,9 @@ pub struct GrantRow {
     /// The user that the grant counts against, if the writer is a user who connected directly.
     #[prost(string, tag = "6")]
     pub user: String,
+    /// The bytes that count against `user`: the most that the blocks can hold, or 0 before layout version 3.
+    #[prost(uint64, tag = "7")]
+    pub charged_bytes: u64,
 }
 
 /// Consecutive granted blocks of one container. Tags 1–5 in use.
@@ -165,6 +168,7 @@ mod tests {
             max_block_length: 1 << 20,
             replication: 3,
             user: String::new(),
+            charged_bytes: 0,
             ranges: vec![
                 GrantRange { container: 7, first_local: 100, count: 60, epoch: 1, epoch_increase: 0 },
                 GrantRange { container: 9, first_local: 0, count: 10, epoch: 2, epoch_increase: 3 },

@@ -1,7 +1,7 @@
 //! Cluster-wide counters.
 //!
 //! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens`, `deleted_bytes` or `strict_access` → a big-endian
-//! `u64`. The per-user counters `user_grants/NAME` and `user_files/NAME` have the same form.
+//! `u64`. The per-user counters `user_grants/NAME`, `user_bytes/NAME` and `user_files/NAME` have the same form.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
@@ -46,6 +46,8 @@ impl GlobalCounter {
 pub enum UserCounter {
     /// Number of live grants.
     Grants,
+    /// The bytes that the blocks of those grants can hold.
+    GrantedBytes,
     /// Number of open files.
     OpenFiles,
 }
@@ -55,6 +57,7 @@ impl UserCounter {
     pub fn key(self, user: &str) -> Vec<u8> {
         let prefix = match self {
             Self::Grants => "user_grants/",
+            Self::GrantedBytes => "user_bytes/",
             Self::OpenFiles => "user_files/",
         };
         [prefix, user].concat().into_bytes()

@@ -73,6 +73,8 @@ pub const STRICT_ACCESS_LAYOUT: u32 = 3;
 /// The first layout version with suspended users, and with the expiry and last use of access keys. Earlier builds would
 /// accept those credentials.
 pub const USER_STATE_LAYOUT: u32 = 3;
+/// The first layout version with [`grant::GrantRow::charged_bytes`]. Earlier builds would not refund them.
+pub const GRANTED_BYTES_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

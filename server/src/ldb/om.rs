@@ -58,7 +58,7 @@ rows! {
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
     open::StreamRow { gateway writer block offset epoch }
     open::HolderRow { renewed_ms files }
-    grant::GrantRow { holder expires_ms max_block_length replication ranges user }
+    grant::GrantRow { holder expires_ms max_block_length replication ranges user charged_bytes }
     grant::GrantRange { container first_local count epoch epoch_increase }
     deleted::DeletedRow { not_before_ms ranges bytes_before }
     deleted::DeletedPartsRow { not_before_ms bucket upload replication; text cursor }

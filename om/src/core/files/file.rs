@@ -56,7 +56,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             if row.directory != 0 {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
-            if is_opened_by(tx.view, id, &row, call_id)? {
+            if is_opened_by(tx, id, &row, call_id)? {
                 return file_opened_response(tx, &bucket, &path, &row);
             }
             encryption::check_open(tx, &bucket, &path, row.meta.as_ref(), Destination::ExistingKey)?;
@@ -77,7 +77,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory path")).into());
             }
             if let Some(row) = &existing
-                && is_opened_by(tx.view, id, row, call_id)?
+                && is_opened_by(tx, id, row, call_id)?
             {
                 return file_opened_response(tx, &bucket, &path, row);
             }
@@ -103,9 +103,9 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             (location.name, row)
         }
     };
-    let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles)?);
+    let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles, 1)?);
     // A writer whose new file belongs to the bucket's owner may have no other permission to finish it.
-    let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && tx.caller.user != bucket.owner;
+    let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && !tx.caller.is(&bucket.owner);
     let opener = if bucket.posix_permissions || is_given_away { tx.caller.user.clone() } else { String::new() };
     let opened =
         OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user, opener, stream: None };
@@ -115,9 +115,10 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
     file_opened_response(tx, &bucket, &path, &row)
 }
 
-/// Returns whether the file's current lease was acquired by an earlier attempt of the call `call_id`.
-fn is_opened_by(view: &dyn Read, bucket: BucketId, row: &KeyRow, call_id: u64) -> Result<bool, CoreError> {
-    Ok(call_id != 0 && row.lease != 0 && open::get(view, bucket, row.lease)?.is_some_and(|open| open.call == call_id))
+/// Returns whether the file's current lease was acquired by an earlier attempt of the caller's call `call_id`.
+fn is_opened_by(tx: &Tx<'_>, bucket: BucketId, row: &KeyRow, call_id: u64) -> Result<bool, CoreError> {
+    let is_same = |open: OpenRow| open.call == call_id && open.user == tx.direct_user();
+    Ok(call_id != 0 && row.lease != 0 && open::get(tx.view, bucket, row.lease)?.is_some_and(is_same))
 }
 
 /// Builds the response that describes an open file to its writer.
@@ -419,7 +420,7 @@ impl Tx<'_> {
         }
         let Some(row) = open::get(self.view, bucket, lease)? else { return Ok(()) };
         self.batch.delete(open::TABLE, open::key(bucket, lease));
-        self.refund_user(UserCounter::OpenFiles, &row.user)?;
+        self.refund_user(UserCounter::OpenFiles, &row.user, 1)?;
         let holder = self.lease_holder(&row.holder)?;
         holder.files = holder.files.saturating_sub(1);
         Ok(())

@@ -28,7 +28,7 @@ use crate::tables::{self, acl, delegation, encode, snapshot};
 pub enum Tally {
     /// A counter of the cluster, and the table whose rows it counts.
     Global(GlobalCounter, Table),
-    /// The grants or open files of each user.
+    /// The grants, granted bytes or open files of each user.
     User(UserCounter),
     /// The buckets of each volume.
     VolumeBuckets,
@@ -67,12 +67,13 @@ fn per_row<M: Message + Default>(
 }
 
 impl Tally {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Global(GlobalCounter::Buckets, bucket::TABLE),
         Self::Global(GlobalCounter::Grants, grant::TABLE),
         Self::Global(GlobalCounter::Snapshots, snapshot::NAMES),
         Self::Global(GlobalCounter::Tokens, delegation::TABLE),
         Self::User(UserCounter::Grants),
+        Self::User(UserCounter::GrantedBytes),
         Self::User(UserCounter::OpenFiles),
         Self::VolumeBuckets,
         Self::VolumeBytes,
@@ -89,6 +90,7 @@ impl Tally {
             let (owner, name) = match self {
                 Self::Global(counter, _) => ("cluster".to_owned(), format!("{counter:?}").to_lowercase()),
                 Self::User(UserCounter::Grants) => (format!("user {text}"), "grants".into()),
+                Self::User(UserCounter::GrantedBytes) => (format!("user {text}"), "grantedBytes".into()),
                 Self::User(UserCounter::OpenFiles) => (format!("user {text}"), "openFiles".into()),
                 Self::VolumeBuckets => (format!("/{text}"), "buckets".into()),
                 Self::VolumeBytes => (format!("/{text}"), "replicatedBytes".into()),
@@ -200,6 +202,9 @@ fn user_counts(view: &dyn Read, counter: UserCounter) -> Result<Counts, CoreErro
     match counter {
         UserCounter::Grants => rows::<GrantRow>(view, grant::TABLE, &[])?
             .try_for_each(|entry| entry.map(|(_, row)| add_one(&mut counts, row.user)))?,
+        UserCounter::GrantedBytes => rows::<GrantRow>(view, grant::TABLE, &[])?.try_for_each(|entry| {
+            entry.map(|(_, row)| counts.entry(row.user.into()).or_default().1 += row.charged_bytes)
+        })?,
         UserCounter::OpenFiles => rows::<OpenRow>(view, open::TABLE, &[])?
             .try_for_each(|entry| entry.map(|(_, row)| add_one(&mut counts, row.user)))?,
     }

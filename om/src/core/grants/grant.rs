@@ -19,9 +19,9 @@ use crate::core::command::AcquireGrant;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
 use crate::tables::deleted::BlockSpan;
-use crate::tables::encode;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 use crate::tables::meta::{self, GlobalCounter, UserCounter};
+use crate::tables::{GRANTED_BYTES_LAYOUT, encode};
 
 /// LIMIT: live grants of all writers. Writers release exhausted grants, so the count is proportional to the number of
 /// uploads in progress.
@@ -44,8 +44,9 @@ pub(crate) fn get_held(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<
 
 /// Creates a grant for the block ranges in the command.
 pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, CoreError> {
-    let row = GrantRow {
-        user: tx.charge_user(UserCounter::Grants)?,
+    let mut row = GrantRow {
+        user: tx.charge_user(UserCounter::Grants, 1)?,
+        charged_bytes: 0,
         holder: acquire.holder.as_bytes().to_vec().into(),
         expires_ms: tx.stamp.now_ms.saturating_add(acquire.ttl_ms),
         max_block_length: acquire.max_block_length,
@@ -55,6 +56,11 @@ pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Core
     let count = row.count();
     if count == 0 || count > BLOCKS_MAX {
         return Err(Error::invalid(format!("a grant must have 1 to {BLOCKS_MAX} blocks, not {count}")).into());
+    }
+    // A commit refunds nothing, which keeps it cheap. A writer releases a grant once it has committed the blocks.
+    if !row.user.is_empty() && tx.stamp.layout >= GRANTED_BYTES_LAYOUT {
+        row.charged_bytes = row.max_block_length.saturating_mul(count.into());
+        tx.charge_user(UserCounter::GrantedBytes, row.charged_bytes)?;
     }
     let mut containers: Vec<u64> = row.ranges.iter().map(|range| range.container).collect();
     containers.sort_unstable();
@@ -178,7 +184,8 @@ fn end_grants(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Cor
         }
         // A backup that contains the grant keeps these blocks, because its writer could commit them after a restore.
         tx.free_spans(spans, id.get());
-        tx.refund_user(UserCounter::Grants, &row.user)?;
+        tx.refund_user(UserCounter::Grants, &row.user, 1)?;
+        tx.refund_user(UserCounter::GrantedBytes, &row.user, row.charged_bytes)?;
         grant::remove(&mut tx.batch, *id, row);
     }
     let live_count = meta::get(tx.view, GlobalCounter::Grants)?;

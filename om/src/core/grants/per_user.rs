@@ -1,9 +1,11 @@
-//! Counts the grants and open files of each user who connects directly, so that one user cannot exhaust them.
+//! Counts the grants, their bytes and the open files of each user who connects directly, so that one user cannot
+//! exhaust them. Datanodes accept no more than a grant's token allows, so the bytes bound the user's uncommitted data.
 //!
 //! Gateways and admins are not counted, because one gateway serves many users from the same grants.
 
 use std::collections::BTreeMap;
 
+use ozone_common::config::ByteSize;
 use ozone_common::{Error, ErrorCode};
 
 use crate::core::CoreError;
@@ -18,13 +20,6 @@ const OPEN_FILES_MAX: u64 = 65_536;
 /// The counters that the current command has changed, by kind and user.
 pub(crate) type UserCounts = BTreeMap<(UserCounter, String), u64>;
 
-const fn limit(counter: UserCounter) -> (u64, &'static str) {
-    match counter {
-        UserCounter::Grants => (GRANTS_MAX, "block grants"),
-        UserCounter::OpenFiles => (OPEN_FILES_MAX, "open files"),
-    }
-}
-
 impl Tx<'_> {
     /// Returns the user to whom the caller's grants and leases belong, or an empty string for a gateway or an admin's
     /// certificate.
@@ -32,28 +27,40 @@ impl Tx<'_> {
         if self.caller.direct { &self.caller.user } else { "" }
     }
 
-    /// Counts a new grant or open file of the caller, and returns the user that its row must record.
+    /// Adds `amount` to a counter of the caller, and returns the user that the new row must record.
     ///
     /// # Errors
-    /// `LimitExceeded` if the user already has the maximum.
-    pub fn charge_user(&mut self, counter: UserCounter) -> Result<String, CoreError> {
+    /// `LimitExceeded` if the user has too many grants or files. `Overloaded` for too many bytes, because a busy writer
+    /// releases a grant within seconds, and its client then tries again with a smaller one.
+    pub fn charge_user(&mut self, counter: UserCounter, amount: u64) -> Result<String, CoreError> {
         let user = self.direct_user().to_owned();
-        if !user.is_empty() {
-            let (count, (max, items)) = (self.user_count(counter, &user)?, limit(counter));
-            if *count >= max {
-                let text = format!("user `{user}` has the maximum of {max} {items}; stop some of the user's writers");
-                return Err(Error::new(ErrorCode::LimitExceeded, text).into());
-            }
-            *count += 1;
+        if user.is_empty() || amount == 0 {
+            return Ok(user);
         }
-        Ok(user)
+        let bytes_max = self.settings.uncommitted_max;
+        let count = self.user_count(counter, &user)?;
+        *count = count.saturating_add(amount);
+        let (code, limit) = match counter {
+            UserCounter::Grants if *count > GRANTS_MAX => {
+                (ErrorCode::LimitExceeded, format!("{GRANTS_MAX} block grants"))
+            }
+            UserCounter::OpenFiles if *count > OPEN_FILES_MAX => {
+                (ErrorCode::LimitExceeded, format!("{OPEN_FILES_MAX} open files"))
+            }
+            UserCounter::GrantedBytes if *count > bytes_max => {
+                (ErrorCode::Overloaded, format!("{} in block grants (`om.uncommitted_max`)", ByteSize(bytes_max)))
+            }
+            _ => return Ok(user),
+        };
+        let text = format!("user `{user}` has the maximum of {limit}; stop some of the user's writers");
+        Err(Error::new(code, text).into())
     }
 
     /// Reverses [`Self::charge_user`] for a row that records `user`.
-    pub fn refund_user(&mut self, counter: UserCounter, user: &str) -> Result<(), CoreError> {
-        if !user.is_empty() {
+    pub fn refund_user(&mut self, counter: UserCounter, user: &str, amount: u64) -> Result<(), CoreError> {
+        if !user.is_empty() && amount != 0 {
             let count = self.user_count(counter, user)?;
-            *count = count.saturating_sub(1);
+            *count = count.saturating_sub(amount);
         }
         Ok(())
     }
@@ -75,7 +82,8 @@ mod tests {
     use crate::core::command::{
         AcquireGrant, Caller, Command, CommandRequest, Layout, ObjectMetadata, OpenFile, OpenMode,
     };
-    use crate::core::test_support::{CoreFixture, Outcome, address, bucket, client, name};
+    use crate::core::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name};
+    use crate::tables::GRANTED_BYTES_LAYOUT;
     use crate::tables::grant::GrantRange;
 
     fn run(fixture: &mut CoreFixture, user: &str, direct: bool, command: Command) -> Outcome {
@@ -84,10 +92,10 @@ mod tests {
         fixture.run(request)
     }
 
-    /// Returns a fixture in which `alice` is two short of the limit.
-    fn near_limit(counter: UserCounter) -> CoreFixture {
+    /// Returns a fixture in which the counter of `alice` has `value`.
+    fn starting_at(counter: UserCounter, value: u64) -> CoreFixture {
         let (fixture, mut batch) = (CoreFixture::new(1), Batch::new());
-        meta::put_for_user(&mut batch, counter, "alice", limit(counter).0 - 2);
+        meta::put_for_user(&mut batch, counter, "alice", value);
         fixture.store.write(&batch).unwrap();
         fixture
     }
@@ -97,36 +105,55 @@ mod tests {
         meta::get_for_user(&fixture.store, counter, user).unwrap()
     }
 
+    /// Acquires a grant of two blocks of 50 bytes.
+    fn acquire(fixture: &mut CoreFixture, user: &str, direct: bool) -> Result<GrantId, ErrorCode> {
+        let container = fixture.sequence + 1;
+        let command = Command::AcquireGrant(AcquireGrant {
+            holder: client(0),
+            replication: Replication::THREE,
+            max_block_length: 50,
+            ranges: vec![GrantRange { container, first_local: 0, count: 2, epoch: 1, epoch_increase: 0 }],
+            ttl_ms: 1,
+            min_replicas: 2,
+        });
+        run(fixture, user, direct, command).map(|reply| match reply {
+            Op::Grant(grant) => GrantId(grant.id),
+            other => panic!("{other:?}"),
+        })
+    }
+
     #[test]
-    fn limits_the_grants_of_each_direct_user() {
-        let fixture = &mut near_limit(UserCounter::Grants);
-        let mut acquire = |user: &str, direct: bool| {
-            let container = fixture.sequence + 1;
-            let command = Command::AcquireGrant(AcquireGrant {
-                holder: client(0),
-                replication: Replication::THREE,
-                max_block_length: 100,
-                ranges: vec![GrantRange { container, first_local: 0, count: 1, epoch: 1, epoch_increase: 0 }],
-                ttl_ms: 1,
-                min_replicas: 2,
-            });
-            run(fixture, user, direct, command).map(|reply| match reply {
-                Op::Grant(grant) => GrantId(grant.id),
-                other => panic!("{other:?}"),
-            })
-        };
-        let callers = [("alice", true), ("alice", true), ("bob", true), ("alice", false)];
-        let grants = callers.map(|(user, direct)| acquire(user, direct).unwrap()).to_vec();
-        assert_eq!(acquire("alice", true), Err(ErrorCode::LimitExceeded));
-        fixture.now_ms += 1;
-        fixture.run(Command::ExpireGrants { grants }).unwrap();
-        assert_eq!(count(fixture, UserCounter::Grants, "alice"), GRANTS_MAX - 2);
-        assert_eq!(count(fixture, UserCounter::Grants, "bob"), 0);
+    fn limits_the_grants_and_their_bytes_of_each_direct_user() {
+        for (counter, start, error) in [
+            (UserCounter::Grants, GRANTS_MAX - 2, ErrorCode::LimitExceeded),
+            (UserCounter::GrantedBytes, SETTINGS.uncommitted_max - 200, ErrorCode::Overloaded),
+        ] {
+            let fixture = &mut starting_at(counter, start);
+            let callers = [("alice", true), ("alice", true), ("bob", true), ("alice", false)];
+            let grants = callers.map(|(user, direct)| acquire(fixture, user, direct).unwrap()).to_vec();
+            assert_eq!(acquire(fixture, "alice", true), Err(error));
+            fixture.now_ms += 1;
+            fixture.run(Command::ExpireGrants { grants }).unwrap();
+            assert_eq!(["alice", "bob"].map(|user| count(fixture, counter, user)), [start, 0]);
+        }
+    }
+
+    #[test]
+    fn grant_from_before_the_upgrade_is_neither_charged_nor_refunded() {
+        let fixture = &mut CoreFixture::new(1);
+        let [old, new] = [GRANTED_BYTES_LAYOUT - 1, GRANTED_BYTES_LAYOUT].map(|layout| {
+            fixture.layout = layout;
+            acquire(fixture, "alice", true).unwrap()
+        });
+        for (grant, remaining) in [(old, 100), (new, 0)] {
+            fixture.run(Command::ReleaseGrant { holder: client(0), grant }).unwrap();
+            assert_eq!(count(fixture, UserCounter::GrantedBytes, "alice"), remaining);
+        }
     }
 
     #[test]
     fn limits_the_open_files_of_each_direct_user() {
-        let fixture = &mut near_limit(UserCounter::OpenFiles);
+        let fixture = &mut starting_at(UserCounter::OpenFiles, OPEN_FILES_MAX - 2);
         let address = address(&("vol".to_owned(), "files".to_owned()));
         fixture.run(Command::CreateBucket(bucket(address.clone(), "alice", Layout::FileSystemOptimized))).unwrap();
         let open = |path: &str| {
