@@ -52,10 +52,9 @@ use object_store::{
     Result,
 };
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
-use ozone_client::upload::Uploads;
+use ozone_client::upload::check_key;
 use ozone_client::{CallContext, Client};
 use ozone_common::ErrorCode;
-use ozone_common::limits::SMALL_BLOCK_MAX;
 
 use self::error::{generic_error, key_error};
 use self::upload::Upload;
@@ -169,13 +168,7 @@ impl Bucket {
         let writer = self.client.writer(&self.context(), &self.bucket_info().await?, Some(length));
         let mut writer = writer.map_err(generic_error)?;
         let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
-        // For a small object, the check would cost about as much as the write.
-        if length > SMALL_BLOCK_MAX as u64 {
-            let (bucket, key) = (Some(self.address.clone()), location.as_ref().to_owned().into());
-            let planned = om::authorize::Op::CommitKey(om::CommitKey { bucket, key, ..commit.clone() });
-            let admitted = Uploads::default().begin(&self.client, &self.context(), planned, Some(length)).await;
-            drop(admitted.map_err(|error| key_error(error, location))?);
-        }
+        self.check(location, commit.clone(), length).await?;
         while let Some(chunk) = chunks.try_next().await? {
             writer.write(chunk).await.map_err(|error| key_error(error, location))?;
         }
@@ -185,9 +178,18 @@ impl Bucket {
         self.commit(location, commit).await
     }
 
+    fn addressed(&self, location: &Path, commit: om::CommitKey) -> om::CommitKey {
+        om::CommitKey { bucket: Some(self.address.clone()), key: location.as_ref().to_owned().into(), ..commit }
+    }
+
+    /// Checks access and quota before the data of `commit` grows to `length` bytes.
+    async fn check(&self, location: &Path, commit: om::CommitKey, length: u64) -> Result<()> {
+        let commit = self.addressed(location, commit);
+        check_key(&self.client, &self.context(), &commit, length).await.map_err(|error| key_error(error, location))
+    }
+
     async fn commit(&self, location: &Path, commit: om::CommitKey) -> Result<PutResult> {
-        let commit =
-            om::CommitKey { bucket: Some(self.address.clone()), key: location.as_ref().to_owned().into(), ..commit };
+        let commit = self.addressed(location, commit);
         let committed =
             self.client.commit_key(&self.context(), commit).await.map_err(|error| key_error(error, location))?;
         let (e_tag, version) = (Some(meta::e_tag(committed.generation)), meta::version(&committed.version));

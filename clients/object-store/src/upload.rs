@@ -22,12 +22,14 @@ pub(crate) struct Upload {
     location: Path,
     meta: om::ObjectMeta,
     parts_started: usize,
+    /// The bytes of all started parts.
+    length: u64,
     parts: Arc<Mutex<BTreeMap<usize, Written>>>,
 }
 
 impl Upload {
     pub fn new(bucket: Bucket, info: om::BucketInfo, location: Path, meta: om::ObjectMeta) -> Self {
-        Self { bucket, info, location, meta, parts_started: 0, parts: Arc::default() }
+        Self { bucket, info, location, meta, parts_started: 0, length: 0, parts: Arc::default() }
     }
 
     /// Builds the request that commits all parts. Fails if a part has not been written completely.
@@ -59,10 +61,12 @@ impl MultipartUpload for Upload {
         let (number, parts) = (self.parts_started, self.parts.clone());
         self.parts_started += 1;
         let (bucket, info, location) = (self.bucket.clone(), self.info.clone(), self.location.clone());
-        let encryption = self.meta.encryption.clone();
+        let length = data.content_length() as u64;
+        self.length += length;
+        let (meta, total) = (self.meta.clone(), self.length);
         async move {
-            let length = Some(data.content_length() as u64);
-            let writer = bucket.client.part_writer(&bucket.context(), &info, encryption.as_ref(), length);
+            let writer = bucket.client.part_writer(&bucket.context(), &info, meta.encryption.as_ref(), Some(length));
+            bucket.check(&location, om::CommitKey { meta: Some(meta), ..om::CommitKey::default() }, total).await?;
             let mut writer = writer.map_err(generic_error)?;
             for chunk in data {
                 writer.write(chunk).await.map_err(|error| key_error(error, &location))?;

@@ -146,6 +146,18 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::QuotaExceeded | ErrorCode::NameQuotaExceeded)
 }
 
+/// Checks access and quota for a key of `length` bytes, for a writer that needs no [`Upload`]. A key of up to 1 MiB
+/// passes unchecked, because the check would cost about as much as the write.
+///
+/// # Errors
+/// The error with which `commit` would fail, such as `PermissionDenied` or `QuotaExceeded`.
+pub async fn check_key(client: &Client, ctx: &CallContext, commit: &om::CommitKey, length: u64) -> Result<(), Error> {
+    if length <= STEP {
+        return Ok(());
+    }
+    Box::pin(check(client, ctx, &Op::CommitKey(commit.clone()), length)).await
+}
+
 /// Asks the OM whether it would accept `commit` with `length` bytes.
 async fn check(cluster: &impl Cluster, ctx: &CallContext, commit: &Op, length: u64) -> Result<(), Error> {
     let mut op = commit.clone();

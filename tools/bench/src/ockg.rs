@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ozone_client::proto::om::v1::{self as om, BucketInfo};
+use ozone_client::upload::check_key;
 use ozone_client::{CallContext, Client};
 
 use crate::content::KeyContents;
@@ -57,17 +58,14 @@ impl Writer {
     async fn write(&self, n: u64) -> Result<()> {
         let (key, size) = (self.keys.name(n), self.keys.size.get());
         let ctx = CallContext::new(format!("ockg-{n:x}"), None, TIMEOUT);
+        let (bucket, bucket_id) = (self.bucket.address.clone(), self.bucket.id);
+        let request = om::CommitKey { bucket, bucket_id, key, ..Default::default() };
+        check_key(&self.client, &ctx, &request, size).await?;
         let mut writer = self.client.writer(&ctx, &self.bucket, Some(size))?;
-        for slice in self.contents.slices(&key, size) {
+        for slice in self.contents.slices(&request.key, size) {
             writer.write(slice).await?;
         }
-        let written = writer.finish().await?;
-        let (request, _hold) = written.into_commit(om::CommitKey {
-            bucket: self.bucket.address.clone(),
-            bucket_id: self.bucket.id,
-            key,
-            ..Default::default()
-        });
+        let (request, _hold) = writer.finish().await?.into_commit(request);
         self.client.commit_key(&ctx.renewed(TIMEOUT), request).await?;
         Ok(())
     }
