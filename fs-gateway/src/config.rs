@@ -71,6 +71,8 @@ pub struct Config {
     pub standby_memory_max: ByteSize,
     /// Additional memory for caching frequently read data. 0 disables the cache.
     pub cache_max: ByteSize,
+    /// Maximum bytes of an open file that are not committed. The gateway then syncs the file, which checks its quota.
+    pub unsynced_max: ByteSize,
     /// How long a client may make no progress within a packet or a download. For RPC calls and HTTP requests, the limit
     /// is at most one minute.
     pub stall_timeout: TimeSpan,
@@ -190,6 +192,7 @@ impl Default for Config {
             memory_max: ByteSize::mib(512),
             standby_memory_max: ByteSize::mib(512),
             cache_max: ByteSize::mib(256),
+            unsynced_max: ByteSize::mib(512),
             stall_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
             group_commit_delay: TimeSpan::millis(5),
@@ -249,6 +252,9 @@ impl Config {
         if self.memory_max < ByteSize::mib(16) {
             return Err(Error::invalid("fs.memory_max: must be at least 16MiB, to fit one stream in each direction"));
         }
+        if self.unsynced_max < ByteSize::mib(1) {
+            return Err(Error::invalid("fs.unsynced_max: must be at least 1MiB"));
+        }
         for peer in &self.peer_gateways {
             let port = peer.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
@@ -306,6 +312,7 @@ mod tests {
             |config| config.root = "hdfs".into(),
             |config| config.om_addresses.clear(),
             |config| config.connections_max = 0,
+            |config| config.unsynced_max = ByteSize::kib(1023),
             |config| config.peer_gateways = vec!["host".into()],
             |config| config.stall_timeout = TimeSpan::millis(1),
             |config| config.group_commit_delay = TimeSpan::millis(101),

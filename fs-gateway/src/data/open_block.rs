@@ -47,8 +47,8 @@ pub(super) enum Backup {
 enum Record {
     /// It is absent, or from an earlier HDFS block.
     Missing,
-    /// It names this gateway and this block ID, which may be 0.
-    Block(u64),
+    /// It names this gateway and this block, if any.
+    Block(Option<u64>),
     /// The upgrade is not finalized.
     Unsupported,
 }
@@ -241,6 +241,7 @@ impl<'a> OpenBlock<'a> {
             (Some(_), _) => u64::MAX,
         };
         let is_standby_full = self.standby().is_some_and(|standby| standby.length() > STANDBY_BYTES_MAX);
+        let unsynced_max = unsynced_max.min(self.gateway.config.unsynced_max.get());
         if self.unsynced > unsynced_max || is_standby_full { self.sync().await } else { Ok(()) }
     }
 
@@ -301,12 +302,12 @@ impl<'a> OpenBlock<'a> {
 
     /// Makes sure that the OM names this gateway as the file's writer.
     pub async fn record_gateway(&mut self) -> Result<(), Error> {
-        if self.record == Record::Missing { self.record_block(0, 0).await } else { Ok(()) }
+        if self.record == Record::Missing { self.record_block(None, None).await } else { Ok(()) }
     }
 
     /// Records that this gateway writes the file, and that `block` has the data after the file's end. `grant`
-    /// contains the block, or is 0 if the block is that of the stream that this gateway takes over.
-    pub async fn record_block(&mut self, block: u64, grant: u64) -> Result<(), Error> {
+    /// contains the block, or is `None` if the block is that of the stream that this gateway takes over.
+    pub async fn record_block(&mut self, block: Option<u64>, grant: Option<u64>) -> Result<(), Error> {
         let claims = BlockClaims { path: Bytes::new(), replication: self.replication, ..self.claims.clone() };
         let offset = self.writer.length();
         // Boxed, to keep the rarely used state out of every write's future.
@@ -335,8 +336,8 @@ impl<'a> OpenBlock<'a> {
         let (length, is_growing) = match self.writer.unsynced() {
             Unsynced::Buffered => (0, false),
             Unsynced::InBlock { block, grant, length, is_growing } => {
-                if self.record != Record::Block(block) {
-                    self.record_block(block, grant).await?;
+                if self.record != Record::Block(Some(block)) {
+                    self.record_block(Some(block), Some(grant)).await?;
                 }
                 (length, is_growing)
             }

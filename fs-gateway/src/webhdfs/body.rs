@@ -166,10 +166,17 @@ async fn write_body(mut writer: FileWriter, req: WebRequest, mut flow: Flow) -> 
         writer.await_placement().await?;
         flow = req.upload_flow().await?;
     }
+    let (unsynced_max, mut unsynced) = (req.call.gateway.config.unsynced_max.as_usize(), 0);
     let mut body = req.body.into_inner();
     while let Some(bytes) = flow.receive_for(&mut writer, next_chunk(&mut body)).await?? {
         flow.received(bytes.len());
         traffic::FS.received(bytes.len());
+        unsynced += bytes.len();
+        // Syncing before the excess, and not after it, avoids a tiny block after each full one.
+        if unsynced > unsynced_max {
+            Box::pin(writer.sync()).await?;
+            unsynced = bytes.len();
+        }
         writer.write(bytes).await?;
     }
     Ok(writer.close().await?)

@@ -1,14 +1,18 @@
-"""Tests that a secure cluster refuses an upload before its body, and frees the blocks of an abandoned one."""
+"""Tests that a cluster refuses an upload before its body, and bounds the data that is not committed."""
 
 import base64
+import hashlib
 import json
 import re
 import socket
+from contextlib import closing
+from http.client import HTTPConnection
 from urllib.parse import urlsplit
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.exceptions import ClientError
+from clients.hdfs_writers import NameNode, write_block
 
 from harness import s3
 from harness.dev import dev_cluster
@@ -32,6 +36,36 @@ def first_status(*arguments):
     connection, status = announce(*arguments)
     connection.close()
     return status
+
+
+def put_whole(url, body, headers):
+    """Sends the whole body before it reads the response, as a browser does. Returns the status and the text."""
+    address = urlsplit(url)
+    with closing(HTTPConnection(address.netloc, timeout=TIMEOUT)) as connection:
+        connection.request("PUT", f"{address.path}?{address.query}", body, headers)
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+
+
+def test_open_files_are_committed_in_steps(directory):
+    settings = ["om.replication=RATIS/ONE", "om.admins=root", "fs.unsynced_max=1MiB"]
+    with dev_cluster(directory, "--datanodes=1", settings=settings) as cluster:
+
+        def lengths(key):
+            info = json.loads(cluster.ozone("sh", "key", "info", f"/s3v/hdfs/{key}"))
+            return [block["length"] for block in info["ozoneKeyLocations"]]
+
+        namenode = NameNode(urlsplit(cluster.environment["OZONE_HDFS_URI"]).netloc, "native")
+        file_id = namenode.create("/rpc")
+        namenode.complete("/rpc", file_id, write_block(namenode, namenode.add_block("/rpc", file_id), bytes(6 * MIB)))
+        assert sum(lengths("rpc")) == 6 * MIB > 3 * max(lengths("rpc"))
+
+        # The first sync beyond the quota ends the upload, and the file keeps the earlier ones.
+        cluster.ozone("sh", "bucket", "setquota", "/s3v/hdfs", "--space-quota=10MB")
+        url = f"{cluster.environment['OZONE_WEBHDFS_ENDPOINT']}/webhdfs/v1/web?op=CREATE&data=true&user.name=root"
+        status, text = put_whole(url, bytes(24 * MIB), {"Content-Type": "application/octet-stream"})
+        assert status == 403 and "DSQuotaExceededException" in text, text
+        assert 0 < sum(lengths("web")) <= 4 * MIB
 
 
 def test_uploads_are_checked_before_their_data(directory):
@@ -77,6 +111,13 @@ def test_uploads_are_checked_before_their_data(directory):
             headers = (f"Authorization: Basic {basic}", "Content-Type: application/octet-stream")
             over_s3 = first_status(presigned(user, key), length)
             assert (over_s3, first_status(f"{console}?key={key}&overwrite=true", length, *headers)) == expected
+        assert put_whole(f"{console}?key=new", bytes(24 * MIB), {"Content-Type": "application/octet-stream"})[0] == 401
+
+        started = alice.create_multipart_upload(Bucket="box", Key="parts", ChecksumAlgorithm="SHA256")["UploadId"]
+        part = console.replace("object/upload", f"uploads/part?key=parts&uploadId={started}&number=1")
+        assert put_whole(part, b"part", dict(header.split(": ") for header in headers))[0] == 200
+        (listed,) = alice.list_parts(Bucket="box", Key="parts", UploadId=started)["Parts"]
+        assert base64.b64decode(listed["ChecksumSHA256"]) == hashlib.sha256(b"part").digest()
 
         with open(large := directory / "large", "wb") as file:
             file.write(bytes(5 * MIB) + (marker := b"the end of a refused upload"))
