@@ -138,7 +138,7 @@ def check_protocols_agree() -> None:
                 cli_allows(user, "sh", "key", "put", f"{ROOT}/{key}", "-"),
             ]
             assert writes == [user in writers] * len(writes), (user, key, writes)
-    assert status("/a/group") == ("alice", "660"), "an overwrite without a mode must keep the permissions"
+    assert status("/a/group") == ("bob", "640"), "an overwrite without a mode must keep the file private"
 
 
 def check_s3_operations() -> None:

@@ -172,7 +172,8 @@ pub fn rename(request: &om::RenameKey) -> Required {
         key(bucket, from, Right::Delete, removal)?,
         // A policy or a prefix ACL may let the caller read the new name.
         key(bucket, from, Right::Read, Operation::Stat)?,
-        key(bucket, to, Right::Create, addition)?,
+        // `Create` needs no permission on an existing directory.
+        key(bucket, to, if *replace { Right::Write } else { Right::Create }, addition)?,
     ]
     .concat())
 }

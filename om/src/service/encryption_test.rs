@@ -290,6 +290,8 @@ async fn lookup_explains_why_it_has_no_keys() {
     let error = fixture.call(open("customer", om::OpenMode::Append)).await.unwrap_err();
     assert!(error.code == ErrorCode::NotSupported && error.message.contains("SSE-C"), "{error}");
     set_default(&fixture, "aws:kms").await;
+    let stranger = call_as(&fixture, client(2, "mallory"), "mallory", open("file", om::OpenMode::Create)).await;
+    assert_eq!(stranger.unwrap_err().code, ErrorCode::PermissionDenied, "the KMS must not be asked");
     assert!(fixture.call(open("file", om::OpenMode::Create)).await.unwrap_err().message.contains("s3.kms"));
     assert_eq!(fixture.get("file", false).await.unwrap_err().code, ErrorCode::KeyNotFound);
 }

@@ -86,6 +86,7 @@ impl<L: Log> Om<L> {
             metadata: ObjectMetadata {
                 attributes: convert::new_attributes(request.attributes)?,
                 assigned_id: convert::assigned_id(&request.version)?,
+                extends_inline: request.extends_inline,
                 ..convert::object_metadata(request.meta)?
             },
             data: convert::data(

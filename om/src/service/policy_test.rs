@@ -72,6 +72,10 @@ fn document(statements: &[Value]) -> String {
     json!({"Version": "2012-10-17", "Statement": statements}).to_string()
 }
 
+fn acl_object(path: &str) -> om::AclObject {
+    om::AclObject { volume: "s3v".into(), bucket: "lake".into(), key: bytes(path), prefix: path.ends_with('/') }
+}
+
 fn is_allowed(outcome: Result<Reply, Error>) -> bool {
     match outcome {
         Ok(_) => true,
@@ -138,10 +142,29 @@ impl Lake {
         self.change_identity(name, group, om::IdentityChange::AttachPolicy, name).await;
     }
 
-    async fn world_acl(&self, volume: &str, bucket: &str, entry: &str) {
-        let object = Some(om::AclObject { volume: volume.into(), bucket: bucket.into(), ..Default::default() });
-        let change = om::ChangeAcl { object, mode: om::AclMode::Add as i32, entries: vec![entry.into()] };
+    async fn add_acl(&self, object: om::AclObject, entry: &str) {
+        let change = om::ChangeAcl { object: Some(object), mode: om::AclMode::Add as i32, entries: vec![entry.into()] };
         self.run("root", Op::ChangeAcl(change)).await.unwrap();
+    }
+
+    async fn world_acl(&self, volume: &str, bucket: &str, entry: &str) {
+        self.add_acl(om::AclObject { volume: volume.into(), bucket: bucket.into(), ..Default::default() }, entry).await;
+    }
+
+    /// Adds `entry` to the ACL of each path. A path that ends in `/` is a prefix, and an empty one is the bucket.
+    async fn grant(&self, entry: &str, paths: &[&str]) {
+        for path in paths {
+            self.add_acl(acl_object(path), entry).await;
+        }
+    }
+
+    async fn enforce_modes(&self, root_mode: Option<u32>) {
+        let update = om::UpdateBucket { address: lake(), posix_permissions: Some(true), ..Default::default() };
+        self.run("alice", Op::UpdateBucket(update)).await.unwrap();
+        if root_mode.is_some() {
+            let chmod = om::SetAttributes { bucket: lake(), mode: root_mode, ..Default::default() };
+            self.run("alice", Op::SetAttributes(chmod)).await.unwrap();
+        }
     }
 }
 
@@ -271,6 +294,187 @@ async fn a_large_directory_needs_uniform_policies() {
     assert!(error.message.contains("more than 100 entries"), "{error}");
     lake.bucket_policy(vec![statement("Deny", "*", "lake/data/*")]).await;
     lake.expect("bob", [(remove("more", false), true)]).await;
+}
+
+#[tokio::test]
+async fn a_move_brings_no_unreadable_entry_under_an_allow() {
+    for (has_modes, action) in [(false, "GetObject"), (false, "PutObjectAcl"), (true, "GetObject")] {
+        let lake = Lake::new(true).await;
+        if has_modes {
+            lake.enforce_modes(None).await;
+        }
+        lake.grant("user:bob:rwd", &["", "data", "data/secret"]).await;
+        lake.grant("user:bob:d", &["data/b"]).await;
+        let mut allow = ["lake/open/*", "lake/.Trash/*"].map(|resource| statement("Allow", action, resource));
+        // A later request may meet the condition.
+        allow[0]["Condition"] = json!({"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}});
+        lake.bucket_policy(allow.into()).await;
+        let refused = [rename("data", "open/data"), remove("data", true), remove("data/b", true)];
+        lake.expect("bob", refused.map(|op| (op, false))).await;
+        lake.expect("bob", [rename("data", "moved"), rename("moved", "data")].map(|op| (op, true))).await;
+        lake.grant("user:bob:r", &["data/b"]).await;
+        lake.expect("bob", [(remove("data/b", true), true), (rename("data", "open/data"), false)]).await;
+        lake.grant("user:bob:r", &["data/secret/pay"]).await;
+        lake.expect("bob", [(rename("data", "open/data"), true)]).await;
+
+        // A policy that allows a delete gives no read access either.
+        let allow = [statement("Allow", "DeleteObject", "lake/*"), statement("Allow", action, "lake/.Trash/*")];
+        lake.bucket_policy(allow.into()).await;
+        lake.expect("bob", [(remove("open/a", true), false), (remove("open/a", false), true)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rename_scans_its_directory_only_if_the_new_path_matters() {
+    let lake = Lake::new(true).await;
+    for entry in ["user:bob:rw", "user:bob:rd[DEFAULT]"] {
+        lake.grant(entry, &[""]).await;
+    }
+    for number in 0..100 {
+        lake.run("alice", put(&format!("many/{number}"))).await.unwrap();
+    }
+    let allow = [statement("Allow", "GetObject", "lake/open/*"), statement("Allow", "PutObjectAcl", "lake/*")];
+    lake.bucket_policy(allow.into()).await;
+    lake.expect("bob", [rename("many", "open/many"), put("many/x")].map(|op| (op, true))).await;
+    lake.expect("alice", [(rename("open/many", "many/more"), true)]).await;
+    let error = lake.run("bob", rename("many", "open/many")).await.unwrap_err();
+    assert!(error.message.contains("more than 100;"), "{error}");
+    lake.grant("user:carol:r", &["data/"]).await;
+    lake.expect("bob", [(rename("many", "large"), true), (put("small/x"), true)]).await;
+
+    // A snapshot may show entries that the directory no longer has.
+    let allow = om::UpdateDirectory {
+        bucket: self::lake(),
+        path: bytes("small"),
+        snapshottable: Some(true),
+        ..Default::default()
+    };
+    let snapshot = om::CreateSnapshot { bucket: self::lake(), name: "small/s".into() };
+    lake.expect("alice", [Op::UpdateDirectory(allow), Op::CreateSnapshot(snapshot)].map(|op| (op, true))).await;
+    lake.expect("bob", [(rename("small", "open/small"), false)]).await;
+    lake.enforce_modes(Some(0o777)).await;
+    lake.expect("bob", [(rename("large", "open/large"), true)]).await;
+}
+
+#[tokio::test]
+async fn a_prefix_acl_protects_its_keys_from_the_users_of_a_parent() {
+    for root_mode in [None, Some(0o777)] {
+        let lake = Lake::new(true).await;
+        lake.grant("user:bob:rwd", &["", "data", "data/b", "data/secret", "data/secret/pay"]).await;
+        lake.grant("user:carol:r", &["data/secret/"]).await;
+        if root_mode.is_some() {
+            lake.enforce_modes(root_mode).await;
+        }
+        let refused = [rename("data", "moved"), remove("data", false), remove("data", true)];
+        lake.expect("bob", refused.map(|op| (op, false))).await;
+        lake.expect("alice", [(rename("data", "old"), true)]).await;
+        lake.expect("bob", [(rename("old", "data"), false), (rename("old", "new"), true)]).await;
+        lake.expect("alice", [(rename("new", "data"), true)]).await;
+
+        // A file of the same name gives the directory a numeric suffix in the trash.
+        lake.bucket_policy(vec![statement("Allow", "DeleteObject", "lake/*")]).await;
+        lake.run("bob", put(".Trash/bob/Current/data")).await.unwrap();
+        let Reply::PathDeleted(deleted) = lake.run("bob", remove("data", true)).await.unwrap() else { panic!() };
+        let trashed = String::from_utf8_lossy(&deleted.trash);
+        lake.expect("bob", [(get(&format!("{trashed}b")), true), (get(&format!("{trashed}secret/pay")), false)]).await;
+        lake.grant("user:bob:rd", &[".Trash"]).await;
+        lake.expect("bob", [(rename(&trashed, "out"), false), (rename(".Trash", "out"), false)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rename_replaces_a_directory_only_with_permission_on_it() {
+    let lake = Lake::new(true).await;
+    lake.grant("user:bob:rwd", &["", "data"]).await;
+    lake.run("alice", put("inbox/")).await.unwrap();
+    let (bucket, from, to) = (self::lake(), bytes("data"), bytes("inbox"));
+    let replace = Op::RenameKey(om::RenameKey { bucket, from, to, replace: true, ..Default::default() });
+    lake.expect("bob", [(replace.clone(), false)]).await;
+    lake.grant("user:bob:w", &["inbox"]).await;
+    lake.expect("bob", [(replace, true)]).await;
+}
+
+#[tokio::test]
+async fn the_creator_of_a_name_cannot_read_what_replaces_her_data() {
+    for (write, root_mode) in [("put", None), ("open", None), ("parts", None), ("parts", Some(0o777)), ("append", None)]
+    {
+        let lake = Lake::new(true).await;
+        let ownership = om::OwnershipControls { ownership: om::ObjectOwnership::ObjectWriter as i32 };
+        lake.run("alice", setting(SettingKind::OwnershipControls, ownership.encode_to_vec())).await.unwrap();
+        if root_mode.is_some() {
+            lake.enforce_modes(root_mode).await;
+        }
+        for entry in ["user:bob:rw", "user:carol:rw", "user:dave:r[DEFAULT]"] {
+            lake.grant(entry, &[""]).await;
+        }
+        lake.run("bob", put("k")).await.unwrap();
+        lake.grant("user:carol:w", &["k"]).await;
+        let (bucket, key) = (self::lake, || bytes("k"));
+        let (user, op) = match write {
+            "open" => {
+                let (mode, holder) = (om::OpenMode::Overwrite as i32, "h".into());
+                (
+                    "carol",
+                    Op::OpenFile(om::OpenFile { bucket: bucket(), path: key(), mode, holder, ..Default::default() }),
+                )
+            }
+            "parts" => {
+                let initiate = Op::InitiateUpload(om::InitiateUpload { bucket: bucket(), key: key(), meta: None });
+                let Ok(Reply::UploadInitiated(it)) = lake.run("carol", initiate).await else { panic!() };
+                let (upload, md5) = (it.upload, Bytes::from(vec![0; 16]));
+                let parts = vec![om::CompletedPart { part: 1, md5: md5.clone(), ..Default::default() }];
+                let part = om::CommitPart {
+                    bucket: bucket(),
+                    key: key(),
+                    upload: upload.clone(),
+                    part: 1,
+                    md5,
+                    ..Default::default()
+                };
+                lake.run("carol", Op::CommitPart(part)).await.unwrap();
+                (
+                    "bob",
+                    Op::CompleteUpload(om::CompleteUpload {
+                        bucket: bucket(),
+                        key: key(),
+                        upload,
+                        parts,
+                        ..Default::default()
+                    }),
+                )
+            }
+            _ => {
+                let extends_inline = write == "append";
+                (
+                    "carol",
+                    Op::CommitKey(om::CommitKey { bucket: bucket(), key: key(), extends_inline, ..Default::default() }),
+                )
+            }
+        };
+        lake.run(user, op).await.unwrap();
+        let read = Op::GetAcl(om::GetAcl { object: Some(acl_object("k")) });
+        let Ok(Reply::Acl(acl)) = lake.run("root", read).await else { panic!() };
+        let expected: &[&str] = match write {
+            "append" => &["user:bob:a[ACCESS]", "user:dave:r[ACCESS]", "user:carol:w[ACCESS]"],
+            _ => &["user:carol:a[ACCESS]", "user:dave:r[ACCESS]"],
+        };
+        assert_eq!(acl.entries, expected, "{write} {root_mode:?}");
+    }
+}
+
+#[tokio::test]
+async fn tags_that_a_policy_tests_change_only_with_an_allow() {
+    let lake = Lake::new(true).await;
+    lake.grant("user:bob:rw", &["", "open/a"]).await;
+    let untag = || Op::SetTags(om::SetTags { bucket: self::lake(), key: bytes("open/a"), ..Default::default() });
+    lake.expect("bob", [(untag(), true)]).await;
+    let mut deny = statement("Deny", "GetObject", "lake/*");
+    deny["Condition"] = json!({"StringEquals": {"s3:ExistingObjectTag/class": "secret"}});
+    lake.bucket_policy(vec![deny.clone()]).await;
+    let tagged = om::ObjectMeta { tags: [("class".into(), "new".into())].into(), ..Default::default() };
+    lake.expect("bob", [(untag(), false), (put_with("new", tagged), true)]).await;
+    lake.bucket_policy(vec![deny, statement("Allow", "*Tagging", "lake/*")]).await;
+    lake.expect("bob", [(untag(), true)]).await;
 }
 
 #[tokio::test]

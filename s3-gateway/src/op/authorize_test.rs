@@ -735,7 +735,7 @@ async fn conditions_apply_to_values_from_any_source() {
     }
 }
 
-/// An append to an inline value rewrites the existing bytes, which makes the appender their owner.
+/// An append to an inline value rewrites the existing bytes, and an OM of 0.1 makes the appender their owner.
 #[tokio::test]
 async fn append_to_another_users_inline_object_requires_read_access() {
     let (fixture, _) = fixture_with_acls().await;
@@ -753,6 +753,35 @@ async fn append_to_another_users_inline_object_requires_read_access() {
     fixture.send(append()).await.assert_status(403, "AccessDenied");
     fixture.send(allow(r#""s3:PutObject", "s3:GetObject""#)).await.assert_status(204, "");
     fixture.send(append()).await.ok();
+    assert!(fixture.backend.state.lock().extends_inline);
+}
+
+#[tokio::test]
+async fn native_acls_allow_changing_an_object_that_the_user_cannot_read() {
+    let (fixture, upload) = fixture_with_acls().await;
+    fixture.backend.state.lock().native_acl_users = Some(vec!["bob"]);
+    fixture.backend.state.lock().native_acls_refuse_reads = true;
+    fixture.gateway.buckets.invalidate("s3v", "bucket");
+    for op in [Op::PutObjectTagging, Op::DeleteObjectTagging, Op::PutObjectAcl] {
+        send_sample(&fixture, op, &upload, "carol").await.assert_status(403, "AccessDenied");
+        let response = send_sample(&fixture, op, &upload, "bob").await;
+        assert!(response.code.is_empty(), "{}: {response:?}", op.name());
+    }
+    fixture.send(call("DELETE", "/bucket/absent?tagging").user("carol")).await.assert_status(403, "AccessDenied");
+    fixture.send(call("GET", "/bucket/k").user("bob")).await.assert_status(403, "AccessDenied");
+}
+
+#[tokio::test]
+async fn native_acls_do_not_allow_changing_tags_that_a_policy_tests() {
+    let (fixture, _) = fixture_with_acls().await;
+    fixture.backend.state.lock().native_acl_users = Some(vec!["bob"]);
+    for (key, status) in [("aws:username", 204), ("s3:ExistingObjectTag/class", 403)] {
+        let statement = serde_json::json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject",
+            "Resource": "*", "Condition": {"StringEquals": {key: "secret"}}});
+        let policy = serde_json::json!({"Statement": statement}).to_string();
+        fixture.send(call("PUT", "/bucket?policy").body(policy)).await.assert_status(204, "");
+        assert_eq!(fixture.send(call("DELETE", "/bucket/k?tagging").user("bob")).await.status, status);
+    }
 }
 
 #[tokio::test]

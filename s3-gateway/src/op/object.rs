@@ -36,12 +36,14 @@ pub(super) enum Origin {
     Form,
     /// The new blocks are appended to an existing object.
     Appended,
+    /// The data is an object's inline value, followed by appended bytes.
+    AppendedInline,
 }
 
 impl Origin {
     const fn to_om(self) -> om::KeyOrigin {
         match self {
-            Self::Put | Self::Appended => om::KeyOrigin::Put,
+            Self::Put | Self::Appended | Self::AppendedInline => om::KeyOrigin::Put,
             Self::Copy { .. } => om::KeyOrigin::Copy,
             Self::Form => om::KeyOrigin::Form,
         }
@@ -215,6 +217,7 @@ impl<B: Backend> Gateway<B> {
             conditions,
             bucket_id: bucket.id,
             append: origin == Origin::Appended,
+            extends_inline: origin == Origin::AppendedInline,
             origin: origin.to_om() as i32,
             version: match origin {
                 Origin::Copy { version: Some(version) } => format!("{version:032x}"),

@@ -46,6 +46,8 @@ pub struct ObjectMetadata {
     pub replication: Option<Replication>,
     /// The version ID, if the writer chose it.
     pub assigned_id: Option<AssignedId>,
+    /// Whether the data continues the key's inline value, so that the key keeps its owner, ACL and attributes.
+    pub extends_inline: bool,
 }
 
 /// An object's data: either references to blocks or an inline value.

@@ -14,6 +14,13 @@ pub(crate) trait PolicyCheck: Send + Sync {
     /// # Errors
     /// `PermissionDenied` if the rules refuse it.
     fn allows(&self, view: &NamespaceView<'_>, term: u64, item: Option<usize>) -> Result<bool, CoreError>;
+
+    /// Returns whether the rules may let the caller read, at a path that starts with `to`, a part of the tree at `from`
+    /// that they do not let the caller read now.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if they may, and they refuse reading the tree.
+    fn exposes(&self, view: &NamespaceView<'_>, term: u64, from: &[u8], to: &[u8]) -> Result<bool, CoreError>;
 }
 
 /// The check of S3's access rules for one request. The default checks nothing.
@@ -28,6 +35,17 @@ impl Policies {
     /// Returns whether there is nothing to check.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// See [`PolicyCheck::exposes`].
+    pub(crate) fn exposes(
+        &self,
+        view: &NamespaceView<'_>,
+        term: u64,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<bool, CoreError> {
+        self.0.as_ref().map_or(Ok(false), |check| check.exposes(view, term, from, to))
     }
 }
 

@@ -15,12 +15,18 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use super::path::Directory;
+use crate::core::CoreError;
+use crate::core::identity::access_rules;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// The owner's write and execute bits, which a missing parent always gets so that the path can be completed.
 const OWNER_WRITE_EXECUTE: u32 = 0o300;
+/// The owner's read, write and execute bits.
+const OWNER: u32 = 0o700;
+/// The read bit of others.
+const OTHERS_READ: u32 = 0o004;
 /// The read, write and execute bits of the owner, the group and others.
 const PERMISSIONS: u32 = 0o777;
 /// The prefix of a default entry in a stored ACL.
@@ -62,27 +68,42 @@ impl NewEntry<'_> {
 
 impl Tx<'_> {
     /// Returns the owner and the attributes to store for an object that is committed in one step. `owner` is the owner
-    /// in a bucket without POSIX permissions.
+    /// in a bucket without POSIX permissions. The writer is the caller, or the `initiator` of a multipart upload,
+    /// whoever completes it. Both names are in their stored form.
     ///
     /// An object without a mode keeps the permissions of the file that it replaces, so that an overwrite does not
-    /// disclose a private file. In a shared bucket it belongs to its writer, who may have no other access to it.
+    /// disclose a private file. Under strict rules it keeps only the restrictions of another user's file, whose owner
+    /// could otherwise read the new data. In a shared bucket an object belongs to its writer, who may have no other
+    /// access to it.
     pub fn ownership_of_object(
         &self,
         bucket: &BucketRow,
         ancestors: &[Arc<Directory>],
         existing: Option<&KeyRow>,
-        (owner, new): (String, Option<NewAttributes>),
-    ) -> (String, Option<AttributesRow>) {
-        if bucket.posix_permissions
-            && matches!(NewEntry::of_file(new.as_ref()), NewEntry::Object)
-            && let Some(KeyRow { owner, attributes: Some(old), .. }) = existing.filter(|row| row.has_mode())
-        {
-            let extended = old.extended.iter().filter(|attribute| attribute.name == POSIX_ACL).cloned().collect();
-            let kept = AttributesRow { mode: old.mode, group: old.group.clone(), extended, ..AttributesRow::default() };
-            return (owner.clone(), Some(kept));
+        (owner, initiator): (String, Option<String>),
+        new: Option<NewAttributes>,
+    ) -> Result<(String, Option<AttributesRow>), CoreError> {
+        let caller = || (!self.caller.user.is_empty()).then(|| self.owner_for_new_row(bucket));
+        let writer = || initiator.clone().or_else(caller).unwrap_or_else(|| owner.clone());
+        let is_object = bucket.posix_permissions && matches!(NewEntry::of_file(new.as_ref()), NewEntry::Object);
+        let attributes = for_file(bucket, ancestors, new);
+        if let Some(KeyRow { owner, attributes: Some(old), .. }) = existing.filter(|row| is_object && row.has_mode()) {
+            let writer_name = writer();
+            let is_own = *owner == writer_name || self.caller.is(owner) && self.caller.is(&writer_name);
+            if is_own || !access_rules::is_strict(self.view)? {
+                let extended = old.extended.iter().filter(|attribute| attribute.name == POSIX_ACL).cloned().collect();
+                let kept = AttributesRow { mode: old.mode, group: old.group.clone(), extended, ..Default::default() };
+                return Ok((owner.clone(), Some(kept)));
+            }
+            if (old.mode - 1) & OTHERS_READ == 0 {
+                // In a private bucket, a mode would give the group more than an object without one does.
+                let mask = OWNER | if bucket.is_shared() { old.mode - 1 } else { 0 };
+                let new = attributes.unwrap_or_default();
+                let mode = new.mode.checked_sub(1).unwrap_or(FILE_MODE) & mask;
+                return Ok((writer(), Some(AttributesRow { mode: mode + 1, ..new })));
+            }
         }
-        let is_writers = bucket.is_shared() && !self.caller.user.is_empty();
-        (if is_writers { self.owner_for_new_row(bucket) } else { owner }, for_file(bucket, ancestors, new))
+        Ok((if bucket.is_shared() { writer() } else { owner }, attributes))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::core::buckets::link;
 use crate::core::command::{Address, NewAttributes, Rename};
 use crate::core::keys::condition::key_not_found;
 use crate::core::maintenance::purge::next_rows;
+use crate::core::permissions::Destination;
 use crate::core::snapshots::history::{AsOf, Removal, row_at};
 use crate::core::snapshots::snapshot::{check_name, check_writable};
 use crate::core::statistics::count::Sign;
@@ -192,6 +193,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
     if trash::contains(to.as_bytes()) {
         tx.require_no_snapshots(id, &source.row)?;
     }
+    tx.check_contents((address, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
     tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, *call_id)?;
     Ok(empty_response())
@@ -311,6 +313,7 @@ pub(crate) fn delete(
             }
         }
     }
+    tx.check_contents((address, path), &entry.row, if to_trash { Destination::Trash } else { Destination::Nowhere })?;
     tx.enqueue_path_events(&bucket, &entry.row, path, None)?;
     if to_trash {
         let trash = trash::move_to_trash(tx, &bucket, path, &entry)?.to_shared();

@@ -58,13 +58,10 @@ impl Model {
         (!directory && self.directories.contains_key(path)).then_some(ErrorCode::NotAFile)
     }
 
-    /// Assigns a new ID to `path`. An overwritten entry keeps its ACL.
+    /// Assigns a new ID to `path`.
     fn new_id(&mut self, path: &[u8]) {
         self.next_id += 1;
-        let before = self.ids.insert(path.to_vec(), self.next_id);
-        if let Some(acl) = before.and_then(|before| self.acls.remove(&before)) {
-            self.acls.insert(self.next_id, acl);
-        }
+        self.ids.insert(path.to_vec(), self.next_id);
     }
 
     /// Gives each new entry the default ACL entries of its parent.

@@ -4,15 +4,12 @@
 use bytes::Bytes;
 use ozone_common::ErrorCode;
 use ozone_common::acl::{Entry, Right};
-use ozone_common::id::BucketId;
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response::Op as Reply};
 
 use super::acl::get;
 use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, address, bucket, check_access, name, put};
-use crate::core::transaction::find_bucket;
 use crate::prepare::operations::required_access;
-use crate::tables::key;
 
 /// The targets in the table, outermost first: the volume, the bucket, the prefix `a/` and the key `a/b`.
 const TARGETS: [char; 4] = ['V', 'B', 'P', 'K'];
@@ -222,28 +219,25 @@ fn new_key_inherits_default_entries_once() {
     );
     set_acl(&mut fixture, 'B', &[]);
     assert_eq!(entries(&mut fixture, &key(b"x/y")).len(), 2, "later changes do not affect inherited entries");
-    put_key(&mut fixture, b"x/y", "dave");
-    assert_eq!(
-        entries(&mut fixture, &key(b"x/y")),
-        ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"],
-        "an overwrite keeps the owner and the ACL"
-    );
 }
 
 #[test]
-fn s3_overwrite_makes_the_writer_the_owner() {
-    let mut fixture = setup();
-    let owner = |fixture: &mut CoreFixture| {
-        fixture.apply(0);
-        let bucket = find_bucket(&fixture.store, &address(&bucket_path())).unwrap().id;
-        key::get(&fixture.view(), BucketId(bucket), b"k").unwrap().unwrap().owner
-    };
-    put_key(&mut fixture, b"k", "bob");
-    assert_eq!(owner(&mut fixture), "bob");
-    let by = Caller { user: "carol".into(), gateway_authorized: true, ..Caller::default() };
-    let command = Command::CommitKey(put(address(&bucket_path()), b"k", "carol", ""));
-    fixture.run(CommandRequest { caller: by, acl_checks: Vec::new(), command }).unwrap();
-    assert_eq!(owner(&mut fixture), "carol");
+fn overwrite_keeps_the_acl_only_without_strict_rules() {
+    for (is_strict, is_s3, expected) in [
+        (true, false, "user:carol:a[ACCESS]"),
+        (false, true, "user:carol:a[ACCESS],user:dave:r[ACCESS]"),
+        (false, false, "user:bob:a[ACCESS],user:dave:r[ACCESS]"),
+    ] {
+        let mut fixture = CoreFixture::new(1);
+        fixture.sequence = u64::from(!is_strict);
+        fixture.run(Command::CreateBucket(bucket(address(&bucket_path()), "alice", Layout::ObjectStore))).unwrap();
+        put_key(&mut fixture, b"a/b", "bob");
+        set_acl(&mut fixture, 'K', &["user:dave:r".to_owned()]);
+        let caller = Caller { user: "carol".into(), gateway_authorized: is_s3, ..Caller::default() };
+        let command = Command::CommitKey(put(address(&bucket_path()), b"a/b", "carol", ""));
+        fixture.run(CommandRequest { caller, acl_checks: Vec::new(), command }).unwrap();
+        assert_eq!(entries(&mut fixture, &target('K')).join(","), expected);
+    }
 }
 
 #[test]

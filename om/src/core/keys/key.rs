@@ -86,9 +86,14 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     };
     let StoredData { slices, inline_copies, inline_crc32c } =
         tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
-    let owner = if commit.owner == bucket.owner { String::new() } else { commit.owner };
-    let (owner, attributes) =
-        tx.ownership_of_object(&bucket, &location.ancestors, existing.as_ref(), (owner, commit.metadata.attributes));
+    let owner = tx.stored_owner(&bucket, commit.owner);
+    let (owner, attributes) = tx.ownership_of_object(
+        &bucket,
+        &location.ancestors,
+        existing.as_ref(),
+        (owner, None),
+        commit.metadata.attributes,
+    )?;
     let row = KeyRow {
         generation: tx.stamp.sequence,
         modified_ms: tx.stamp.now_ms,
@@ -120,7 +125,14 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         return tree::put_directory_marker(tx, &bucket, &location, existing, row);
     }
     let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
-    let committed = tx.put_key(&bucket, &location, existing.as_ref(), row)?;
+    let committed = match &existing {
+        Some(old) if commit.metadata.extends_inline => {
+            let row =
+                KeyRow { owner: old.owner.clone(), acl: old.acl.clone(), attributes: old.attributes.clone(), ..row };
+            tx.put_version(&bucket, &location, Some(old), row)?
+        }
+        _ => tx.put_key(&bucket, &location, existing.as_ref(), row)?,
+    };
     tx.enqueue_created_event(&bucket, commit.event, &commit.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
 }

@@ -139,7 +139,7 @@ fn snapshots_keep_the_permissions_of_their_time() {
 }
 
 #[test]
-fn object_belongs_to_its_writer_and_keeps_the_permissions_that_it_replaces() {
+fn object_belongs_to_its_writer_and_keeps_the_restrictions_that_it_replaces() {
     let mut test = setup();
     share(&mut test, 0o1777);
     test.set("public/f", ("alice", "staff"), 0o620, "");
@@ -152,7 +152,13 @@ fn object_belongs_to_its_writer_and_keeps_the_permissions_that_it_replaces() {
     }
     assert_eq!(ownership(&mut test, "new"), ("bob".into(), None));
     assert_eq!(ownership(&mut test, "new/object"), ("bob".into(), None));
-    assert_eq!(ownership(&mut test, "public/f"), ("alice".into(), Some(0o620)));
+    assert_eq!(ownership(&mut test, "public/f"), ("bob".into(), Some(0o600)));
+    for (owner, mode, expected) in [("bob", 0o666, Some(0o666)), ("alice", 0o660, Some(0o640)), ("alice", 0o666, None)]
+    {
+        test.set("public/f", (owner, "staff"), mode, "");
+        test.run(&bob, "put public/f", Command::CommitKey(put(bucket_address(), b"public/f", "", "new"))).unwrap();
+        assert_eq!(ownership(&mut test, "public/f"), ("bob".into(), expected), "{owner} {mode:o}");
+    }
     let mut file = put(bucket_address(), b"public/f", "bob", "new");
     file.metadata.attributes = Some(NewAttributes::with_mode(0o644));
     test.run(&bob, "put public/f", Command::CommitKey(file)).unwrap();

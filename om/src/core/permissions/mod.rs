@@ -18,6 +18,7 @@
 //!
 //! Outside the tenant, a tenant's user gets the permissions of "others" only with a grant or a native ACL on the bucket.
 
+mod contents;
 mod mode;
 mod posix;
 mod resolve;
@@ -34,6 +35,7 @@ use bytes::Bytes;
 use ozone_common::acl::Right;
 use ozone_common::name::VolumeName;
 
+pub(crate) use self::contents::{Destination, TREE_PATHS_MAX};
 pub(crate) use self::mode::{EXECUTE, READ, WRITE};
 pub use self::posix::Operation;
 pub(crate) use self::posix::{Permissions, hide_attributes};
@@ -79,6 +81,12 @@ impl RequiredAccess {
     #[must_use]
     pub fn on_path(self, path: Bytes, operations: impl Into<Vec<Operation>>) -> Self {
         Self { posix: Some((path, operations.into())), ..self }
+    }
+
+    /// Returns whether the access concerns a bucket's source. Some permissions on a link apply to the link itself.
+    pub(crate) const fn follows_links(&self) -> bool {
+        let is_on_name = matches!(self.right, Right::Create | Right::Delete | Right::ReadAcl | Right::WriteAcl);
+        !(is_on_name && matches!(self.target, AclTarget::Bucket(_)))
     }
 
     /// Returns whether a change needs permissions on the directories below its path.

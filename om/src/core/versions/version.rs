@@ -18,7 +18,7 @@ use ozone_proto::om::v1 as om;
 use super::{assigned_id, object_lock};
 use crate::core::command::Address;
 use crate::core::directories::path::{EntryLocation, find_object};
-use crate::core::identity::acl;
+use crate::core::identity::{access_rules, acl};
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
@@ -70,9 +70,10 @@ pub(crate) fn find(
 }
 
 impl Tx<'_> {
-    /// Stores `row` as the key's latest version. An overwrite keeps the existing ACL. Over S3 the writer becomes the
-    /// owner. So does the writer of a file, as in HDFS, unless only ownership grants rights. Otherwise the owner is
-    /// kept. The bucket's object ownership overrides all of this.
+    /// Stores `row` as a new object. It inherits its ACL, and belongs to its writer or the bucket's owner.
+    ///
+    /// Without strict rules, an overwrite keeps the ACL. It also keeps the owner, except over S3 and for a file whose
+    /// ownership grants no rights or which has a mode.
     pub fn put_key(
         &mut self,
         bucket: &BucketRow,
@@ -80,17 +81,32 @@ impl Tx<'_> {
         existing: Option<&KeyRow>,
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let changes_owner = self.caller.gateway_authorized
-            || row.lease != 0 && !self.settings.acl_enabled
-            || bucket.posix_permissions && row.has_mode();
-        let (owner, acl) = match existing {
-            Some(existing) if changes_owner => (row.owner.clone(), existing.acl.clone()),
-            Some(existing) => (existing.owner.clone(), existing.acl.clone()),
-            None => (row.owner.clone(), acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?),
-        };
-        let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
-        let row = KeyRow { owner, acl, ..self.prepare_new_version(bucket, location, existing, row)? };
+        let mut row = KeyRow { acl: acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?, ..row };
+        if let Some(old) = existing.filter(|old| old.owner != row.owner || old.acl != row.acl)
+            && !access_rules::is_strict(self.view)?
+        {
+            let changes_owner = self.caller.gateway_authorized
+                || row.lease != 0 && !self.settings.acl_enabled
+                || bucket.posix_permissions && row.has_mode();
+            if !changes_owner {
+                row.owner.clone_from(&old.owner);
+            }
+            row.acl.clone_from(&old.acl);
+        }
         let row = self.with_enforced_owner(bucket, row)?;
+        self.put_version(bucket, location, existing, row)
+    }
+
+    /// Stores `row`, whose owner and ACL are final, as the key's latest version.
+    pub fn put_version(
+        &mut self,
+        bucket: &BucketRow,
+        location: &EntryLocation,
+        existing: Option<&KeyRow>,
+        row: KeyRow,
+    ) -> Result<om::KeyCommitted, CoreError> {
+        let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
+        let row = self.prepare_new_version(bucket, location, existing, row)?;
         if let Some(existing) = existing {
             self.unindex_entry(BucketId(bucket.id), existing)?;
         }

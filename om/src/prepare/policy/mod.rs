@@ -13,15 +13,16 @@ pub(super) mod needs;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ozone_common::Error;
-use ozone_iam::Verdict;
+use ozone_iam::{Action, Verdict};
 use ozone_proto::om::v1::om_request::Op;
 
 pub(crate) use self::bucket_cache::BucketRulesCache;
 pub(crate) use self::context::Subject;
 use self::evaluate::Evaluator;
 pub(crate) use self::explain::{Probe, parse_action};
-use self::needs::{Need, Needs};
+use self::needs::{Need, Needs, Target};
 use crate::core::command::{Policies, PolicyCheck};
 use crate::core::{CoreError, NamespaceView};
 use crate::prepare::operations;
@@ -83,6 +84,20 @@ impl PolicyCheck for Check {
                 Err(error) => return Err(error),
             }
         }
-        self.decide(&evaluator, &self.needs.grants)
+        let allows = self.decide(&evaluator, &self.needs.grants)?;
+        match self.needs.grants.iter().find(|(action, _)| !allows && evaluator.needs_allow(*action)) {
+            Some(need) => {
+                Err(evaluator.refuse(need, "a policy tests the tags, and no policy allows changing them").into())
+            }
+            None => Ok(allows),
+        }
+    }
+
+    fn exposes(&self, view: &NamespaceView<'_>, term: u64, from: &[u8], to: &[u8]) -> Result<bool, CoreError> {
+        let Some(evaluator) = Evaluator::new(view, term, &self.subject, &self.needs, &self.buckets)? else {
+            return Ok(false);
+        };
+        let read = || (Action::GetObject, Target::Tree(Bytes::copy_from_slice(from)));
+        Ok(evaluator.may_reveal(from, to) && !self.decide(&evaluator, &[read()])?)
     }
 }
