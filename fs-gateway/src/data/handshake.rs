@@ -159,13 +159,14 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::data::ConnectionHandle;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     async fn connect() -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (client, Connection::new(listener.accept().await.unwrap().0, TIMEOUT).unwrap())
+        (client, Connection::new(listener.accept().await.unwrap().0, ConnectionHandle::default(), TIMEOUT).unwrap())
     }
 
     fn handshake() -> Handshake {
@@ -182,7 +183,7 @@ mod tests {
         let (client, mut server) = connect().await;
         let token = Token { identifier: "id".into(), password: password.into(), ..Token::default() };
         let calling = async move {
-            let mut client = Connection::new(client, TIMEOUT).unwrap();
+            let mut client = Connection::new(client, ConnectionHandle::default(), TIMEOUT).unwrap();
             handshake().initiate(&mut client, &token, level).await.map_err(|error| error.message)?;
             client.send_message(&token).await.unwrap();
             assert_eq!(client.receive::<Token>().await.unwrap(), token);

@@ -111,14 +111,14 @@ pub(crate) async fn serve(
         let Some(Ok(Ok(_))) = waiting.await else { return Ok(()) };
         if first == [TLS_HANDSHAKE] {
             let serving = async {
-                let (connection, operation) = peer::accept_tls(stream, tls, stall_timeout).await?;
-                serve_peer(Connection { handle, ..connection }, &gateway, operation).await
+                let (connection, operation) = peer::accept_tls(stream, handle, tls, stall_timeout).await?;
+                serve_peer(connection, &gateway, operation).await
             };
             // The future is boxed, so that the connections of clients do not pay for its state.
             return shutdown.run_until_cancelled(Box::pin(serving)).await.unwrap_or(Ok(()));
         }
     }
-    let connection = Connection { handle, ..Connection::new(stream, stall_timeout)? };
+    let connection = Connection::new(stream, handle, stall_timeout)?;
     connection.pacing.clone().scope(Box::pin(serve_operations(connection, &gateway, &shutdown))).await
 }
 
@@ -244,7 +244,7 @@ impl Gateway {
 }
 
 impl Connection {
-    fn new(stream: TcpStream, stall_timeout: Duration) -> io::Result<Self> {
+    fn new(stream: TcpStream, handle: ConnectionHandle, stall_timeout: Duration) -> io::Result<Self> {
         ozone_rpc::socket::tune(&stream)?;
         let (local, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
         let (read, write) = stream.into_split();
@@ -252,20 +252,17 @@ impl Connection {
         let write = Paced::new(StallLimit::for_socket(write, stall_timeout, pacing.clone()), pacing.clone());
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
         let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
-        Ok(Self {
-            read,
-            write,
-            local,
-            peer,
-            protection: None,
-            pacing,
-            handle: ConnectionHandle::default(),
-            stall_timeout,
-        })
+        Ok(Self { read, write, local, peer, protection: None, pacing, handle, stall_timeout })
     }
 
     /// Creates a connection between two gateways. Its writes have no timeout of their own.
-    fn encrypted(stream: tls::Stream, local: IpAddr, peer: IpAddr, stall_timeout: Duration) -> Self {
+    fn encrypted(
+        stream: tls::Stream,
+        handle: ConnectionHandle,
+        local: IpAddr,
+        peer: IpAddr,
+        stall_timeout: Duration,
+    ) -> Self {
         let (read, write) = tokio::io::split(stream);
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
         let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
@@ -276,7 +273,7 @@ impl Connection {
             peer,
             protection: Some(Protection::Privacy),
             pacing: Pacing::new(),
-            handle: ConnectionHandle::default(),
+            handle,
             stall_timeout,
         }
     }
@@ -382,7 +379,9 @@ mod tests {
     async fn incomplete_request_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut connection = Connection::new(listener.accept().await.unwrap().0, Duration::from_millis(50)).unwrap();
+        let mut connection =
+            Connection::new(listener.accept().await.unwrap().0, ConnectionHandle::default(), Duration::from_millis(50))
+                .unwrap();
         client.write_all(&[100, 1, 2, 3]).await.unwrap();
         let error = connection.receive::<OpReadBlock>().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -394,7 +393,8 @@ mod tests {
         // Bytes that are not valid protobuf, and a declared length of 2 MiB.
         for junk in [[2_u8, 0xff, 0xff], [0xff, 0xff, 0x7f]] {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let mut connection = Connection::new(listener.accept().await.unwrap().0, IDLE_TIMEOUT).unwrap();
+            let mut connection =
+                Connection::new(listener.accept().await.unwrap().0, ConnectionHandle::default(), IDLE_TIMEOUT).unwrap();
             client.write_all(&junk).await.unwrap();
             connection.read_request::<OpReadBlock>().await.unwrap_err();
             drop(connection);

@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::tls::Tls;
 use tokio::io::AsyncReadExt;
@@ -54,9 +55,15 @@ pub(super) async fn connect(address: &str, link: &Link, operation: u8, block: &B
             ozone_rpc::socket::tune(&socket)?;
             let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
             let connected = timeout(CONNECT_TIMEOUT, tls.connect(socket, CertificateRole::FsGateway)).await?;
-            Connection::encrypted(connected.map_err(io::Error::other)?, local, peer, EXCHANGE_TIMEOUT)
+            Connection::encrypted(
+                connected.map_err(io::Error::other)?,
+                ConnectionHandle::default(),
+                local,
+                peer,
+                EXCHANGE_TIMEOUT,
+            )
         }
-        Link::Plain | Link::Sasl(..) => Connection::new(socket, EXCHANGE_TIMEOUT)?,
+        Link::Plain | Link::Sasl(..) => Connection::new(socket, ConnectionHandle::default(), EXCHANGE_TIMEOUT)?,
     };
     if let (Link::Sasl(handshake, level), Some(token)) = (link, &block.token) {
         handshake.initiate(&mut connection, token, *level).await.map_err(io::Error::other)?;
@@ -68,12 +75,17 @@ pub(super) async fn connect(address: &str, link: &Link, operation: u8, block: &B
 }
 
 /// Accepts a TLS connection from another filesystem gateway. Returns it with the opcode of its request.
-pub(super) async fn accept_tls(socket: TcpStream, tls: &Tls, stall_timeout: Duration) -> io::Result<(Connection, u8)> {
+pub(super) async fn accept_tls(
+    socket: TcpStream,
+    handle: ConnectionHandle,
+    tls: &Tls,
+    stall_timeout: Duration,
+) -> io::Result<(Connection, u8)> {
     ozone_rpc::socket::tune(&socket)?;
     let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
     let stream = timeout(CONNECT_TIMEOUT, tls.accept(socket, Protocol::Hdfs)).await?.map_err(io::Error::other)?;
     let is_gateway = stream.peer().is_some_and(|subject| subject.role == CertificateRole::FsGateway);
-    let mut connection = Connection::encrypted(stream, local, peer, stall_timeout);
+    let mut connection = Connection::encrypted(stream, handle, local, peer, stall_timeout);
     if !is_gateway {
         let text = "TLS on the data port requires the certificate of a filesystem gateway";
         let error = Error::new(ErrorCode::Unauthenticated, text);

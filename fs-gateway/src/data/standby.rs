@@ -131,6 +131,7 @@ mod tests {
 
     use super::*;
     use crate::block_token::BlockClaims;
+    use crate::data::ConnectionHandle;
     use crate::data::handshake::Handshake;
     use crate::data::peer::accept_tls;
     use crate::hadoop::Token;
@@ -164,9 +165,9 @@ mod tests {
         let serving = async {
             let socket = listener.accept().await.unwrap().0;
             let mut connection = if let Link::Tls(tls) = &link {
-                accept_tls(socket, tls, EXCHANGE_TIMEOUT).await.unwrap().0
+                accept_tls(socket, ConnectionHandle::default(), tls, EXCHANGE_TIMEOUT).await.unwrap().0
             } else {
-                let mut connection = Connection::new(socket, EXCHANGE_TIMEOUT).unwrap();
+                let mut connection = Connection::new(socket, ConnectionHandle::default(), EXCHANGE_TIMEOUT).unwrap();
                 if let Link::Sasl(handshake, level) = &link {
                     connection.read.read_exact(&mut [0; 4]).await.unwrap();
                     handshake.accept(&mut connection, &[*level], |_| Ok("password".into())).await.unwrap();
@@ -234,7 +235,7 @@ mod tests {
                 let (socket, mut first) = (listener.accept().await.unwrap().0, [0]);
                 socket.peek(&mut first).await.unwrap();
                 assert_eq!(first, [crate::data::TLS_HANDSHAKE]);
-                accept_tls(socket, server, EXCHANGE_TIMEOUT).await.map(drop)
+                accept_tls(socket, ConnectionHandle::default(), server, EXCHANGE_TIMEOUT).await.map(drop)
             };
             let (served, sent) = tokio::join!(serving, standby.replicate());
             let errors = format!("{}; {}", served.unwrap_err(), sent.unwrap_err());

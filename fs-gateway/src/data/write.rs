@@ -72,7 +72,7 @@ async fn recover<'a>(
     if found.stream.is_some() {
         // ORDER: take over the stream before the copy, so that readers and lease recoveries wait for this gateway.
         let stored = found.block.as_ref().and_then(|located| located.block);
-        block.record_block(stored.map_or(0, |stored| stored.id), 0).await?;
+        block.record_block(stored.map(|stored| stored.id), None).await?;
     }
     // The data is copied after the response, because that may take longer than the client waits for it.
     let (acked, mut survived) = (request.min_bytes_rcvd, block.inherit_buffered());
