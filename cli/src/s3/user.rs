@@ -28,6 +28,8 @@ pub enum Command {
         user: String,
     },
     /// Refuse all of a user's credentials and logins, also in tenants, until the user is resumed
+    ///
+    /// An admin's certificate keeps its powers until `ozone admin cert revoke`.
     Suspend {
         /// Name of the user
         user: String,
@@ -39,8 +41,8 @@ pub enum Command {
     },
     /// Remove a user's credentials, policies and groups, also in tenants
     ///
-    /// The user's buckets and any suspension remain. A user with a Kerberos account or a certificate can still log in
-    /// unless she is suspended.
+    /// The user's buckets and any suspension remain. A user with a Kerberos account can still log in unless she is
+    /// suspended, and one with an admin's certificate until it is revoked.
     Delete {
         /// Name of the user
         user: String,
