@@ -88,8 +88,9 @@ async fn list_volumes(
     let list = state.client.list_volumes(&caller.context(), request).await?;
     let mut next = list.volumes.last().filter(|_| list.truncated).map(|last| last.name.clone());
     let volumes = list.volumes.into_iter().map(|info| Volume::new(info, &caller));
-    let mut items: Vec<Volume> =
-        volumes.filter(|volume| volume.details.is_some() || volume.name == caller.s3_volume).collect();
+    // The OM lists only the tenants that admit the caller, such as those to which the caller is assigned.
+    let is_shown = |volume: &Volume| volume.details.is_some() || volume.is_tenant || volume.name == caller.s3_volume;
+    let mut items: Vec<Volume> = volumes.filter(is_shown).collect();
     if items.len() > paging.limit as usize {
         items.truncate(paging.limit as usize);
         next = items.last().map(|last| last.name.clone());
