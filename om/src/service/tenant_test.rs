@@ -1,6 +1,7 @@
 //! Tests that a tenant's users have one identity in the tenant and stay inside it, and that listings hide other users.
 
 use ozone_common::ErrorCode;
+use ozone_common::config::TimeSpan;
 use ozone_common::name::POSIX_ACL;
 use ozone_kvstore::Batch;
 use ozone_proto::om::v1::{self as om, OmRequest, TenantUserChange, om_request::Op, om_response::Op as Reply};
@@ -105,7 +106,9 @@ fn share(path: &str, principal: &str) -> Op {
 
 impl Tenants {
     async fn new() -> Self {
-        let this = Self(setup(1000, |config| (config.acl_enabled, config.os_groups) = (Some(true), false)));
+        let this = Self(setup(1000, |config| {
+            (config.acl_enabled, config.os_groups, config.trash_interval) = (Some(true), false, TimeSpan::secs(60));
+        }));
         for tenant in ["acme", "rival"] {
             let create = om::CreateVolume { volume: tenant.into(), tenant: true, ..Default::default() };
             this.run("root", [Op::CreateVolume(create), change_tom(tenant, TenantUserChange::AssignUser)]).await;
@@ -285,7 +288,7 @@ async fn a_tenants_user_owns_the_same_entries_under_both_names() {
             Op::DeletePath(om::DeletePath { bucket: at(path), path: key.into(), to_trash: true, ..Default::default() })
         };
         test.run(other, [put(path, "d/a"), Op::RenameKey(rename), trash("d/b"), put(path, "d/c")]).await;
-        test.run(creator, [trash("d/c")]).await;
+        test.run(creator, [trash("d/c"), status(path, ".Trash/tom/Current/d")]).await;
     }
     assert_eq!(test.list("tom", "", 9).await, ["acme", "rival"]);
     assert_eq!(test.list("tom", "acme", 9).await, ["one", "two"]);
@@ -340,7 +343,7 @@ async fn an_assigned_name_gains_nothing_outside_the_tenants_buckets() {
         .await;
     test.refuse(TOM, [put("s3v/toms", "k"), put("rival/toms", "k"), put("acme/out", "k"), status("acme/out", "k")])
         .await;
-    test.refuse(TOM, [share("acme/out", TOM), change_tom("rival", TenantUserChange::GetTenantSecret)]).await;
+    test.refuse(TOM, [info("acme/out"), change_tom("rival", TenantUserChange::GetTenantSecret)]).await;
     let volume = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
     test.refuse("acme$root", [volume, give("acme"), secret("root"), put("s3v/toms", "k"), assign("acme", "eve")]).await;
 
