@@ -52,7 +52,7 @@ def test_open_files_are_committed_in_steps(directory):
     with dev_cluster(directory, "--datanodes=1", settings=settings) as cluster:
 
         def lengths(key):
-            info = json.loads(cluster.ozone("sh", "key", "info", f"/s3v/hdfs/{key}"))
+            info = json.loads(cluster.ozone("sh", "key", "info", "--json", f"/s3v/hdfs/{key}"))
             return [block["length"] for block in info["ozoneKeyLocations"]]
 
         namenode = NameNode(urlsplit(cluster.environment["OZONE_HDFS_URI"]).netloc, "native")

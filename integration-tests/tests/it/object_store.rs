@@ -112,14 +112,19 @@ async fn failed_complete_keeps_parts(store: &dyn ObjectStore) {
     assert_eq!(store.get(&path).await.unwrap().bytes().await.unwrap(), "one two");
 }
 
-async fn refuses_the_part_that_exceeds_the_quota(store: &dyn ObjectStore, client: &Client, bucket: &str) {
-    let address = Some(BucketAddress { volume: "s3v".into(), bucket: bucket.into() });
-    let request = UpdateBucket { address, quota_bytes: Some(1 << 20), ..UpdateBucket::default() };
-    client.update_bucket(&CallContext::new("quota", None, Duration::from_secs(10)), request).await.unwrap();
-    let mut upload = store.put_multipart(&Path::from("large")).await.unwrap();
-    upload.put_part(vec![0; 1 << 20].into()).await.unwrap();
-    let error = upload.put_part("x".into()).await.unwrap_err();
-    assert!(error.to_string().contains("quota"), "{error}");
+#[test]
+fn refuses_the_part_that_exceeds_the_quota() {
+    let cluster = Cluster::shared();
+    run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/part-quota", "--space-quota=4MB"]));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = crate::native::connect(&cluster);
+        let store = Bucket::new(client.clone(), "s3v", "part-quota");
+        let mut upload = store.put_multipart(&Path::from("large")).await.unwrap();
+        upload.put_part(vec![0; 1 << 20].into()).await.unwrap();
+        let error = upload.put_part(vec![0; 1 << 20].into()).await.unwrap_err();
+        assert!(error.to_string().contains("quota"), "{error}");
+        client.shutdown().await;
+    });
 }
 
 #[test]
@@ -153,7 +158,6 @@ fn bucket_passes_object_store_tests() {
             }
             rename_to_itself_changes_nothing(&*store).await;
             rename_keeps_concurrently_overwritten_source(&*store).await;
-            refuses_the_part_that_exceeds_the_quota(&*store, &client, &name).await;
             client.shutdown().await;
         });
     }
