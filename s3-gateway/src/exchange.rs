@@ -153,9 +153,11 @@ pub(crate) async fn handle_request<B: Backend>(
     {
         let path = uri.path().strip_prefix('/').unwrap_or_default();
         let key = if info.is_virtual_hosted { path } else { path.split_once('/').map_or("", |(_, key)| key) };
+        // The destination is in the volume of a link's source. In the link's volume, its name may be the bucket of a
+        // user who never enabled logging.
         let entry = LogEntry {
-            volume,
-            bucket: name.as_str(),
+            volume: bucket.source.as_ref().map_or(volume, |source| &source.volume),
+            bucket: &bucket.name,
             owner: &bucket.owner,
             time_ms: gateway.env.clock.now_ms(),
             client: peer.client,

@@ -183,6 +183,24 @@ mod tests {
     use crate::op::test_support::{Fixture, NOW_MS, call};
 
     #[tokio::test]
+    async fn a_request_through_a_link_is_logged_in_the_volume_of_its_source() {
+        use crate::connection_test::{Server, call};
+        let server = Server::start(|_| ()).await;
+        let mut client = server.connect().await;
+        let target = "<TargetBucket>bucket</TargetBucket><TargetPrefix>l/</TargetPrefix>";
+        let logging = format!("<{ROOT}><LoggingEnabled>{target}</LoggingEnabled></{ROOT}>");
+        assert_eq!(client.round_trip(&call("PUT", "/bucket?logging").body(logging).bytes()).await.status, 200);
+        server.gateway.access_log.take(true);
+        let source = BucketAddress { volume: "acme".into(), bucket: "data".into() };
+        server.backend.state.lock().buckets.get_mut("bucket").unwrap().info.source = Some(source);
+        server.gateway.buckets.invalidate("s3v", "bucket");
+        assert_eq!(client.round_trip(&call("PUT", "/bucket/k").body("x").bytes()).await.status, 200);
+        let batch = server.gateway.access_log.take(true).pop().unwrap();
+        assert_eq!((&*batch.volume, &*batch.bucket), ("acme", "data"));
+        server.stop().await;
+    }
+
+    #[tokio::test]
     async fn configures_logging_and_delivers_to_target_bucket() {
         let fixture = Fixture::new().await;
         fixture.send(call("PUT", "/logs")).await.ok();
