@@ -92,7 +92,12 @@ impl<L: Log> Om<L> {
             ttl_ms: self.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
         };
-        let bytes = self.propose_change(context, Command::AcquireGrant(acquire)).await?;
+        let outcome = self.propose_change(context, Command::AcquireGrant(acquire)).await;
+        // These errors mean that the command had no effect. A writer at its limit retries, which must use up no blocks.
+        if outcome.as_ref().is_err_and(|error| matches!(error.code, ErrorCode::Overloaded | ErrorCode::LimitExceeded)) {
+            self.pool.put_back(&demand, &taken);
+        }
+        let bytes = outcome?;
         let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected_response("AcquireGrant")) };
         // A retried call gets the reply of its first attempt. That reply does not contain the blocks that were just
         // taken from the pool, so return them to the pool.
