@@ -68,10 +68,12 @@ impl<'a> Subject<'a> {
     }
 }
 
+/// The error does not name the deciding rule, which could reveal that an object exists or how it is tagged.
 fn access_denied(request: &Request, action: Action) -> S3Error {
     let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
     tracing::debug!(user, %action, request_id = &*request.id, "request denied");
-    Error::new(ErrorCode::PermissionDenied, "access denied").into()
+    let text = format!("access denied: no rule allows {action} for user `{user}`, or a policy denies it");
+    Error::new(ErrorCode::PermissionDenied, text).into()
 }
 
 /// Converts a verdict of the S3 rules to an admission, or to `AccessDenied`.
@@ -408,7 +410,7 @@ impl<B: Backend> Gateway<B> {
             let admission = match self.stat_as(request, Admission::ByS3Rules, &object, version).await {
                 Ok(info) => self.authorize_row(request, bucket, action, &object, (&info, version))?,
                 Err(error) if is_missing(&error) => {
-                    if self.authorize_missing(request, bucket, &object.key)? == Admission::ByS3Rules {
+                    if self.authorize_missing(request, bucket, action, &object.key)? == Admission::ByS3Rules {
                         return Err(error.into());
                     }
                     Admission::ByNativeAcls.and(self.authorize_key(request, bucket, action, (&object.key, version))?)
@@ -527,7 +529,9 @@ impl<B: Backend> Gateway<B> {
             {
                 Admission::ByS3Rules
             }
-            None => self.authorize_missing(request, &bucket, &object.key)?,
+            None if needs_object => self.authorize_missing(request, &bucket, action, &object.key)?,
+            // The user could read the key if it existed, so the error may name the permission that is really missing.
+            None => self.authorize_missing(request, &bucket, Action::ListBucket, &object.key)?,
         };
         if after_lookup == Admission::ByNativeAcls {
             self.set_admission(request, object, after_lookup);
@@ -542,9 +546,11 @@ impl<B: Backend> Gateway<B> {
         Ok(found?)
     }
 
-    /// Authorizes learning that `key` does not exist, which only a user that may list the bucket may.
-    fn authorize_missing(&self, request: &Request, bucket: &Bucket, key: &[u8]) -> S3Result<Admission> {
-        self.authorize_action(request, bucket, Action::ListBucket, Subject { prefix: Some(key), ..Subject::default() })
+    /// Authorizes learning that `key` does not exist, which only a user that may list the bucket may. A refusal
+    /// names the action `named`, so that it can read like that of an existing key.
+    fn authorize_missing(&self, request: &Request, bucket: &Bucket, named: Action, key: &[u8]) -> S3Result<Admission> {
+        let subject = Subject { prefix: Some(key), ..Subject::default() };
+        admit(request, bucket, named, self.evaluate(request, Some(bucket), Action::ListBucket, subject))
     }
 
     /// Looks up the metadata of a version under `admission`, for the gateway's own use.

@@ -488,9 +488,15 @@ async fn missing_key_is_revealed_only_with_list_permission() {
         );
         call("PUT", "/bucket?policy").body(policy)
     };
+    let refusal = async |uri: &str| {
+        fixture.send(call("GET", uri).user("")).await.assert_status(403, "AccessDenied").text("Error", "Message")
+    };
+    let existing = refusal("/bucket/k").await;
+    assert!(existing.contains("s3:GetObject for user `anonymous`"), "{existing}");
+    assert_eq!(refusal("/bucket/absent").await, existing);
     fixture.send(put_policy("GetBucketLocation", "bucket", "")).await.assert_status(204, "");
     fixture.send(call("GET", "/bucket/k").user("")).await.ok();
-    fixture.send(call("GET", "/bucket/absent").user("")).await.assert_status(403, "AccessDenied");
+    refusal("/bucket/absent").await;
     let prefix_condition = r#", "Condition": {"StringLike": {"s3:prefix": "public/*"}}"#;
     fixture.send(put_policy("ListBucket", "bucket", prefix_condition)).await.assert_status(204, "");
     fixture.send(call("GET", "/bucket/public/absent").user("")).await.assert_status(404, "NoSuchKey");
