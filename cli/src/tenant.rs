@@ -146,6 +146,7 @@ impl Tenant {
                 Ok(output.line(format_args!("tenant {tenant} created with volume /{tenant}"))?)
             }),
             Command::Delete { tenant } => cluster.run(Manager::Om, None, async |connection| {
+                require_tenant(&connection, &tenant).await?;
                 set_tenant(&connection, &tenant, false).await?;
                 Ok(output.line(format_args!("tenant {tenant} deleted; volume /{tenant} was kept"))?)
             }),
@@ -171,15 +172,19 @@ async fn list_tenants(connection: &Connection) -> Result<Vec<String>> {
     Ok(names)
 }
 
-async fn set_tenant(connection: &Connection, name: &str, is_tenant: bool) -> Result<()> {
+async fn require_tenant(connection: &Connection, name: &str) -> Result<()> {
     let has_tenant =
         match connection.client.info_volume(&connection.context(), om::InfoVolume { volume: name.to_owned() }).await {
             Err(error) if error.code == ErrorCode::VolumeNotFound => false,
             found => found?.tenant,
         };
-    if !is_tenant && !has_tenant {
+    if !has_tenant {
         return Err(Error::new(ErrorCode::TenantNotFound, format!("tenant `{name}` does not exist")).into());
     }
+    Ok(())
+}
+
+async fn set_tenant(connection: &Connection, name: &str, is_tenant: bool) -> Result<()> {
     let change = om::UpdateVolume { volume: name.to_owned(), tenant: Some(is_tenant), ..Default::default() };
     connection.client.update_volume(&connection.context(), change).await?;
     Ok(())
@@ -233,8 +238,14 @@ impl User {
                 let prefix = format!("{tenant}${prefix}");
                 let fetch = async |start, limit| identity::fetch_page(&connection, false, &prefix, start, limit).await;
                 let (users, _) = Pagination::ALL.collect(Vec::new(), fetch).await?;
+                if users.is_empty() {
+                    require_tenant(&connection, &tenant).await?;
+                }
                 Ok(print_users(output, users.into_iter().filter(|user| user.role() != TenantRole::NoTenant))?)
             }),
+            Self::Info { user } if user.contains('$') => {
+                Err(Usage(format!("`{user}` is an access ID: give the user's name without 'TENANT$'")).into())
+            }
             Self::Info { user } => cluster.run(Manager::Om, None, async |connection| {
                 let mut found = Vec::new();
                 for tenant in list_tenants(&connection).await? {

@@ -191,6 +191,9 @@ def tenants_have_buckets_of_their_own():
         ozone("sh", "volume", "setquota", f"/{tenants[0]}", "--namespace-quota", "1")
         same(code_of(lambda: clients[0].create_bucket(Bucket="more")), "QuotaExceeded")
         fails("TENANT_NOT_EMPTY", "tenant", "delete", tenants[0])
+        fails("TENANT_NOT_FOUND", "tenant", "user", "list", "no-such-tenant")
+        fails("is an access ID", "tenant", "user", "info", f"{tenants[0]}$bob")
+        fails("has no access key `K1`", "s3", "accesskey", "delete", "K1", "-u", f"{tenants[0]}$bob")
         ozone("tenant", "user", "revoke", f"{tenants[0]}$carol")
         within_a_second("InvalidAccessKeyId", read)
     finally:

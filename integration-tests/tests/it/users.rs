@@ -218,6 +218,7 @@ fn a_suspended_or_deleted_user_loses_every_protocol() {
     let listed = json("s3 user list --prefix bob");
     assert!(listed[0]["name"] == "bob" && listed[0]["keys"][0]["lastUseTime"].is_string(), "{listed}");
     assert!(tenant_bob.ok("s3 user list --prefix acme$").contains("acme$bob"));
+    tenant_bob.refused("tenant user revokeadmin acme$bob", &["only the tenant's delegated admins"]);
 
     let expiring = parse_key(&bob.ok("s3 accesskey create --expires-in 1h --json"));
     Shell::new(&cluster).with_key(&expiring).refused("s3 getsecret", &["a key that expires"]);

@@ -40,8 +40,7 @@ pub(super) fn check_expiry(tx: &Tx<'_>, expires_ms: u64) -> Result<(), Error> {
 /// Changes when one of a user's access keys expires.
 pub(crate) fn set_expiry(tx: &mut Tx<'_>, user: &str, access_key: &str, expires_ms: u64) -> Result<Op, CoreError> {
     let Some(row) = secret::get_owned(tx.view, user, access_key)? else {
-        let text = format!("user `{user}` has no access key `{}`", access_key.escape_debug());
-        return Err(Error::new(ErrorCode::SecretNotFound, text).into());
+        return Err(super::secret::key_not_found(user, access_key).into());
     };
     check_expiry(tx, expires_ms)?;
     if expires_ms != 0 {

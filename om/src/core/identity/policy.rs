@@ -52,11 +52,9 @@ pub(crate) fn add_name(
     Ok(true)
 }
 
-fn remove_name(names: &mut Vec<String>, name: &str, identity_name: &str) -> Result<(), CoreError> {
+fn remove_name(names: &mut Vec<String>, name: &str, kind: &str, identity_name: &str) -> Result<(), CoreError> {
     let index = names.iter().position(|existing| existing == name);
-    names.remove(
-        index.ok_or_else(|| entity_not_found(format!("`{name}` is not a policy or member of `{identity_name}`")))?,
-    );
+    names.remove(index.ok_or_else(|| entity_not_found(format!("`{identity_name}` has no {kind} `{name}`")))?);
     Ok(())
 }
 
@@ -105,7 +103,7 @@ pub(crate) fn change(
             }
         }
         IdentityChange::Detach(policy) => {
-            remove_name(&mut row.policies, policy, name)?;
+            remove_name(&mut row.policies, policy, "attached policy", name)?;
             decrement_attachments(tx, policy)?;
         }
         IdentityChange::AddUser(user) => {
@@ -116,7 +114,7 @@ pub(crate) fn change(
             }
         }
         IdentityChange::RemoveUser(user) => {
-            remove_name(&mut row.memberships, user, name)?;
+            remove_name(&mut row.memberships, user, "member", name)?;
             let mut member = identity::get(tx.view, IdentityKind::User, user)?;
             member.memberships.retain(|group| group != name);
             put_identity(tx, IdentityKind::User, user, &member);

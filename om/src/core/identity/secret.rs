@@ -18,6 +18,10 @@ fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
 }
 
+pub(super) fn key_not_found(user: &str, access_key: &str) -> Error {
+    Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no access key `{}`", access_key.escape_debug()))
+}
+
 fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, expires_ms: u64) -> Op {
     let user = if user == access_key { String::new() } else { user.to_owned() };
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
@@ -92,7 +96,7 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
         revoked.push(user.to_owned());
     }
     if revoked.is_empty() {
-        return Err(secret_not_found(user).into());
+        return Err(if access_key.is_empty() { secret_not_found(user) } else { key_not_found(user, access_key) }.into());
     }
     remove(tx, &revoked);
     row.access_keys = remaining;

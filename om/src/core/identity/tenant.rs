@@ -118,7 +118,8 @@ pub(crate) fn change(
         _ => ADMIN,
     };
     if role(tx.view, &tx.caller, tenant.as_str())? < required_role {
-        let text = format!("user `{}` lacks the tenant admin role required to change `{access_key}`", tx.caller.user);
+        let kind = if required_role == DELEGATED_ADMIN { "delegated admin" } else { "admin" };
+        let text = format!("user `{}` may not change `{access_key}`: only the tenant's {kind}s may", tx.caller.user);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     match change {
