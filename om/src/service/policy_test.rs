@@ -383,6 +383,18 @@ async fn a_prefix_acl_protects_its_keys_from_the_users_of_a_parent() {
 }
 
 #[tokio::test]
+async fn a_prefix_acl_protects_its_directory_before_it_exists() {
+    let lake = Lake::new(true).await;
+    lake.grant("user:bob:rwd", &["", "data"]).await;
+    lake.grant("user:carol:w", &["inbox/"]).await;
+    let (bucket, path) = (self::lake(), bytes("inbox"));
+    let make = Op::CreateDirectory(om::CreateDirectory { bucket, path, ..Default::default() });
+    lake.expect("bob", [make, rename("data", "inbox"), rename("data", "inbox/")].map(|op| (op, false))).await;
+    lake.grant("user:bob:w", &["inbox/"]).await;
+    lake.expect("bob", [(rename("data", "inbox"), true)]).await;
+}
+
+#[tokio::test]
 async fn a_rename_replaces_a_directory_only_with_permission_on_it() {
     let lake = Lake::new(true).await;
     lake.grant("user:bob:rwd", &["", "data"]).await;

@@ -301,7 +301,7 @@ impl ReachedBucket {
             }
             AclTarget::Key(_, key, version) => {
                 check_bucket(parent_right(right))?;
-                if !prefix_allows(view, caller, bucket, key, *version, parent_right(right))? {
+                if !prefix_allows(view, caller, bucket, key, *version, required)? {
                     return Err(denied(caller, parent_right(right), &required.target));
                 }
                 let Some(row) = find_row(view, bucket, key, *version)? else { return Ok(()) };
@@ -333,7 +333,7 @@ impl ReachedBucket {
             return Ok(false);
         }
         match &required.target {
-            AclTarget::Key(_, key, version) => prefix_allows(view, caller, bucket, key, *version, right),
+            AclTarget::Key(_, key, version) => prefix_allows(view, caller, bucket, key, *version, required),
             _ => Ok(true),
         }
     }
@@ -385,7 +385,7 @@ fn find_row(
     }
 }
 
-/// Returns whether the longest prefix of `key` that has an ACL grants `right`.
+/// Returns whether the longest prefix of `key` that has an ACL permits the `required` access to the key.
 ///
 /// A path into a snapshot is matched without its `.snapshot/NAME/` component. A directory is matched with a trailing
 /// slash, so a prefix ACL covers the directory of the same name.
@@ -395,7 +395,7 @@ fn prefix_allows(
     bucket: &BucketRow,
     key: &KeyName,
     version: Option<VersionId>,
-    right: Right,
+    required: &RequiredAccess,
 ) -> Result<bool, CoreError> {
     if bucket.prefix_acl_count == 0 {
         return Ok(true);
@@ -409,10 +409,12 @@ fn prefix_allows(
         Some((directory, _, rest)) if in_snapshot => [directory, rest].concat(),
         _ => key.as_bytes().to_vec(),
     };
-    if !path.ends_with(b"/") && find_row(view, bucket, key, version)?.is_some_and(|row| row.directory != 0) {
+    if !path.ends_with(b"/")
+        && (required.makes_directory() || find_row(view, bucket, key, version)?.is_some_and(|row| row.directory != 0))
+    {
         path.push(b'/');
     }
-    path_allows(view, caller, bucket, &path, right)
+    path_allows(view, caller, bucket, &path, parent_right(required.right))
 }
 
 /// Like [`prefix_allows`], for a path that is not in a snapshot, and that ends in `/` if it is a directory's.

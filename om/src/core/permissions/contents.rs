@@ -62,9 +62,7 @@ impl Tx<'_> {
         let from = key_of(path);
         let (to, verb, advice) = match destination {
             Destination::Path(to) => (Some(key_of(to)), "rename", ""),
-            Destination::Trash => {
-                (Some(trash::home(&self.caller)), "trash", "; skip the trash to delete it")
-            }
+            Destination::Trash => (Some(trash::home(&self.caller)), "trash", "; skip the trash to delete it"),
             Destination::Nowhere => (None, "delete", ""),
         };
         let refusal = |reason: &str| {
@@ -112,8 +110,16 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        // Without strict rules, a prefix ACL protects its entries from the directory's user only against being read.
         let (has_prefixes, is_rename) = (bucket.prefix_acl_count != 0, matches!(destination, Destination::Path(_)));
+        // The operation checked the new name only as the request spelled it, with or without its trailing slash.
+        if let Some(to) = to.as_deref().filter(|_| has_prefixes && is_rename) {
+            for name in [to, &to[..to.len() - 1]] {
+                if !acl::path_allows(view, caller, bucket, name, Right::Write)? {
+                    return Err(refusal("a prefix ACL protects its new path"));
+                }
+            }
+        }
+        // Without strict rules, a prefix ACL protects its entries from the directory's user only against being read.
         let protects_writes = has_prefixes && is_strict(view)?;
         let checks_source = (protects_writes || has_prefixes && (is_rename || is_exposed))
             && (may_contain_trash(&from) || acl::refuses_below(view, caller, bucket, &from, Right::Read)?);

@@ -89,6 +89,11 @@ impl RequiredAccess {
         !(is_on_name && matches!(self.target, AclTarget::Bucket(_)))
     }
 
+    /// Returns whether the target is a directory to create, whose path need not end in `/`.
+    pub(crate) fn makes_directory(&self) -> bool {
+        self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::MakeDirectory))
+    }
+
     /// Returns whether a change needs permissions on the directories below its path.
     pub(crate) fn covers_tree(&self) -> bool {
         self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::Delete))
