@@ -4,8 +4,11 @@ The model follows the manual and shares nothing with the product. If they disagr
 first.
 """
 
+import re
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
+
+from suites.access_model.modes import DIRECTORY_MODE, FILE_MODE, READ, Modes, mode_of_object, parent
 
 S3_VOLUME = "s3v"
 FILESYSTEMS = ("hdfs", "webhdfs")
@@ -46,6 +49,7 @@ class Group:
 
 @dataclass
 class User:
+    # The name of an anonymous user is empty.
     name: str
     groups: list[Group] = field(default_factory=list)
     policy: list[Statement] = field(default_factory=list)
@@ -55,6 +59,22 @@ class User:
     is_tenant_admin: bool = False
     has_key: bool = True
     has_token: bool = True
+    is_suspended: bool = False
+    is_revoked: bool = False
+    # For `bob`, the tenant's user `acme$bob`.
+    member: "User | None" = None
+    # In a tenant's bucket: the user's name without the tenant, and the groups and statements that `bob` keeps.
+    plain_name: str | None = None
+    kept_groups: list[Group] = field(default_factory=list)
+    kept_statements: list[Statement] = field(default_factory=list)
+
+    @property
+    def names(self):
+        return [name for name in (self.plain_name, self.name) if name]
+
+    @property
+    def group_names(self):
+        return [group.name for group in self.groups + self.kept_groups]
 
     @property
     def tenant(self):
@@ -86,6 +106,7 @@ class Object:
     grants: list[tuple[str, str]] = field(default_factory=list)
     # Whether the OM stores the data. The manual does not say so for the files of filesystem clients.
     is_inline: bool | None = True
+    mode: int | None = None
 
 
 @dataclass
@@ -93,7 +114,6 @@ class Bucket:
     volume: Volume
     name: str
     owner: str
-    has_directories: bool
     acl: list[Entry]
     prefixes: dict[str, list[Entry]]
     grants: list[tuple[str, str]]
@@ -102,6 +122,20 @@ class Bucket:
     ownership: str | None
     public_access_block: frozenset[str] | None
     objects: dict[str, Object]
+    # The root has the empty name. An object store has no directories.
+    directories: dict[str, Object]
+    # The group of all entries, if the bucket has POSIX permissions.
+    group: str | None = None
+
+    def entries_like(self, key):
+        return self.directories if key.endswith("/") else self.objects
+
+    def entry(self, key):
+        return self.objects.get(key) or self.directories.get(key)
+
+    def tree(self, key):
+        """Returns the key and, for a directory, all keys below it."""
+        return [name for name in self.directories | self.objects if name.startswith(key)]
 
     @property
     def has_s3_defaults(self):
@@ -113,7 +147,7 @@ class Bucket:
 
     @property
     def writers_own(self):
-        return self.has_s3_acls or (self.ownership is None and not self.has_s3_defaults)
+        return self.has_s3_acls or bool(self.group) or (self.ownership is None and not self.has_s3_defaults)
 
     @property
     def inherited(self):
@@ -149,7 +183,7 @@ class Request:
     user: User
     operation: str
     address: Address
-    # The directory, in a listing.
+    # A directory's key ends in `/`.
     key: str
     # The key that a copy or rename creates.
     target: str = ""
@@ -158,24 +192,34 @@ class Request:
 
     def __repr__(self):
         who = f"{self.user.name}{' (session)' if self.in_session else ''}"
-        return f"{who} over {self.protocol}: {self.operation} {self.address}/{self.key} {self.target}"
+        return f"{who or 'anonymous'} over {self.protocol}: {self.operation} {self.address}/{self.key} {self.target}"
 
     @property
-    def rewrites(self):
-        """Whether the request appends by replacing the object."""
-        is_append = (self.protocol, self.operation) == ("s3", "append")
-        return is_append and self.address.bucket.objects[self.key].is_inline
+    def session_policy(self):
+        return self.user.session_policy if self.in_session else []
 
     @property
-    def steps(self):
-        """The parts of the request, which different kinds of rules can allow."""
+    def moves(self):
+        """The new key of each entry that a rename moves."""
+        keys = self.address.bucket.tree(self.key) if self.target else []
+        return {key: self.target + key.removeprefix(self.key) for key in keys}
+
+    def steps(self, user):
+        """Returns the parts of the request, which different kinds of rules can allow."""
         if self.operation in ("copy", "copy_part"):
             keys = {"read": self.key, "write": self.target}
             return [replace(self, operation=operation, key=key, target="") for operation, key in keys.items()]
         bucket = self.address.bucket
-        if self.rewrites and bucket.has_s3_acls and bucket.objects[self.key].owner != self.user.name:
-            return [replace(self, operation="read"), self]
-        return [self]
+        stored = bucket.objects.get(self.key)
+        if self.protocol != "s3" or self.operation not in ("append", "tag", "set_s3_acl"):
+            needs_read = False
+        elif user.name != self.user.name:
+            # The OM checks the gateway's own lookups too.
+            needs_read = self.operation == "append" or bucket.has_s3_acls
+        else:
+            rewrites = self.operation == "append" and stored.is_inline
+            needs_read = rewrites and bucket.has_s3_acls and stored.owner not in user.names
+        return [replace(self, operation="read"), self] if needs_read else [self]
 
     @property
     def actions(self):
@@ -190,7 +234,8 @@ class Request:
             "set_s3_acl": ["PutObjectAcl"],
             "add_native_acl": ["PutObjectAcl"],
         }.get(self.operation, ["PutObject"])
-        return [(name, self.key) for name in names] + ([("PutObject", self.target)] if self.target else [])
+        keys = self.address.bucket.tree(self.key) if self.operation in ("delete", "rename") else [self.key]
+        return [(name, key) for name in names for key in keys] + [("PutObject", key) for key in self.moves.values()]
 
     @property
     def rights(self):
@@ -209,68 +254,95 @@ class Request:
 
 class Rules:
     def allows(self, request):
-        user, address = request.user, request.address
+        caller, address = request.user, request.address
+        user = self.acting_user(caller, address.bucket.volume)
+        steps = request.steps(user)
         return (
-            (user.has_token if request.protocol in FILESYSTEMS else user.has_key)
-            and not any(self.is_denied(request, *action) for step in request.steps for action in step.actions)
-            and all(self.volume_admits(user, volume) for volume in (address.volume, address.bucket.volume))
-            and all(self.is_granted(step) for step in request.steps)
+            (caller.has_token if request.protocol in FILESYSTEMS else caller.has_key)
+            and not user.is_suspended
+            and not any(self.is_denied(user, step, *action) for step in steps for action in step.actions)
+            and all(self.volume_admits(caller, volume) for volume in (address.volume, address.bucket.volume))
+            and all(self.is_granted(user, step) for step in steps)
+            and (request.protocol != "s3" or user.name == caller.name or self.own_policies_allow(request))
         )
 
-    def is_denied(self, request, action, key):
+    def own_policies_allow(self, request):
+        """An S3 gateway knows only the policies of the user who signed."""
+        caller = request.user
+        return not caller.statements or all(self.s3_grants(caller, step) for step in request.steps(caller))
+
+    def acting_user(self, caller, volume):
+        """Returns the user that the caller is in the buckets of `volume`."""
+        member = caller.member or caller
+        if member.tenant != volume.name or member.is_revoked:
+            return caller
+        user = replace(member, plain_name=member.name.split("$")[1])
+        return user if member is caller else replace(user, kept_groups=caller.groups, kept_statements=caller.statements)
+
+    def is_denied(self, user, step, action, key):
         """Step 1."""
-        user, bucket = request.user, request.address.bucket
-        session = user.session_policy if request.in_session else []
+        bucket, session = step.address.bucket, step.session_policy
         if session and not matches(session, "Allow", user, action, bucket, key):
             return True
-        return matches(user.statements + session + bucket.policy, "Deny", user, action, bucket, key)
+        return matches(statements_for(user, step), "Deny", user, action, bucket, key)
 
-    def volume_admits(self, user, volume):
-        """Step 2."""
-        is_member = user.is_admin or user.name == volume.owner or user.tenant == volume.name
-        return is_member or self.acl_allows(volume.acl, user, "r", with_world=True)
+    def volume_admits(self, caller, volume):
+        """Step 2, which anonymous requests skip unless `om.acl_enabled` is set."""
+        member = caller.member or caller
+        is_member = member.tenant == volume.name and not (member.is_revoked or member.is_suspended)
+        is_exempt = is_member or caller.is_admin or caller.name in ("", volume.owner)
+        return is_exempt or self.acl_allows(volume.acl, caller, "r", with_world=True)
 
-    def is_granted(self, step):
-        """Step 3."""
-        user, address, bucket = step.user, step.address, step.address.bucket
+    def is_granted(self, user, step):
+        """Steps 3 and 4."""
+        address, bucket = step.address, step.address.bucket
         if user.is_admin:
             return True
-        is_covered, is_allowed = user.s3_volume in (address.volume.name, bucket.volume.name), self.s3_grants(step)
+        is_covered, is_allowed = user.s3_volume in (address.volume.name, bucket.volume.name), self.s3_grants(user, step)
         # A policy cannot grant a change of a native ACL.
         if is_allowed and step.operation != "add_native_acl":
-            return True
+            return not bucket.group or all(self.modes_allow(user, step, *right, True) for right in step.rights)
+        if not user.name:
+            return False
         if not is_allowed and self.needs_allow(user, is_covered):
-            if is_covered or not all(self.s3_allows(user, bucket, True, *action) for action in step.actions):
+            actions = actions_to_grant(user, step)
+            if is_covered or not all(self.s3_allows(user, bucket, True, *action) for action in actions):
                 return False
         # A link's own ACL admits only `world`.
         is_link = (address.volume, address.name) != (bucket.volume, bucket.name)
-        if is_link and user.tenant not in (None, address.volume.name):
+        if is_link and step.user.tenant not in (None, address.volume.name):
             return False
-        return all(self.native_allows(user, bucket, *right) for right in step.rights)
+        for right in step.rights:
+            has_grant = self.native_allows(user, bucket, *right)
+            if not (self.modes_allow(user, step, *right, has_grant) if bucket.group else has_grant):
+                return False
+        return step.operation not in ("rename", "delete") or self.may_take_contents(user, step)
 
     def needs_allow(self, user, is_covered):
         return bool(user.statements) and (is_covered or bool(user.tenant))
 
-    def s3_grants(self, step):
-        user, address, bucket = step.user, step.address, step.address.bucket
+    def s3_grants(self, user, step):
+        address, bucket = step.address, step.address.bucket
         if user.is_admin or (user.is_tenant_admin and user.tenant == bucket.volume.name):
             return True
         # Identity policies grant nothing through a link that leaves a tenant's volume.
         is_own_account = user.s3_volume == bucket.volume.name or user.s3_volume == address.volume.name == S3_VOLUME
-        return all(self.s3_allows(user, bucket, is_own_account, *action) for action in step.actions)
+        return all(self.s3_allows(user, bucket, is_own_account, *action) for action in actions_to_grant(user, step))
 
     def s3_allows(self, user, bucket, is_own_account, action, key):
         """The table of decision 0007."""
         if is_own_account and matches(user.statements, "Allow", user, action, bucket, key):
             return True
-        stored = None if action in BUCKET_PERMISSIONS else bucket.objects[key]
+        stored = None if action in BUCKET_PERMISSIONS else bucket.entry(key) or Object("?", b"", [])
         owner = stored.owner if stored and bucket.has_s3_acls else bucket.owner
-        if user.name == owner and not user.statements:
+        if owner in user.names and not user.statements:
             return True
-        if owner == bucket.owner and self.bucket_policy_allows(user, bucket, action, key):
+        is_bucket_owners = owner == bucket.owner or {owner, bucket.owner} <= set(user.names)
+        if is_bucket_owners and self.bucket_policy_allows(user, bucket, action, key):
             return True
-        grantees = [] if user.statements else [user.name]
-        grantees += [] if self.ignores_public_acls(bucket.blocks_s3) else PUBLIC_GROUPS
+        grantees = [] if user.statements else user.names
+        if not self.ignores_public_acls(bucket.blocks_s3):
+            grantees += PUBLIC_GROUPS if user.name else ["ALL_USERS"]
         permission = (BUCKET_PERMISSIONS | OBJECT_PERMISSIONS).get(action)
         grants = (stored or bucket).grants if bucket.has_s3_acls and permission else []
         return any(grantee in grantees and granted in (permission, "FULL_CONTROL") for grantee, granted in grants)
@@ -284,80 +356,169 @@ class Rules:
 
     def native_allows(self, user, bucket, right, key):
         """The table of native ACLs in docs/internals/namespace.md."""
-        if user.name in (bucket.owner, bucket.volume.owner):
+        if owns_bucket(user, bucket):
             return True
-        with_world = not self.ignores_public_acls(bucket.blocks_native)
-        is_outsider = user.tenant not in (None, bucket.volume.name)
-        on_parents = right if right in "wl" else "r"
-        if not self.acl_allows(bucket.acl, user, on_parents, with_world and not is_outsider):
-            return False
-        if right == "l":
+        is_passed = self.bucket_allows(user, bucket, right) and self.prefix_allows(user, bucket, right, key)
+        return is_passed and (right == "l" or self.entry_allows(user, bucket, right, key))
+
+    def bucket_allows(self, user, bucket, right):
+        with_world = self.heeds_world(bucket) and not is_outsider(user, bucket)
+        return self.acl_allows(bucket.acl, user, right if right in "wl" else "r", with_world)
+
+    def prefix_allows(self, user, bucket, right, key):
+        acl = None if right == "l" else bucket.prefix_acl(key)
+        return not acl or self.acl_allows(acl, user, "w" if right == "w" else "r", self.heeds_world(bucket))
+
+    def entry_allows(self, user, bucket, right, key):
+        stored = bucket.entry(key)
+        if not stored or (stored.owner in user.names and bucket.writers_own):
             return True
-        if (prefix := bucket.prefix_acl(key)) and not self.acl_allows(prefix, user, on_parents, with_world):
-            return False
-        if key.endswith("/"):
-            return self.acl_allows(bucket.inherited, user, right, with_world)
-        stored = bucket.objects.get(key)
-        if not stored or (stored.owner == user.name and bucket.writers_own):
-            return True
-        return self.acl_allows(stored.acl, user, right, with_world)
+        return self.acl_allows(stored.acl, user, right, self.heeds_world(bucket))
+
+    def heeds_world(self, bucket):
+        return not self.ignores_public_acls(bucket.blocks_native)
 
     def acl_allows(self, acl, user, right, with_world):
-        subjects = [f"user:{user.name}", *(f"group:{group.name}" for group in user.groups)]
+        subjects = [*(f"user:{name}" for name in user.names), *(f"group:{name}" for name in user.group_names)]
         subjects += ["world:"] if with_world else []
         return any(e.subject in subjects and not e.is_default and (right in e.rights or "a" in e.rights) for e in acl)
+
+    def modes(self, user, bucket, right, has_grant):
+        is_shared = has_grant or self.bucket_allows(user, bucket, "w" if right == "w" else "r")
+        return Modes(user, bucket, has_grant, is_outsider(user, bucket) and not is_shared)
+
+    def modes_allow(self, user, step, right, key, has_grant):
+        """Step 4."""
+        bucket = step.address.bucket
+        is_passed = has_grant or self.prefix_allows(user, bucket, right, key)
+        return is_passed and self.modes(user, bucket, right, has_grant).allow(step, right, key)
+
+    def may_take_contents(self, user, step):
+        """The section "Moving a tree" of docs/internals/namespace.md."""
+        bucket = step.address.bucket
+        if owns_bucket(user, bucket):
+            return True
+        below = [key for key in bucket.tree(step.key) if key.endswith("/")]
+        prefixes = [("r", key) for key in below] + [("w", step.moves[key]) for key in below if step.target]
+        prefixes += [("w", parent(step.target))] if step.target else []
+        if not all(self.prefix_allows(user, bucket, *right) for right in prefixes):
+            return False
+        if not self.exposes(user, step):
+            return True
+        modes = self.modes(user, bucket, "r", self.native_allows(user, bucket, "r", step.key))
+
+        def is_revealed(key):
+            if bucket.group and (not modes.is_outsider or modes.mode_gives(key, READ)):
+                return False
+            if bucket.entry(key).mode:
+                return Modes(user, bucket, False, is_outsider=False).mode_gives(key, READ)
+            return not (self.bucket_allows(user, bucket, "r") and self.entry_allows(user, bucket, "r", key))
+
+        return not any(is_revealed(key) for key in bucket.tree(step.key))
+
+    def exposes(self, user, step):
+        bucket = step.address.bucket
+        reads = [replace(step, operation="read", key=key, target="") for key in bucket.tree(step.key)]
+        if not step.target or all(self.s3_grants(user, read) for read in reads):
+            return False
+        statements = [statement for statement in user.statements + bucket.policy if statement.effect == "Allow"]
+        return any(
+            any(may_match(pattern, f"{bucket.name}/{step.target}") for pattern in statement.resources)
+            and not any(covers(pattern, f"{bucket.name}/{step.key}") for pattern in statement.resources)
+            for statement in statements
+            if any(is_about(statement, user, action) for action in OBJECT_PERMISSIONS)
+        )
+
+
+def owns_bucket(user, bucket):
+    return bucket.owner in user.names or bucket.volume.owner == user.name
+
+
+def is_outsider(user, bucket):
+    return user.tenant not in (None, bucket.volume.name)
 
 
 def is_public(policy):
     return any(statement.effect == "Allow" and statement.principal == "*" for statement in policy)
 
 
+def is_about(statement, user, action):
+    is_named = statement.principal in (None, "*", *user.names)
+    return is_named and any(fnmatchcase(action, pattern) for pattern in statement.actions)
+
+
 def matches(statements, effect, user, action, bucket, key):
     resource = bucket.name if action == "ListBucket" else f"{bucket.name}/{key}"
     return any(
         statement.effect == effect
-        and statement.principal in (None, "*", user.name)
+        and is_about(statement, user, action)
         and statement.unless_user != user.name.split("$")[-1]
-        and any(fnmatchcase(action, pattern) for pattern in statement.actions)
         and any(fnmatchcase(resource, pattern) for pattern in statement.resources)
         for statement in statements
     )
 
 
+def may_match(pattern, prefix):
+    head = re.split(r"[*?]", pattern)[0]
+    return head.startswith(prefix) or (head != pattern and prefix.startswith(head))
+
+
+def covers(pattern, resource):
+    return fnmatchcase(resource, pattern) and (pattern.endswith("*") or not resource.endswith("/"))
+
+
+def statements_for(user, step):
+    return user.statements + user.kept_statements + step.session_policy + step.address.bucket.policy
+
+
+def actions_to_grant(user, step):
+    """Adds the key of an unknown owner that stands for a directory's entries if no pattern tells them apart."""
+    top = f"{step.address.bucket.name}/{step.key}"
+    if not top.endswith("/") or ("GetObject", step.key) not in step.actions:
+        return step.actions
+    patterns = [p for it in statements_for(user, step) if is_about(it, user, "GetObject") for p in it.resources]
+    is_uniform = all(covers(pattern, top) or not may_match(pattern, top) for pattern in patterns)
+    return step.actions + ([("GetObject", f"{step.key}any")] if is_uniform else [])
+
+
+def stored_owner(user, bucket):
+    """Returns the owner of an object that belongs to its writer."""
+    return bucket.owner if bucket.owner in user.names or not user.name else user.names[0]
+
+
 def apply(request):
     """Changes the bucket as a successful request does."""
-    bucket, user = request.address.bucket, request.user.name
-    stored = bucket.objects.get(request.key)
+    bucket, is_filesystem = request.address.bucket, request.protocol in FILESYSTEMS
+    user, stored = Rules().acting_user(request.user, bucket.volume), bucket.objects.get(request.key)
 
     def create(key, data):
-        old = bucket.objects.get(key)
-        by_s3_rules = request.protocol == "s3" and Rules().s3_grants(request.steps[-1])
-        owner = old.owner if old and not by_s3_rules else user
-        keeps_owner = bucket.has_s3_acls if by_s3_rules else bucket.writers_own
+        by_s3_rules = request.protocol == "s3" and Rules().s3_grants(user, request.steps(user)[-1])
+        is_writers = bucket.has_s3_acls or bucket.group or (bucket.writers_own and not by_s3_rules)
+        owner = stored_owner(user, bucket) if is_writers else bucket.owner
         # The scenarios' prefixes have no DEFAULT entries.
-        inherited = [] if bucket.prefix_acl(key) else bucket.inherited
+        inherited = [] if bucket.prefix_acl(key) and not key.endswith("/") else bucket.inherited
         acl = [e for e in inherited if not (e.subject == "world:" and bucket.blocks_native("block_public_acls"))]
-        is_inline = None if request.protocol in FILESYSTEMS else request.operation not in ("multipart", "copy_part")
-        grants = old.grants if request.operation == "append" else []
-        owner = owner if keeps_owner else bucket.owner
-        bucket.objects[key] = Object(owner, data, old.acl if old else acl, grants, is_inline)
+        is_inline = None if is_filesystem else request.operation not in ("multipart", "copy_part")
+        mode = FILE_MODE if is_filesystem else mode_of_object(bucket.objects.get(key), [owner, *user.names])
+        mode = DIRECTORY_MODE if key.endswith("/") else mode
+        bucket.entries_like(key)[key] = Object(owner, data, acl, [], is_inline, mode if bucket.group else None)
 
     match request.operation:
-        case "write" | "multipart":
+        case "write" | "multipart" | "make_directory":
             create(request.key, request.data)
         case "copy" | "copy_part":
             create(request.target, stored.data)
-        case "append" if request.rewrites:
-            create(request.key, stored.data + request.data)
         case "append":
             stored.data += request.data
-            stored.is_inline = None if request.protocol in FILESYSTEMS else False
-        case "delete":
-            del bucket.objects[request.key]
-        case "rename":
-            bucket.objects[request.target] = bucket.objects.pop(request.key)
+            stored.is_inline = None if is_filesystem else stored.is_inline
+        case "delete" | "rename":
+            moves = request.moves
+            for key in bucket.tree(request.key):
+                entry = bucket.entries_like(key).pop(key)
+                if moves:
+                    bucket.entries_like(key)[moves[key]] = entry
         case "set_s3_acl":
-            stored.grants = [(user, "READ")]
+            stored.grants = [(request.user.name, "READ")]
         # An ACL stores no entry for its owner.
-        case "add_native_acl" if user != (stored.owner if bucket.writers_own else bucket.owner):
-            stored.acl.append(Entry(f"user:{user}", "r"))
+        case "add_native_acl" if request.user.name != (stored.owner if bucket.writers_own else bucket.owner):
+            stored.acl.append(Entry(f"user:{request.user.name}", "r"))

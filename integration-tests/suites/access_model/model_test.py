@@ -5,8 +5,10 @@
 
 import os
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
+from itertools import cycle
+from pprint import pformat
 
 import pytest
 
@@ -21,15 +23,17 @@ SEED = os.environ.get("OZONE_TEST_SEED", "1")
 BATCH = 5
 # Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
 REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
-ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete"]
+ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete", "suspend in tenant"]
 # The negative control: each of these replaces one rule with a wrong one, and must disagree with the cluster.
 WRONG_RULES = {
+    "acting_user": lambda _, caller, __: caller,
     "is_denied": lambda *_: False,
     "volume_admits": lambda *_: True,
     "needs_allow": lambda *_: False,
     "bucket_policy_allows": lambda *_: False,
     "ignores_public_acls": lambda *_: False,
     "native_allows": lambda *_: False,
+    "modes_allow": lambda *_: True,
 }
 WRONG_MODELS = {name: type("WrongRules", (Rules,), {name: rule})() for name, rule in WRONG_RULES.items()}
 
@@ -40,25 +44,38 @@ class Comparison:
     # The number of decisions by protocol and result.
     decisions: Counter = field(default_factory=Counter)
     unnoticed: dict = field(default_factory=WRONG_MODELS.copy)
+    endings: cycle = field(default_factory=lambda: cycle(ENDINGS))
+    # A report of each disagreement, by kind.
+    problems: defaultdict = field(default_factory=lambda: defaultdict(list))
 
-    def decide(self, scenario, request):
+    def note(self, request, problem, details=""):
+        rules = pformat([request.user, request.address.volume, request.address.bucket], width=200)
+        reports = self.problems[f"{request.operation} over {request.protocol} {problem}"]
+        reports.append(f"`{request}` {details}\n{rules}")
+
+    def summary(self):
+        kinds = [f"{len(reports)} times, {kind}. First: {reports[0]}" for kind, reports in self.problems.items()]
+        return "\n\n".join([*kinds, f"OZONE_TEST_SEED={SEED}"])
+
+    def decide(self, request):
         """Sends a request and compares the result with the model. Returns the data that it read, or None if refused."""
         try:
             data, refusal = self.testbed.send(request), None
         except Refused as error:
             data, refusal = None, error
         except Exception as error:
-            raise AssertionError(report(scenario, request, "failed")) from error
+            # The state of the bucket is now unknown, so the run cannot continue.
+            self.note(request, "failed")
+            raise AssertionError(self.summary()) from error
         is_allowed = refusal is None
-        outcome = "is allowed" if is_allowed else f"is refused ({refusal})"
         if Rules().allows(request) != is_allowed:
-            pytest.fail(report(scenario, request, f"{outcome}, unlike in the model"))
+            self.note(request, f"is {'allowed' if is_allowed else 'refused'}, unlike in the model", refusal or "")
         self.decisions[request.protocol, is_allowed] += 1
         self.unnoticed = {name: wrong for name, wrong in self.unnoticed.items() if wrong.allows(request) == is_allowed}
         if not is_allowed:
             return None
         if data is not None and data != request.address.bucket.objects[request.key].data:
-            pytest.fail(report(scenario, request, f"returned {data}"))
+            self.note(request, "returns other data", data)
         apply(request)
         return data or b""
 
@@ -70,7 +87,7 @@ class Comparison:
             protocols = [name for name in scenario.protocols(user, address, "read") if name not in ("hdfs", "grpc")]
             for key in address.bucket.objects:
                 request = Request(scenario.random.choice(protocols), user, "read", address, key)
-                found |= dict.fromkeys(markers(self.decide(scenario, request) or b""), request)
+                found |= dict.fromkeys(markers(self.decide(request) or b""), request)
         return found
 
     def check_writes_reveal_nothing(self, scenario):
@@ -78,26 +95,27 @@ class Comparison:
         known, done = set(self.readable(scenario, user)), []
         for _ in range(USER_WRITES):
             request = scenario.request(WRITES, user)
-            if self.decide(scenario, request) is not None:
+            if self.decide(request) is not None:
                 done.append(request)
                 known |= markers(request.data)
                 # The permission to change an object's ACL is meant to include sharing it with oneself.
                 if request.operation in ("set_s3_acl", "add_native_acl"):
                     known |= markers(request.address.bucket.objects[request.key].data)
         for marker, request in self.readable(scenario, user).items():
-            assert marker in known, report(scenario, request, f"reveals {marker} after {done}")
+            if marker not in known:
+                self.note(request, "reveals data after writes", f"{marker} after {done}")
 
     def check_removals_allow_nothing(self, scenarios, source):
         refused = {}
         for scenario in scenarios:
             probes = [scenario.request(READS) for _ in range(PROBES)]
-            refused[scenario] = [(probe, self.decide(scenario, probe) is None) for probe in probes]
+            refused[scenario] = [(probe, self.decide(probe) is None) for probe in probes]
         removed = {}
-        for scenario, ending in zip(scenarios, ENDINGS, strict=True):
+        for scenario, ending in zip(scenarios, self.endings, strict=False):
             removed[scenario] = [self.testbed.remove_grant(scenario) for _ in range(REMOVALS)]
-            is_member = ending == "revoke from tenant"
+            is_member = ending.endswith("tenant")
             user = scenario.random.choice([user for user in scenario.users if bool(user.tenant) == is_member])
-            ended = self.testbed.end_credentials(scenario, user, ending)
+            ended = self.testbed.end_credentials(user, ending)
             # Few requests may have an invalid credential, because failed logins are throttled.
             refused[scenario] = [pair for pair in refused[scenario] if pair[0].user not in ended]
             refused[scenario] += [(scenario.request(READS, user, protocol), False) for protocol in PROTOCOLS]
@@ -105,16 +123,21 @@ class Comparison:
         self.testbed.reconnect(source)
         for scenario in scenarios:
             for probe, was_refused in refused[scenario]:
-                is_refused = self.decide(scenario, probe) is None
-                assert is_refused or not was_refused, report(scenario, probe, f"is allowed without {removed[scenario]}")
+                if self.decide(probe) is not None and was_refused and not is_readmitted(probe):
+                    self.note(probe, "is allowed after removals", removed[scenario])
+
+
+def is_readmitted(request):
+    """Returns whether the user was revoked from the bucket's tenant, whose volume's ACL admits her by itself.
+
+    As the manual says, she is then an ordinary user, whom the policies of her name in the tenant no longer restrict.
+    """
+    member, volume = request.user.member, request.address.bucket.volume
+    return member and member.is_revoked and volume.is_tenant and Rules().volume_admits(request.user, volume)
 
 
 def markers(data):
     return set(re.findall(rb"<\d+>", data))
-
-
-def report(scenario, request, problem):
-    return f"{scenario}\nOZONE_TEST_SEED={SEED}, scenario {scenario.name} (above): `{request}` {problem}"
 
 
 @pytest.mark.parametrize("decisions", [1_000, pytest.param(100_000, marks=pytest.mark.soak)])
@@ -133,8 +156,10 @@ def test_all_protocols_agree_with_the_model(directory, cleanup, loopback, decisi
         for scenario in scenarios:
             comparison.check_writes_reveal_nothing(scenario)
             for _ in range(REQUESTS):
-                comparison.decide(scenario, scenario.request(READS * 3 + WRITES))
+                comparison.decide(scenario.request(READS * 3 + WRITES))
         comparison.check_removals_allow_nothing(scenarios, source)
     print(f"{comparison.decisions.total()} decisions: {sorted(comparison.decisions.items())}")
+    if comparison.problems:
+        pytest.fail(comparison.summary(), pytrace=False)
     assert len(comparison.decisions) == 2 * len(PROTOCOLS), "a protocol allowed or refused everything"
     assert not comparison.unnoticed, "the requests do not tell these wrong models from the right one"

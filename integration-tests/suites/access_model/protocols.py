@@ -116,7 +116,10 @@ class Grpc:
         self.call(request, login, "CommitKey", key=request.key.encode(), **data)
 
     def delete(self, request, login):
-        self.call(request, login, "DeleteKey", key=request.key.encode())
+        if request.key.endswith("/"):
+            self.call(request, login, "DeletePath", path=request.key.encode(), recursive=True)
+        else:
+            self.call(request, login, "DeleteKey", key=request.key.encode())
 
     def rename(self, request, login):
         self.call(request, login, "RenameKey", **{"from": request.key.encode(), "to": request.target.encode()})
@@ -158,7 +161,8 @@ class S3(Http):
     def call(self, request, login, method, key, query="", body=b"", headers=None):
         path = f"/{request.address.name}/{key}?{query}"
         signed = AWSRequest(method, self.endpoint + path, headers, body)
-        S3SigV4Auth(keys_of(request, login), "s3", "us-east-1").add_auth(signed)
+        if request.user.name:
+            S3SigV4Auth(keys_of(request, login), "s3", "us-east-1").add_auth(signed)
         return self.send(method, path, body, dict(signed.headers))
 
     def read(self, request, login):
@@ -267,11 +271,14 @@ class WebHdfs(Http):
         self.call(request, login, "POST", "APPEND", request.data, data="true")
 
     def delete(self, request, login):
-        assert json.loads(self.call(request, login, "DELETE", "DELETE"))["boolean"]
+        assert json.loads(self.call(request, login, "DELETE", "DELETE", recursive="true"))["boolean"]
 
     def rename(self, request, login):
         target = hdfs_path(request, request.target)
         assert json.loads(self.call(request, login, "PUT", "RENAME", destination=target))["boolean"]
+
+    def make_directory(self, request, login):
+        assert json.loads(self.call(request, login, "PUT", "MKDIRS"))["boolean"]
 
     def set_times(self, request, login):
         self.call(request, login, "PUT", "SETTIMES", modificationtime=1000)
@@ -390,10 +397,13 @@ class Hdfs:
         self._complete(request, login, opened[2])
 
     def delete(self, request, login):
-        self._call_for_true(login, "delete", hdfs_path(request, request.key), 0)
+        self._call_for_true(login, "delete", hdfs_path(request, request.key), 1)
 
     def rename(self, request, login):
         self.call(login, "rename2", hdfs_path(request, request.key), hdfs_path(request, request.target), 0)
+
+    def make_directory(self, request, login):
+        self._call_for_true(login, "mkdirs", hdfs_path(request, request.key), message(0o755), 0)
 
     def set_times(self, request, login):
         self.call(login, "setTimes", hdfs_path(request, request.key), 1000, 1000)

@@ -2,7 +2,6 @@
 
 import random
 from itertools import count
-from pprint import pformat
 
 from suites.access_model.model import (
     PUBLIC_GROUPS,
@@ -13,41 +12,58 @@ from suites.access_model.model import (
     Group,
     Object,
     Request,
+    Rules,
     Statement,
     User,
     Volume,
+    stored_owner,
 )
+from suites.access_model.modes import parent
 from suites.access_model.protocols import PROTOCOLS
 
 DIRECTORIES = ["a/", "a/c/", "b/"]
-KEYS = [f"{directory}{name}" for directory in ("", *DIRECTORIES) for name in ("x", "y")]
+# The paths that new directories get, and that can have a prefix ACL.
+PREFIXES = [*DIRECTORIES, "b/c/", "b/d/", "d/"]
+# Whoever may write a file may read it, and no class of users has more permissions than the one before it.
+FILE_MODES = [None, None, 0o600, 0o640, 0o660, 0o664, 0o666]
+DIRECTORY_MODES = [0o750, 0o770, 0o775, 0o771, 0o777, 0o777]
 READS = ["read", "list"]
-WRITES = ["write", "multipart", "append", "rename", "copy", "copy_part", "delete"]
-WRITES += ["set_times", "tag", "set_s3_acl", "add_native_acl"]
+WRITES = ["write", "multipart", "append", "rename", "rename", "copy", "copy_part", "delete"]
+WRITES += ["make_directory", "set_times", "tag", "set_s3_acl", "add_native_acl"]
 DATA_ACTIONS = ["GetObject", "PutObject", "DeleteObject", "ListBucket"]
 ACTIONS = [*DATA_ACTIONS, "PutObjectAcl", "PutObjectTagging", "Get*", "Put*", "*", "*"]
 BLOCK_FLAGS = ["block_public_acls", "ignore_public_acls", "restrict_public_buckets"]
+
+
+def files_in(directories):
+    return [f"{directory}{name}" for directory in directories or ["", *DIRECTORIES] for name in ("x", "y")]
+
+
+def free_directories(bucket):
+    return [key for key in PREFIXES if key not in bucket.directories and parent(key) in bucket.directories]
 
 
 class Scenario:
     def __init__(self, seed, number, admin):
         self.name, self.random, self._markers = f"s{number}", random.Random(f"{seed}/{number}"), count()
         name, choice = self.name, self.random.choice
-        self.admin = User(admin, is_admin=True)
+        self.admin, self.anonymous = User(admin, is_admin=True), User("")
         plain = [User(f"{name}-{user}") for user in ("ann", "bob", "cat", "dan")]
-        # The first has the name of a user outside the tenant.
-        members = [User(f"{name}-acme${name}-{user}") for user in ("ann", "eve", "fay")]
-        members[-1].is_tenant_admin = self.chance(0.5)
+        members = [User(f"{name}-acme${name}-{user}") for user in ("ann", "bob", "eve")]
+        plain[0].member, plain[1].member = members[:2]
+        choice(members).is_tenant_admin = self.chance(0.5)
         self.users = plain + members
         self.groups = [Group(f"{name}-{group}", []) for group in ("dev", "ops")]
 
         s3v = Volume(S3_VOLUME, admin, [Entry("world:", "rw")])
         tenant = Volume(f"{name}-acme", admin, self.acl(admin, 3, "r"), is_tenant=True)
         team = Volume(f"{name}-team", owner := choice(plain).name, self.acl(owner, 8, "r"))
-        self.tenant, self.volumes = tenant.name, [tenant, team]
+        self.volumes = [tenant, team]
         # Two buckets have the same name. Only "two" can be an object store, so every user can use every protocol.
-        places = [(s3v, "one", plain), (s3v, "two", plain), (tenant, "one", members), (team, "three", self.users)]
+        places = [(s3v, "one", plain), (s3v, "two", plain), (tenant, "one", members + plain[:2])]
+        places += [(team, "three", self.users)]
         self.buckets = [self.bucket(volume, f"{name}-{bucket}", users) for volume, bucket, users in places]
+        self.give_modes(choice([bucket for bucket in self.buckets if bucket.directories]))
         self.links = [
             Address(volume, f"{name}-link{number}", choice(self.buckets))
             for number, volume in enumerate(self.random.sample([s3v, tenant, team], 2))
@@ -60,10 +76,6 @@ class Scenario:
         for user in self.users:
             user.groups = [group for group in self.groups if self.chance(0.4)]
             user.session_policy = self.policy(names, 4) if self.chance(0.3) else []
-
-    def __repr__(self):
-        links = {repr(link): f"/{link.bucket.volume.name}/{link.bucket.name}" for link in self.links}
-        return pformat([self.users, self.buckets, links], width=160)
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -78,7 +90,7 @@ class Scenario:
     def acl(self, owner, most, *rights, defaults=False):
         subjects = [f"user:{user.name}" for user in self.users if user.name != owner]
         subjects += [f"group:{group.name}" for group in self.groups] * 2 + ["world:"] * 4
-        rights = rights or ("a", "a", "r", "w", "rw", "rl", "rd", "ry", "rwdl")
+        rights = rights or ("a", "a", "r", "w", "rw", "rl", "rd", "ry", "y", "rwdl")
         keys = self.some(lambda: (self.random.choice(subjects), defaults and self.chance(0.3)), most)
         return [Entry(subject, self.random.choice(rights), is_default) for subject, is_default in keys]
 
@@ -103,57 +115,89 @@ class Scenario:
 
     def bucket(self, volume, name, writers):
         choice = self.random.choice
-        principals = [user.name for user in self.users] + [self.admin.name, "*", "*"]
-        objects = {
-            key: Object(writer.name, self.marker(), self.acl(writer.name, 4), self.grants())
-            for key, writer in zip(self.random.sample(KEYS, 5), self.random.choices(writers, k=5), strict=True)
-        }
-        prefixes = {prefix: self.acl(self.admin.name, 5) for prefix in DIRECTORIES if self.chance(0.25)}
-        return Bucket(
+        principals = [user.name for user in self.users] + [self.admin.name] + ["*"] * 3
+        prefixes = {prefix: self.acl(self.admin.name, 5) for prefix in PREFIXES if self.chance(0.25)}
+        bucket = Bucket(
             volume,
             name,
             owner=(owner := choice(writers).name),
-            has_directories=not name.endswith("two") or self.chance(0.3),
             acl=self.acl(owner, 10, defaults=True),
             prefixes={prefix: acl for prefix, acl in prefixes.items() if acl},
             grants=self.grants(),
             policy=self.policy([name], 6, principals) if self.chance(0.7) else [],
             ownership=choice([None, "BUCKET_OWNER_ENFORCED", "BUCKET_OWNER_PREFERRED", "OBJECT_WRITER"]),
             public_access_block=frozenset(f for f in BLOCK_FLAGS if self.chance(0.3)) if self.chance(0.7) else None,
-            objects=objects,
+            objects={},
+            directories={},
         )
+        for key in self.random.sample(files_in(None), 5):
+            writer = stored_owner(Rules().acting_user(choice(writers), volume), bucket)
+            bucket.objects[key] = Object(writer, self.marker(), self.acl(writer, 4), self.grants())
+        if not name.endswith("two") or self.chance(0.3):
+            bucket.directories = {key: Object(owner, b"", bucket.inherited) for key in ("", *DIRECTORIES)}
+        return bucket
 
-    def protocols(self, user, address, operation):
+    def give_modes(self, bucket):
+        bucket.group = self.groups[0].name
+        for entries, modes in ((bucket.objects, FILE_MODES), (bucket.directories, DIRECTORY_MODES)):
+            for entry in entries.values():
+                entry.mode = self.random.choice(modes)
+
+    def protocols(self, user, address, operation, key=""):
         """Returns the protocols in which the user can express the operation."""
         names = [name for name, protocol in PROTOCOLS.items() if hasattr(protocol, operation)]
         unfit = [] if address.volume.name == user.s3_volume else ["s3"]
-        unfit += [] if address.bucket.has_directories else ["hdfs", "webhdfs"]
-        return [name for name in names if name not in unfit]
+        unfit += [] if address.bucket.directories else ["hdfs", "webhdfs"]
+        unfit += ["s3", "console"] if key.endswith("/") and operation != "list" else []
+        return [name for name in names if name not in unfit and (user.name or name == "s3")]
+
+    def keys(self, bucket, operation):
+        """Returns the keys on which an operation can succeed. No delete leaves a bucket nearly empty."""
+        directories = [key for key in bucket.directories if key]
+        match operation:
+            case "list":
+                return directories or DIRECTORIES
+            case "write" | "multipart":
+                return files_in(bucket.directories)
+            case "make_directory":
+                return free_directories(bucket)
+            case "rename":
+                return [*bucket.objects, *directories]
+            case "delete":
+                spare = [key for key in directories if sum(not other.startswith(key) for other in directories) >= 2]
+                remaining = {key: bucket.objects.keys() - bucket.tree(key) for key in [*bucket.objects, *spare]}
+                return [key for key, others in remaining.items() if len(others) >= 3]
+            case _:
+                return list(bucket.objects) if operation != "set_s3_acl" or bucket.has_s3_acls else []
+
+    def targets(self, bucket, operation, key):
+        if operation in ("copy", "copy_part"):
+            return [other for other in files_in(bucket.directories) if other != key]
+        if operation != "rename":
+            return [""]
+        if not key.endswith("/"):
+            return [other for other in files_in(bucket.directories) if other not in bucket.objects]
+        return [other for other in free_directories(bucket) if not other.startswith(key)]
 
     def request(self, operations, user=None, only_protocol=None):
         """Returns a request that can fail for no other reason than a lack of permission."""
         choice = self.random.choice
         while True:
-            caller = user or choice([*self.users, *self.users, self.admin])
+            caller = user or choice([*self.users, *self.users, self.admin, self.anonymous, self.anonymous])
             operation, address = choice(operations), choice(self.addresses)
-            bucket, protocols = address.bucket, self.protocols(caller, address, operation)
-            protocols = [name for name in protocols if only_protocol in (None, name)]
-            absent = [key for key in KEYS if key not in bucket.objects]
-            is_impossible = (
-                not protocols
-                or (operation == "delete" and len(bucket.objects) <= 3)
-                or (operation == "rename" and not absent)
-                or (operation == "set_s3_acl" and not bucket.has_s3_acls)
-            )
-            if is_impossible:
+            keys = self.keys(bucket := address.bucket, operation)
+            # The clients here grant an ACL to the caller, who therefore needs a name.
+            if not keys or (caller.name, operation) == ("", "set_s3_acl"):
                 continue
-            keys = {"list": DIRECTORIES, "write": KEYS, "multipart": KEYS}.get(operation, list(bucket.objects))
-            key, protocol = choice(keys), choice(protocols)
+            targets = self.targets(bucket, operation, key := choice(keys))
+            protocols = self.protocols(caller, address, operation, key)
+            protocols = [name for name in protocols if only_protocol in (None, name)]
+            if not targets or not protocols:
+                continue
+            protocol = choice(protocols)
             if (protocol, operation) == ("s3", "append") and bucket.objects[key].is_inline is None:
                 continue
-            targets = absent if operation == "rename" else [other for other in KEYS if other != key]
-            target = choice(targets) if operation in ("rename", "copy", "copy_part") else ""
             # The HDFS client here speaks only to the NameNode, so it writes no data.
             data = b"" if protocol == "hdfs" else self.marker()
             in_session = bool(caller.session_policy) and "hdfs" not in protocol and self.chance(0.5)
-            return Request(protocol, caller, operation, address, key, target, data, in_session)
+            return Request(protocol, caller, operation, address, key, choice(targets), data, in_session)

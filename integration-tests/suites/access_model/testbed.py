@@ -11,7 +11,6 @@ from botocore.credentials import Credentials
 from harness import s3
 from suites.access_model.model import S3_VOLUME, Entry, is_public
 from suites.access_model.protocols import S3, Console, Grpc, Hdfs, Login, Om, WebHdfs, basic, bucket_address, s3_acl
-from suites.access_model.scenario import DIRECTORIES
 
 # The manual's limit on the time until a change takes effect, in seconds.
 PROPAGATION = 1.0
@@ -47,7 +46,7 @@ class Testbed:
             cleanup.callback(om.channel.close)
         login = self.log_in(self.environment["AWS_ACCESS_KEY_ID"], self.environment["AWS_SECRET_ACCESS_KEY"])
         self.admin = self.users_om.call("GetCaller", [("authorization", basic(login.key))]).user
-        self.logins = {self.admin: login}
+        self.logins = {self.admin: login, "": None}
 
     def reconnect(self, source):
         """Waits until all changes are in effect. Then opens new connections, because HDFS rechecks tokens rarely."""
@@ -109,20 +108,26 @@ class Testbed:
 
     def create_bucket(self, bucket, writers):
         call, address = self.om.call, bucket_address(bucket)
-        layout = "FILE_SYSTEM_OPTIMIZED" if bucket.has_directories else "OBJECT_STORE"
+        layout = "FILE_SYSTEM_OPTIMIZED" if bucket.directories else "OBJECT_STORE"
         properties = {"owner": bucket.owner, "layout": layout, "inline": "INLINE_POLICY_ALWAYS"}
         call("CreateBucket", address=address, create_volume=bucket.volume.name == S3_VOLUME, **properties)
         self.put_controls(bucket, "OBJECT_WRITER", frozenset())
         self.change_acl(address, "SET", writers + [entry for entry in bucket.acl if entry.is_default])
-        if bucket.has_directories:
+        if bucket.directories and not bucket.group:
             call("UpdateBucket", address=address, posix_permissions=False)
-            for directory in DIRECTORIES:
-                call("CreateDirectory", bucket=address, path=directory.encode())
+        for key in filter(None, bucket.directories):
+            call("CreateDirectory", [("ozone-user", bucket.owner)], bucket=address, path=key.encode())
+        if bucket.group:
+            for key in bucket.directories:
+                call("SetAttributes", bucket=address, path=key.encode(), group=bucket.group, mode=0o777)
         for key, stored in bucket.objects.items():
             data = {"length": len(stored.data), "inline": stored.data, "is_inline": True}
             meta = {"acl": s3_acl(stored.grants)}
             call("CommitKey", [("ozone-user", stored.owner)], bucket=address, key=key.encode(), meta=meta, **data)
             self.change_acl({**address, "key": key.encode()}, "SET", stored.acl)
+        for key, entry in (bucket.directories | bucket.objects).items():
+            if entry.mode:
+                call("SetAttributes", bucket=address, path=key.encode(), mode=entry.mode)
         for prefix, acl in bucket.prefixes.items():
             self.change_acl({**address, "key": prefix.encode(), "prefix": True}, "SET", acl)
         self.change_acl(address, "SET", bucket.acl)
@@ -196,7 +201,7 @@ class Testbed:
         store(item)
         return item
 
-    def end_credentials(self, scenario, user, how):
+    def end_credentials(self, user, how):
         """Returns the users who lose a credential."""
         match how:
             case "revoke key":
@@ -205,13 +210,15 @@ class Testbed:
                 self.om.call("CancelUserTokens", user=user.name)
             case "revoke from tenant":
                 self.change_tenant_user(user, "REVOKE_USER")
-            case "suspend" | "delete":
-                self.om.call("ChangeUser", user=user.name, change=f"{how.upper()}_USER")
+            case "suspend" | "suspend in tenant":
+                self.om.call("ChangeUser", user=user.name, change="SUSPEND_USER")
+            case "delete":
+                self.om.call("ChangeUser", user=user.name, change="DELETE_USER")
         # A suspension or deletion also covers the same name in every tenant.
-        names = (user.name, f"{scenario.tenant}${user.name}") if how in ("suspend", "delete") else (user.name,)
-        ended = [other for other in scenario.users if other.name in names]
+        ended = [user, user.member] if user.member and how in ("suspend", "delete") else [user]
         for other in ended:
             other.has_key, other.has_token = how == "cancel tokens", how == "revoke key"
+            other.is_suspended, other.is_revoked = how.startswith("suspend"), how == "revoke from tenant"
         return ended
 
 
