@@ -172,6 +172,22 @@ impl Tenants {
 }
 
 #[tokio::test]
+async fn a_user_with_policies_lists_the_usable_buckets_unless_denied() {
+    let test = Tenants::new().await;
+    let buckets = ["s3v/private", "s3v/shared"].map(|path| Op::CreateBucket(create(path)));
+    test.run(
+        "root",
+        [&buckets[..], &[share("s3v/shared", "bob")], &attach("bob", "Allow", "s3:CreateBucket")].concat(),
+    )
+    .await;
+    assert_eq!(test.list("bob", "s3v", 1).await, ["shared"]);
+    test.run("root", attach("bob", "Allow", "s3:GetObject")).await;
+    assert_eq!(test.list("bob", "s3v", 1).await, ["private", "shared"]);
+    test.run("root", attach("bob", "Deny", "s3:ListAllMyBuckets")).await;
+    test.refuse("bob", [Op::ListBuckets(om::ListBuckets { volume: "s3v".into(), ..Default::default() })]).await;
+}
+
+#[tokio::test]
 async fn world_entries_do_not_admit_a_tenants_user_outside_the_tenant() {
     let test = Tenants::new().await;
     // The first bucket would create the S3 volume.
