@@ -1,6 +1,14 @@
-import { writeFileSync } from "node:fs";
+import { randomUUID } from "node:crypto";
+import { chownSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { checkPage, expect, HOSTILE_NAMES, test, type Cluster, type Page } from "./harness";
+
+const TOKEN_FILE = join(tmpdir(), `ozone-metrics-${randomUUID()}.token`);
+test.use({ clusterOptions: { datanodes: 3, set: [`om.metrics_token_file=${TOKEN_FILE}`] } });
+test.afterAll(() => {
+  rmSync(TOKEN_FILE, { force: true });
+});
 
 const KIB = 1024;
 const MIB = 1024 * KIB;
@@ -102,8 +110,13 @@ test("a user sees only what she may list", async ({ page, cluster, logIn }) => {
 
 test("the metrics of a bucket come and go with it", async ({ cluster }) => {
   const bucket = "/s3v/usage-metrics";
-  const series = async () => {
-    const text = await (await fetch(`http://${cluster.role("om").http_address}/metrics`)).text();
+  const token = randomUUID();
+  writeFileSync(TOKEN_FILE, token, { mode: 0o600 });
+  // The cluster does not run as root.
+  const { uid, gid } = statSync(cluster.variable("OZONE_DATA"));
+  chownSync(TOKEN_FILE, uid, gid);
+  const series = async (headers: Record<string, string> = { authorization: `Bearer ${token}` }) => {
+    const text = await (await fetch(`http://${cluster.role("om").http_address}/metrics`, { headers })).text();
     const lines = text.split("\n").filter((line) => line.includes('bucket="usage-metrics"'));
     return lines.map((line) => line.replace(/\{.*\}/, "")).sort();
   };
@@ -115,6 +128,7 @@ test("the metrics of a bucket come and go with it", async ({ cluster }) => {
     `ozone_om_bucket_quota_bytes ${1024 * MIB}`,
     `ozone_om_bucket_used_bytes ${300 * KIB}`,
   ]);
+  expect(await series({})).toEqual([]);
   await cluster.s3("DELETE", "usage-metrics/f");
   await cluster.s3("DELETE", "usage-metrics");
   expect(await series()).toEqual([]);
