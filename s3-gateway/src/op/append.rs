@@ -133,7 +133,10 @@ impl<B: Backend> Gateway<B> {
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
             }
         };
-        let (commit, body) = (object.planned_commit(&meta.replication, None, !found.is_inline), &mut request.body);
+        let (mut commit, body) = (object.planned_commit(&meta.replication, None, !found.is_inline), &mut request.body);
+        if let om::authorize::Op::CommitKey(commit) = &mut commit {
+            commit.extends_inline = found.is_inline;
+        }
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let (length, tags) = (info.length + stored.length, meta.tags.clone());
         meta.checksum = Some(stored.digests.checksum.to_om()).filter(|_| !found.is_inline);

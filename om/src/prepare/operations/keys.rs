@@ -8,7 +8,7 @@ use ozone_iam::Action as A;
 use super::NO_LIST;
 use super::Resource::{Cluster, Grant};
 use super::resource::{bucket, key};
-use crate::core::command::Operation::{Access, Create, ListPrefix, Share, Stat, StatAll, Unlink};
+use crate::core::command::Operation::{Access, Create, ExtendInline, ListPrefix, Share, Stat, StatAll, Unlink};
 use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
 use crate::prepare::policy::needs::{self, Needs, Target, listing, upload};
@@ -35,7 +35,8 @@ declare! { |r|
             access::key(&r.bucket, &r.key, Right::Write, Access(WRITE))
         } else {
             let replace = !r.conditions.as_ref().is_some_and(|conditions| conditions.if_absent);
-            access::create(&r.bucket, &r.key, Create { replace }, r.attributes.as_ref())
+            let operation = if r.extends_inline { ExtendInline } else { Create { replace } };
+            access::create(&r.bucket, &r.key, operation, r.attributes.as_ref())
         },
     }
     // A rewrite discards the old data even in a versioned bucket, so it counts as a delete too.
