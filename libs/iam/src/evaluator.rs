@@ -209,8 +209,13 @@ impl<'a> Evaluator<'a> {
     /// Returns keys below `directory` that the policies name for the caller.
     pub fn example_keys(&self, directory: &[u8], context: &dyn RequestContext) -> Vec<Vec<u8>> {
         let context = Context { evaluator: self, prefix: None, protocol: context };
-        let examples = self.policies().flat_map(|policy| policy.example_keys(self.requester(), &context));
-        examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX).collect()
+        let mut keys = Vec::new();
+        // A `Deny` may happen to match the keys that one filler gives, and spare the others.
+        for filler in [b'x', b'_'] {
+            let examples = self.policies().flat_map(|policy| policy.example_keys(self.requester(), filler, &context));
+            keys.extend(examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX));
+        }
+        keys
     }
 
     fn resource(&self, key: Option<&[u8]>) -> Cow<'a, [u8]> {

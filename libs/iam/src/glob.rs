@@ -148,9 +148,9 @@ impl Pattern {
         literal_len == prefix.len() || matches!(tokens.get(literal_len), Some(Token::AnyByte | Token::AnySequence))
     }
 
-    /// Returns one text that the pattern matches, or `None` if a variable has no value.
-    pub fn example(&self, context: &dyn RequestContext) -> Option<Vec<u8>> {
-        let byte = |token: Token| if let Token::Byte(byte) = token { byte } else { b'x' };
+    /// Returns the text that has `filler` for each wildcard, or `None` if a variable has no value.
+    pub fn example(&self, filler: u8, context: &dyn RequestContext) -> Option<Vec<u8>> {
+        let byte = |token: Token| if let Token::Byte(byte) = token { byte } else { filler };
         Some(self.tokens(context)?.into_iter().map(byte).collect())
     }
 
@@ -246,7 +246,7 @@ mod tests {
             let context = crate::EmptyContext;
             let pattern = Pattern::parse(&pattern, FULL_SYNTAX).unwrap();
             let matches = |text: &[u8]| pattern.matches(text, Case::Sensitive, &context);
-            prop_assert!(matches(&pattern.example(&context).unwrap()));
+            prop_assert!(matches(&pattern.example(b'x', &context).unwrap()));
             if pattern.is_uniform_below(prefix.as_bytes(), &context) {
                 let (one, other) = (format!("{prefix}{one}"), format!("{prefix}{other}"));
                 prop_assert_eq!(matches(one.as_bytes()), matches(other.as_bytes()));

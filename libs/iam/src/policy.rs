@@ -174,11 +174,11 @@ impl Policy {
         })
     }
 
-    /// Returns one key for each object resource in the statements that apply to `requester`. Evaluating these keys
-    /// finds the parts of a bucket to which the user has access.
-    pub fn example_keys(&self, requester: Requester<'_>, context: &dyn RequestContext) -> Vec<Vec<u8>> {
+    /// Returns one key for each object resource in the statements that apply to `requester`. Evaluating these keys,
+    /// which have `filler` for each wildcard, finds the parts of a bucket to which the user has access.
+    pub fn example_keys(&self, requester: Requester<'_>, filler: u8, context: &dyn RequestContext) -> Vec<Vec<u8>> {
         let key = |pattern: &Pattern| {
-            let mut resource = pattern.example(context)?;
+            let mut resource = pattern.example(filler, context)?;
             let slash = resource.iter().position(|byte| *byte == b'/')?;
             Some(resource.split_off(slash + 1))
         };

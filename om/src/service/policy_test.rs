@@ -395,6 +395,33 @@ async fn a_prefix_acl_protects_its_directory_before_it_exists() {
 }
 
 #[tokio::test]
+async fn an_append_to_an_inline_file_needs_no_permission_on_its_directory() {
+    let lake = Lake::new(true).await;
+    lake.enforce_modes(Some(0o755)).await;
+    for (path, mode) in [("shared", 0o666), ("own", 0o644)] {
+        lake.run("alice", put(path)).await.unwrap();
+        let (bucket, path, mode) = (self::lake(), bytes(path), Some(mode));
+        let chmod = om::SetAttributes { bucket, path, mode, ..Default::default() };
+        lake.run("alice", Op::SetAttributes(chmod)).await.unwrap();
+    }
+    let extend = |key: &str| {
+        let (bucket, key) = (self::lake(), bytes(key));
+        Op::CommitKey(om::CommitKey { bucket, key, extends_inline: true, ..Default::default() })
+    };
+    let refused = [extend("own"), extend("new"), put("shared")];
+    lake.expect("bob", refused.map(|op| (op, false))).await;
+    lake.expect("bob", [(extend("shared"), true)]).await;
+}
+
+#[tokio::test]
+async fn a_deny_of_some_names_does_not_hide_a_directory_from_its_writer() {
+    let lake = Lake::new(true).await;
+    let deny = statement("Deny", "PutObject", "lake/*x");
+    lake.bucket_policy(vec![statement("Allow", "PutObject", "lake/data/secret/*"), deny]).await;
+    lake.expect("bob", [(status("data"), true), (put("data/secret/box"), false)]).await;
+}
+
+#[tokio::test]
 async fn a_rename_replaces_a_directory_only_with_permission_on_it() {
     let lake = Lake::new(true).await;
     lake.grant("user:bob:rwd", &["", "data"]).await;
