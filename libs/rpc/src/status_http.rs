@@ -298,7 +298,7 @@ mod tests {
             unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD are allowed\n"),
             "{unknown}"
         );
-        let unread = send_request(address, "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\n").await;
+        let unread = send_request(address, "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nx").await;
         assert!(unread.contains("connection: close\r\n"), "{unread}");
         let head = send_request(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
