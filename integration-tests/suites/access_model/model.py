@@ -212,13 +212,13 @@ class Request:
         bucket = self.address.bucket
         stored = bucket.objects.get(self.key)
         if self.protocol != "s3" or self.operation not in ("append", "tag", "set_s3_acl"):
-            needs_read = False
-        elif user.name != self.user.name:
-            # The OM checks the gateway's own lookups too.
-            needs_read = self.operation == "append" or bucket.has_s3_acls
-        else:
-            rewrites = self.operation == "append" and stored.is_inline
-            needs_read = rewrites and bucket.has_s3_acls and stored.owner not in user.names
+            return [self]
+        if user.name != self.user.name:
+            # The OM checks the gateway's own lookups too. Only the gateway knows the session policy.
+            looks_up = self.operation == "append" or bucket.has_s3_acls
+            return [replace(self, operation="read", in_session=False)] * looks_up + self.steps(self.user)
+        rewrites = self.operation == "append" and stored.is_inline
+        needs_read = rewrites and bucket.has_s3_acls and stored.owner not in user.names
         return [replace(self, operation="read"), self] if needs_read else [self]
 
     @property
