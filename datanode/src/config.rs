@@ -1,5 +1,6 @@
 //! Datanode settings. The defaults run a working development node.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use ozone_common::config::{ByteSize, TimeSpan, Updates, list};
@@ -60,6 +61,7 @@ pub struct Config {
     pub local: bool,
     /// Maximum bandwidth for container replication, in bytes per second. Applies separately to inbound and outbound
     /// traffic. Unless it is set, it is 40MiB for each HDD and 200MiB for each SSD, but from 100MiB to 800MiB in total.
+    /// With `cluster.disks`, the host's datanodes share it.
     pub copy_bandwidth: Option<ByteSize>,
     /// A disk volume is marked as failed if a read or write takes this long. It returns by itself if that access
     /// ends without an error.
@@ -85,12 +87,19 @@ pub struct Config {
     /// Whether connections are fully authenticated. If false, the datanode binds only to loopback addresses.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The number of datanodes on this host, if it runs one per disk.
+    #[serde(skip)] // Set from `cluster.disks`.
+    pub datanodes_per_host: Option<NonZeroUsize>,
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
 }
 
-fn deserialize_volumes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<VolumeFolder>, D::Error> {
+/// Reads a list of directories, each with an optional media prefix.
+///
+/// # Errors
+/// Fails if the value is not a list of strings, or if a prefix is unknown.
+pub fn deserialize_volumes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<VolumeFolder>, D::Error> {
     let parse = |text: String| VolumeFolder::try_from(text).map_err(|error| serde::de::Error::custom(error.message));
     list::strings(deserializer)?.into_iter().map(parse).collect()
 }
@@ -122,6 +131,7 @@ impl Default for Config {
             balancer_bandwidth: ByteSize::mib(10),
             balancer_threshold: 0.1,
             security_enabled: false,
+            datanodes_per_host: None,
             updates: Updates::default(),
         }
     }

@@ -21,6 +21,7 @@ use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::{Error, Result};
 
 use crate::state_file;
+use crate::types::Owner;
 use crate::volume::identity::last_owner;
 
 const FILE: &str = "DATANODE";
@@ -77,18 +78,44 @@ impl Identity {
         Ok(identity)
     }
 
-    fn load(env: &Env, data: &Path, cluster: ClusterId) -> Result<Self> {
+    /// Creates the identity of a datanode that has the disk volumes in `folders`.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn create(env: &Env, data: &Path, owner: &Owner, folders: impl Iterator<Item = PathBuf>) -> Result<()> {
+        Self { cluster: owner.cluster, datanode: owner.datanode, volumes: BTreeSet::new() }
+            .record_volumes(env, data, folders)
+    }
+
+    /// Returns the identity in the directory `data`, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or corrupt.
+    pub fn find(env: &Env, data: &Path) -> Result<Option<Self>> {
+        env.disk.exists(&data.join(FILE)).then(|| Self::read(env, data)).transpose()
+    }
+
+    /// Returns the datanode and its cluster.
+    pub const fn owner(&self) -> Owner {
+        Owner { cluster: self.cluster, datanode: self.datanode }
+    }
+
+    fn read(env: &Env, data: &Path) -> Result<Self> {
         let fail = |reason: &dyn Display| directory_error(data, reason);
         let path = data.join(FILE);
         let bytes = state_file::read(&*env.disk, &path).map_err(|e| fail(&e))?;
-        let found = Self::parse(&bytes).ok_or_else(|| {
+        Self::parse(&bytes).ok_or_else(|| {
             fail(&format!(
                 "the file `{FILE}` is corrupt; move the files of this directory aside, but keep the disk volumes, \
                  from which the datanode then takes its ID"
             ))
-        })?;
+        })
+    }
+
+    fn load(env: &Env, data: &Path, cluster: ClusterId) -> Result<Self> {
+        let found = Self::read(env, data)?;
         if found.cluster != cluster {
-            return Err(fail(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
+            return Err(directory_error(data, &format!("belongs to cluster {}, not to {cluster}", found.cluster)));
         }
         Ok(found)
     }
@@ -180,7 +207,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::{Admission, Owner};
+    use crate::types::Admission;
     use crate::volume::identity as volume;
 
     const OURS: ClusterId = ClusterId::from_bytes([1; 16]);

@@ -51,8 +51,9 @@ mod types;
 mod volume;
 mod volume_history;
 
-pub use config::Config;
+pub use config::{Config, deserialize_volumes};
+pub use disks::offline;
 pub use format::record::SEGMENT_FORMAT_VERSION;
 pub use ozone_ec::SHARD_FORMAT_VERSION;
-pub use server::{Handle, start};
+pub use server::{ALL_VOLUMES_FAILED, Handle, start};
 pub use volume::VolumeFolder;

@@ -30,6 +30,9 @@ use crate::throttle::{BandwidthLimiter, Direction};
 use crate::volume::IoTracker;
 use crate::volume::identity::is_volume;
 
+/// The reason why a datanode without a working disk is not ready.
+pub const ALL_VOLUMES_FAILED: &str = "all disk volumes have failed";
+
 /// A running datanode.
 pub struct Handle {
     data_address: SocketAddr,
@@ -184,6 +187,7 @@ fn open_storage(
         balancer_threshold: config.balancer_threshold,
         copy_bandwidth: Arc::new(AtomicU64::new(config.copy_bandwidth.map_or(0, ByteSize::get))),
         compact_after_ms: config.compact_after.as_millis(),
+        datanodes_per_host: config.datanodes_per_host,
         ..Options::default()
     };
     Ok((owner.datanode, Disks::open(config, identity, owner, options, env)?, term, marks))
@@ -204,10 +208,11 @@ fn readiness_check(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::R
     Arc::new(move || {
         let mut reasons = Vec::new();
         if !reporter.is_registered() {
-            reasons.push("not registered with an SCM".to_owned());
+            let cause = reporter.refusal().map(|cause| format!(": {cause}")).unwrap_or_default();
+            reasons.push(format!("not registered with an SCM{cause}"));
         }
         if store.usage().iter().all(|volume| volume.failed.is_some()) {
-            reasons.push("all disk volumes have failed".to_owned());
+            reasons.push(ALL_VOLUMES_FAILED.to_owned());
         }
         reasons
     })

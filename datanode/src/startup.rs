@@ -216,7 +216,7 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
         VolumeSlot::Failed { report, .. } => report.failed.clone(),
         VolumeSlot::InUse(_) | VolumeSlot::Retired { .. } => None,
     });
-    if !slots.iter().any(|slot| matches!(slot, VolumeSlot::InUse(_))) {
+    if options.datanodes_per_host.is_none() && !slots.iter().any(|slot| matches!(slot, VolumeSlot::InUse(_))) {
         let reason = first_failure.unwrap_or_else(|| "none is configured".into());
         let advice = "bring a disk back. If all are lost for good, move the data directory aside and start on empty \
                       disks, as a new datanode";

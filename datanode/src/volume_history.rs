@@ -12,6 +12,7 @@
 use std::path::Path;
 
 use ozone_common::env::Env;
+use ozone_common::id::DiskVolumeId;
 use ozone_common::{Error, Result};
 
 use crate::state_file;
@@ -50,13 +51,26 @@ pub(crate) fn complete_since(env: &Env, data: &Path, volumes: &[VolumeReport], i
     Ok(Some(since))
 }
 
+/// Records the first volumes of a new datanode.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub(crate) fn begin(env: &Env, data: &Path, volumes: impl Iterator<Item = DiskVolumeId>) -> Result<()> {
+    let lines: String = volumes.map(|id| format!("volume {id}\n")).collect();
+    write(env, data, &format!("{HEADER}\nsince 0\n{lines}"))
+}
+
 /// Restarts the time, because a volume is given up. The file may not list that volume, if it was added while another
 /// was out of use.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
 pub(crate) fn reset(env: &Env, data: &Path) -> Result<()> {
-    let written = state_file::write(&*env.disk, &data.join(FILE), format!("{HEADER}\n").as_bytes());
+    write(env, data, &format!("{HEADER}\n"))
+}
+
+fn write(env: &Env, data: &Path, text: &str) -> Result<()> {
+    let written = state_file::write(&*env.disk, &data.join(FILE), text.as_bytes());
     written.map_err(|error| Error::invalid(format!("datanode directory `{}`: {error}", data.display())))
 }
 
@@ -67,7 +81,6 @@ mod tests {
 
     use ozone_common::env::mem_disk::MemDisk;
     use ozone_common::env::{Disk, ManualClock};
-    use ozone_common::id::DiskVolumeId;
 
     use super::*;
 
@@ -81,6 +94,7 @@ mod tests {
             id: DiskVolumeId::from_bytes([n; 16]),
             path: PathBuf::new(),
             media: None,
+            device: None,
             capacity_bytes: 1,
             used_bytes: 0,
             dead_bytes: 0,

@@ -150,6 +150,11 @@ impl Change<'_> {
         &self.folder.path
     }
 
+    /// Returns whether the host runs one datanode per disk.
+    fn is_per_disk(&self) -> bool {
+        self.disks.store.shared().options.datanodes_per_host.is_some()
+    }
+
     fn refuse<T>(&self, reason: impl std::fmt::Display) -> Result<T> {
         Err(Error::invalid(format!("`{}` {reason}", self.path().display())))
     }
@@ -165,6 +170,11 @@ impl Change<'_> {
                  `disk replace` for a new disk",
             ),
             Status::Failed(number) => self.create(Some(number), true),
+            Status::Unused if self.is_per_disk() && !is_listed(&self.disks.configured.lock(), self.path()) => self
+                .refuse(
+                    "needs its own datanode, because this host runs one per disk; on that host, add it to \
+                     `cluster.disks` and run `systemctl reload ozone`",
+                ),
             Status::Unused => self.create(None, true),
         }
     }
@@ -257,9 +267,11 @@ impl Change<'_> {
     /// Returns whether the volume is given up instead of drained.
     fn remove(self, may_give_up: bool) -> Result<bool> {
         let disks = self.disks;
+        let is_last = disks.store.usage().len() == 1;
         match disks.status(self.path()) {
+            Status::Working(volume) if is_last && self.is_per_disk() => self.leave(&volume, may_give_up).map(|()| true),
             Status::Working(volume) => self.drain(&volume).map(|()| false),
-            Status::Failed(_) if disks.store.usage().len() == 1 => {
+            Status::Failed(_) if is_last && !self.is_per_disk() => {
                 self.refuse("is the datanode's only disk volume; replace it, or decommission the datanode")
             }
             Status::Failed(_) if self.dry_run => Ok(true),
@@ -275,6 +287,17 @@ impl Change<'_> {
                 }
             }
         }
+    }
+
+    /// Gives up the working disk of a datanode that exists only for it. `ozone server` then stops the datanode.
+    fn leave(&self, volume: &Arc<DiskVolume>, is_decommissioned: bool) -> Result<()> {
+        if self.dry_run {
+            return Ok(());
+        }
+        self.require_check(is_decommissioned)?;
+        identity::set_drained(&*volume.disk, &volume.path, true).map_err(|error| volume.error(error))?;
+        self.disks.store.shared().handle_disk_error(volume, &volume.error("an admin has removed it"));
+        self.disks.forget(volume.number, self.path())
     }
 
     fn drain(&self, volume: &DiskVolume) -> Result<()> {

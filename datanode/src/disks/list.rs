@@ -97,6 +97,25 @@ impl DiskList {
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", path.display())))
     }
 
+    /// Returns the latest of the copies on the disk volumes at `paths`, for a datanode that has lost its data directory.
+    pub fn recover(disk: &dyn Disk, paths: impl Iterator<Item = PathBuf>) -> Option<Self> {
+        let copies = paths.filter_map(|path| Self::parse(&disk.read(&path.join(FILE)).ok()?));
+        // A list never forgets a volume.
+        copies.max_by_key(|copy| {
+            (copy.retired.len() + copy.entries.values().filter(|entry| entry.id.is_some()).count(), copy.retired.len())
+        })
+    }
+
+    /// Stores a copy on the disk volume at `path`, unless it has an equal one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn save_copy(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+        let (path, text) = (path.join(FILE), self.encode());
+        let is_current = disk.exists(&path) && disk.read(&path).is_ok_and(|stored| stored == text.as_bytes());
+        if is_current { Ok(()) } else { disk.write_atomic(&path, text.as_bytes()) }
+    }
+
     /// Returns the directories to use: the `configured` ones without the removed ones, then all others to which a
     /// volume belongs. Only a command ends the use of a volume, because it may have the last replica of a container.
     pub fn folders(&self, configured: &[VolumeFolder]) -> Vec<VolumeFolder> {

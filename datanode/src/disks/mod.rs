@@ -7,6 +7,7 @@
 mod commands;
 mod list;
 mod location;
+pub mod offline;
 mod reopen;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use ozone_common::{Error, Result};
 use ozone_proto::common::v1::Media;
 use ozone_proto::scm::v1::{DiskInfo, DiskState};
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 
 use self::list::{DiskList, Intent, is_listed};
 use self::reopen::Outages;
@@ -31,7 +33,7 @@ use crate::background::drain;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::replica_state::Phase;
-use crate::store::{Admission, Options, Owner, Store, VolumeConfig};
+use crate::store::{Admission, Options, Owner, Store, VolumeConfig, VolumeReport};
 use crate::volume::identity::{find, set_drained};
 use crate::volume::{DiskVolume, VolumeFolder};
 use crate::volume_history;
@@ -93,6 +95,11 @@ impl Disks {
         let (configured, reserved_bytes) = (config.volume_folders(), config.reserved.get());
         let stored = DiskList::load(&*env.disk, &config.data)?;
         let mut list = stored.clone();
+        if stored.entries.is_empty() {
+            // The copies also name the volumes that the settings of a reinstalled host omit.
+            let own = identity.volumes().filter(|path| find(&*env.disk, path, &owner).is_some());
+            list = DiskList::recover(&*env.disk, own).unwrap_or(list);
+        }
         // Release 0.1.0 has no list, and records its volumes only in the identity.
         let unrecorded = identity.volumes().filter(|_| stored.entries.is_empty()).chain([config.default_volume()]);
         list.locate_unlisted(&configured, unrecorded, |path| find(&*env.disk, path, &owner));
@@ -134,9 +141,10 @@ impl Disks {
     pub async fn watch(self: Arc<Self>) {
         let store = self.store.clone();
         let _collector = Collector::register(move || collect_metrics(&store));
-        let mut outages = Outages::default();
+        let (mut outages, mut copies) = (Outages::default(), BTreeMap::new());
         loop {
             outages.follow(&self);
+            self.update_copies(&mut copies);
             if self.store.shared().volumes().any(|volume| volume.is_draining()) {
                 let disks = self.clone();
                 let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;
@@ -145,6 +153,24 @@ impl Disks {
                 }
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+
+    /// Starts to copy the list to each working volume that lacks it. `copies` has the last write for each volume, by its
+    /// number. The writes are not awaited, because a disk may hang.
+    fn update_copies(&self, copies: &mut BTreeMap<usize, (DiskList, JoinHandle<()>)>) {
+        let list = self.list.lock();
+        for volume in self.store.shared().volumes().filter(|volume| volume.failure().is_none()) {
+            if copies.get(&volume.number).is_some_and(|(copy, write)| *copy == *list || !write.is_finished()) {
+                continue;
+            }
+            let (number, copy) = (volume.number, list.clone());
+            let write = tokio::task::spawn_blocking(move || {
+                if let Err(error) = copy.save_copy(&*volume.disk, &volume.path) {
+                    tracing::warn!(volume = %volume.path.display(), %error, "failed to copy the list of disk volumes");
+                }
+            });
+            copies.insert(number, (list.clone(), write));
         }
     }
 
@@ -211,6 +237,13 @@ impl Disks {
     pub fn describe(&self) -> Vec<DiskInfo> {
         let (list, contents, shared) = (self.list.lock().clone(), self.contents(), self.store.shared());
         let mut disks = BTreeMap::new();
+        let devices: Vec<_> = shared.usage().into_iter().filter(|volume| volume.failed.is_none()).collect();
+        let same_device = |report: &VolumeReport| {
+            let own = report.device?.physical;
+            let mut sharing = devices.iter().filter(|other| other.device.is_some_and(|it| it.physical == own));
+            let first = sharing.next().filter(|first| first.path != report.path)?;
+            Some(format!("on the same device as `{}`, so both count as one disk", first.path.display()))
+        };
         for (path, _) in list.entries.iter().filter(|(_, entry)| entry.intent == Intent::Ignore) {
             // REMOVED tells the admin that the disk can be unmounted.
             let (state, detail) = match shared.is_closed(path) {
@@ -229,7 +262,7 @@ impl Disks {
                     let hours = report.scan.duration.as_secs().div_ceil(3600);
                     (DiskState::Healthy, format!("a scan takes {hours} h, longer than `datanode.scan_interval`"))
                 }
-                Some(_) => (DiskState::Healthy, String::new()),
+                Some(_) => (DiskState::Healthy, same_device(&report).unwrap_or_default()),
             };
             let id = list.entries.get(&report.path).and_then(|entry| entry.id);
             let info = DiskInfo {

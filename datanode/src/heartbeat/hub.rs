@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::pending::{PendingReport, REPLICAS_MAX};
 use crate::replication::Replicator;
-use crate::store::Store;
+use crate::store::{Store, VolumeReport};
 
 /// Delay after a change, so that changes that happen close together are sent in one report.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -134,19 +134,21 @@ impl Subscription {
             self.subscriber.changed.notify_one();
         }
         drop(pending);
-        let volumes = self.hub.store.usage().into_iter().map(|volume| wire::DiskVolumeReport {
-            volume: Bytes::copy_from_slice(volume.id.as_bytes()),
-            capacity: volume.capacity_bytes,
-            used: volume.used_bytes,
-            available: volume.available_bytes,
-            repack_space: volume.repack_bytes,
-            failed: volume.failed.is_some(),
-            media: Media::from(volume.media) as i32,
-            path: volume.path.display().to_string(),
-            scan_behind: volume.failed.is_none() && volume.scan.is_behind,
-            dead_bytes: volume.dead_bytes,
-            failure: volume.failed.unwrap_or_default(),
-        });
+        let volumes =
+            VolumeReport::share_space(self.hub.store.usage()).into_iter().map(|volume| wire::DiskVolumeReport {
+                volume: Bytes::copy_from_slice(volume.id.as_bytes()),
+                capacity: volume.capacity_bytes,
+                used: volume.used_bytes,
+                available: volume.available_bytes,
+                repack_space: volume.repack_bytes,
+                failed: volume.failed.is_some(),
+                media: Media::from(volume.media) as i32,
+                path: volume.path.display().to_string(),
+                scan_behind: volume.failed.is_none() && volume.scan.is_behind,
+                dead_bytes: volume.dead_bytes,
+                device: volume.device.map_or(0, |device| device.physical),
+                failure: volume.failed.unwrap_or_default(),
+            });
         NodeReport {
             volumes: volumes.collect(),
             disk_results,

@@ -51,6 +51,8 @@ pub(crate) struct Reporter {
     metrics: Arc<HeartbeatMetrics>,
     /// The SCM's instance ID for each registered stream. It is 0 for an SCM of release 0.1.0.
     registered: Mutex<Vec<u64>>,
+    /// Why an SCM has refused the datanode since it last registered.
+    refusal: Mutex<Option<String>>,
 }
 
 /// Counts a stream as registered until it is dropped.
@@ -76,12 +78,18 @@ impl Reporter {
         executor: Arc<CommandExecutor>,
         metrics: Arc<HeartbeatMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { instance, credentials, env, hub, executor, metrics, registered: Mutex::default() })
+        let (registered, refusal) = Default::default();
+        Arc::new(Self { instance, credentials, env, hub, executor, metrics, registered, refusal })
     }
 
     /// Returns whether the datanode has a registered stream to at least one SCM.
     pub fn is_registered(&self) -> bool {
         !self.registered.lock().is_empty()
+    }
+
+    /// Returns why an SCM has refused the datanode since it last registered.
+    pub fn refusal(&self) -> Option<String> {
+        self.refusal.lock().clone()
     }
 
     /// Keeps a stream to one SCM open until shutdown. An SCM ends a datanode's older stream, so the loop pauses while
@@ -129,6 +137,7 @@ impl Reporter {
         match self.open(address).await {
             Ok((reports, mut commands, subscription, handshake)) => {
                 self.registered.lock().push(handshake.instance);
+                *self.refusal.lock() = None;
                 self.metrics.registered.increment(1.0);
                 let _guard = RegistrationGuard(self, handshake.instance);
                 tracing::info!(scm = address, datanode = %self.instance.datanode, "registered with the SCM");
@@ -139,7 +148,12 @@ impl Reporter {
                     Err(error) => (Some(handshake.instance), error),
                 }
             }
-            Err(error) => (None, error),
+            Err(error) => {
+                if error.code == ErrorCode::Unauthenticated {
+                    *self.refusal.lock() = Some(error.message.clone());
+                }
+                (None, error)
+            }
         }
     }
 

@@ -9,6 +9,7 @@
 //!
 //! ORDER: never take the registry's lock while holding the lock of the slots.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -56,6 +57,7 @@ impl VolumeSlot {
             id: DiskVolumeId::from_bytes([0; 16]),
             path,
             media: None,
+            device: None,
             capacity_bytes: 0,
             used_bytes: 0,
             dead_bytes: 0,
@@ -127,11 +129,13 @@ impl Shared {
     /// Sets [`Shared::copy_bandwidth`] from the setting, or else from the volumes that work now.
     pub(crate) fn update_copy_bandwidth(&self) {
         let working = self.volumes().filter(|volume| !volume.is_out_of_use());
+        // The limit is that of the host, whose other datanodes are taken to have disks like these.
+        let datanodes = self.options.datanodes_per_host.map_or(1, NonZeroUsize::get);
         let bandwidth = match self.options.copy_bandwidth.load(Ordering::Relaxed) {
-            0 => throttle::copy_bandwidth(working.map(|volume| volume.media)),
+            0 => throttle::copy_bandwidth(working.flat_map(|volume| std::iter::repeat_n(volume.media, datanodes))),
             configured => configured,
         };
-        self.copy_bandwidth.store(bandwidth, Ordering::Relaxed);
+        self.copy_bandwidth.store(bandwidth.div_ceil(datanodes as u64), Ordering::Relaxed);
     }
 
     /// Returns a report for every volume that is not retired.

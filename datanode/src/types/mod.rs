@@ -2,6 +2,7 @@
 
 mod report;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -79,6 +80,9 @@ pub struct Options {
     pub copy_bandwidth: Arc<AtomicU64>,
     /// Interval at which each replica is compacted however little dead space it has, in milliseconds.
     pub compact_after_ms: u64,
+    /// The number of datanodes on this host, if it runs one per disk. They share `copy_bandwidth`, and each opens its
+    /// store even without a usable volume.
+    pub datanodes_per_host: Option<NonZeroUsize>,
 }
 
 impl Default for Options {
@@ -95,6 +99,7 @@ impl Default for Options {
             balancer_threshold: 0.1,
             copy_bandwidth: Arc::default(),
             compact_after_ms: 14 * 24 * 3_600_000,
+            datanodes_per_host: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ozone_common::env::Device;
 use ozone_common::id::{BlockId, ContainerId, DiskVolumeId};
 use ozone_common::media::Media;
 use ozone_proto::scm::v1::LabelState;
@@ -104,6 +105,8 @@ pub struct VolumeReport {
     pub path: PathBuf,
     /// The media type, or `None` if the volume failed before it was detected.
     pub media: Option<Media>,
+    /// The device that stores the volume, if it is known.
+    pub device: Option<Device>,
     /// Size of the file system.
     pub capacity_bytes: u64,
     /// Bytes that replicas use on disk, including deleted data that has not been reclaimed yet.
@@ -120,6 +123,25 @@ pub struct VolumeReport {
     pub scan: ScanStatus,
     /// For how long the compaction of a replica has been overdue.
     pub compaction_lag: Duration,
+}
+
+impl VolumeReport {
+    /// Divides the space of each file system among the working volumes on it, so that a sum counts it once.
+    pub(crate) fn share_space(mut volumes: Vec<Self>) -> Vec<Self> {
+        let file_system = |volume: &Self| {
+            let is_writable = volume.failed.is_none() && volume.capacity_bytes > volume.used_bytes;
+            volume.device.filter(|_| is_writable).map(|device| device.file_system)
+        };
+        let used: Vec<_> = volumes.iter().map(|volume| (file_system(volume), volume.used_bytes)).collect();
+        for volume in &mut volumes {
+            let Some(own) = file_system(volume) else { continue };
+            let sharing = used.iter().filter(|(other, _)| *other == Some(own));
+            let (count, used) = sharing.fold((0, 0), |(count, sum), (_, used)| (count + 1, sum + used));
+            volume.capacity_bytes = volume.used_bytes + volume.capacity_bytes.saturating_sub(used) / count;
+            volume.available_bytes /= count;
+        }
+        volumes
+    }
 }
 
 /// The state of a volume's data scan.

@@ -20,6 +20,8 @@ use crate::types::{Admission, Owner};
 const FILE: &str = "VOLUME";
 /// An empty file in a volume that was drained and removed.
 const DRAINED: &str = "DRAINED";
+/// The subdirectory in which a host with `cluster.disks` keeps an OM and an SCM.
+pub const MANAGER_DIRECTORY: &str = "manager";
 const FIRST_LINE: &str = "ozone-disk-volume 1";
 
 /// What a directory contains.
@@ -40,8 +42,12 @@ pub(crate) fn is_volume(disk: &dyn Disk, path: &Path) -> bool {
 /// Returns the owner of the volume at `path`, or `None` if there is none or it was drained. A file that is unreadable
 /// or corrupt also yields `None`, and is reported when the volume is opened.
 pub(crate) fn last_owner(disk: &dyn Disk, path: &Path) -> Option<Owner> {
-    let (owner, _) = parse(&disk.read(&path.join(FILE)).ok()?)?;
-    (!disk.exists(&path.join(DRAINED))).then_some(owner)
+    read(disk, path).map(|(owner, _)| owner).filter(|_| !disk.exists(&path.join(DRAINED)))
+}
+
+/// Returns the owner and the ID of the volume at `path`, unless its file is missing, unreadable or corrupt.
+pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Option<(Owner, DiskVolumeId)> {
+    parse(&disk.read(&path.join(FILE)).ok()?)
 }
 
 /// Durably records on the volume whether it was drained, so that it does not give its datanode's ID to another host.
@@ -77,7 +83,7 @@ pub(crate) fn inspect(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Con
     }
     let names = if disk.exists(path) { disk.list(path).map_err(io_error)? } else { Vec::new() };
     // Ignore `lost+found`, which a new file system may contain, and the temporary file of an interrupted creation.
-    Ok(match names.iter().find(|name| *name != "lost+found" && *name != "VOLUME.tmp") {
+    Ok(match names.iter().find(|name| !["lost+found", "VOLUME.tmp", MANAGER_DIRECTORY].contains(&name.as_str())) {
         Some(name) => Contents::Foreign(format!("has no `{FILE}` file but contains `{name}`; use an empty directory")),
         None => Contents::Empty,
     })

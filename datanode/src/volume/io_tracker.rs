@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ozone_common::env::{Clock, DirectoryLock, Disk, DiskFile, Space};
+use ozone_common::env::{Clock, Device, DirectoryLock, Disk, DiskFile, Space};
 use parking_lot::Mutex;
 
 use crate::disk_error::{is_device_fault, is_full};
@@ -181,6 +181,9 @@ impl Disk for TrackedDisk {
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         self.disk.is_rotational(path)
+    }
+    fn device(&self, path: &Path) -> Option<Device> {
+        self.disk.device(path)
     }
     fn lock(&self, dir: &Path) -> io::Result<DirectoryLock> {
         self.disk.lock(dir)

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <dir>/VOLUME                     the owning cluster and datanode
+//! <dir>/DISKS                      a copy of the datanode's list of disk volumes
 //! <dir>/removed                    recently removed containers, for rejecting late writes
 //! <dir>/reserve                    preallocated space, released when the disk is full
 //! <dir>/probe                      written periodically to check that the disk accepts writes
@@ -27,6 +28,7 @@ pub(crate) mod write_queue;
 pub(crate) use file_cache::FileCache;
 pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
+pub(crate) use mount_guard::MountGuard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ozone_common::env::{Disk, Env};
+use ozone_common::env::{Device, Disk, Env};
 use ozone_common::id::{ContainerId, DiskVolumeId};
 use ozone_common::media::Media;
 use ozone_common::reserve::Reserve;
@@ -45,7 +47,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use self::media::detect_media;
-use self::mount_guard::MountGuard;
 use self::pressure::Pressure;
 use self::removed::RemovedContainers;
 use self::runs::Runs;
@@ -85,6 +86,7 @@ pub(crate) struct DiskVolume {
     pub media: Media,
     /// Whether the disk is known to be an HDD. Its I/O is then arranged to save seeks.
     pub is_rotational: bool,
+    pub device: Option<Device>,
     /// Set by each read and each chunk of a block, and cleared by the scanner, which slows down meanwhile.
     /// It starts set on an HDD, because returning clients find the caches cold.
     pub has_transfers: AtomicBool,
@@ -170,6 +172,7 @@ impl DiskVolume {
             path: config.path.clone(),
             media: media.unwrap_or(Media::Hdd),
             is_rotational,
+            device: disk.device(&config.path),
             has_transfers: AtomicBool::new(is_rotational),
             files: FileCache::new(disk.clone()),
             removed: RemovedContainers::load(disk.clone(), &config.path).map_err(|error| open_error(&error))?,
@@ -484,6 +487,7 @@ impl DiskVolume {
             id: self.id,
             path: self.path.clone(),
             media: Some(self.media),
+            device: self.device,
             // The free space of a draining volume is neither available nor used.
             capacity_bytes: if self.is_draining() { used_bytes } else { self.capacity() },
             used_bytes,

@@ -7,13 +7,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ozone_common::env::{DirectoryLock, Disk, DiskFile, Space};
+use ozone_common::env::{Device, DirectoryLock, Disk, DiskFile, Space};
 use ozone_common::id::DiskVolumeId;
 
 use super::identity;
 
 /// The disk of the volume `id`, whose directory is `path`.
-pub(super) struct MountGuard {
+pub(crate) struct MountGuard {
     pub disk: Arc<dyn Disk>,
     pub path: PathBuf,
     pub id: DiskVolumeId,
@@ -64,6 +64,9 @@ impl Disk for MountGuard {
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         self.disk.is_rotational(path)
+    }
+    fn device(&self, path: &Path) -> Option<Device> {
+        self.disk.device(path)
     }
     fn lock(&self, directory: &Path) -> io::Result<DirectoryLock> {
         self.disk.lock(directory)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags};
 
-use super::direct;
+use super::{Device, device, direct};
 
 /// The size and free space of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +53,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns whether `path` is on a spinning disk, or `None` if the operating system does not know, as for the
     /// virtual disk of a VM.
     fn is_rotational(&self, path: &Path) -> Option<bool>;
+    /// Returns the device that stores `path`, or `None` if the path does not exist or the device is unknown.
+    fn device(&self, _path: &Path) -> Option<Device> {
+        None
+    }
     /// Locks a directory exclusively until the guard is dropped or the process exits.
     ///
     /// # Errors
@@ -269,6 +273,9 @@ impl Disk for RealDisk {
         let device = rustix::fs::stat(path).ok()?.st_dev;
         let device = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
         is_rotational_device(&fs::canonicalize(device).ok()?)
+    }
+    fn device(&self, path: &Path) -> Option<Device> {
+        device::of(path)
     }
     fn lock(&self, directory: &Path) -> io::Result<DirectoryLock> {
         use rustix::fs::{FlockOperation, flock};

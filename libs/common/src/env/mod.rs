@@ -4,6 +4,7 @@
 //! with `ManualClock`, `SeededRng` and `mem_disk::MemDisk`, which can lose unsynced data in a simulated crash.
 
 mod clock;
+mod device;
 mod direct;
 mod disk;
 #[cfg(feature = "test-util")]
@@ -17,6 +18,7 @@ mod rng;
 mod seeded_rng;
 
 pub use clock::{Clock, SystemClock};
+pub use device::Device;
 pub use direct::DIRECT_ALIGN;
 pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space, is_unreadable};
 #[cfg(feature = "test-util")]
