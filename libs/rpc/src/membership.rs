@@ -79,6 +79,8 @@ pub struct Membership {
     /// The members of this manager's own group, which its sessions publish. It is empty while the manager knows of no
     /// leader, because its view may then be outdated.
     pub published: MemberList,
+    /// The address of this manager, as the only entry.
+    pub own: MemberList,
 }
 
 #[cfg(test)]

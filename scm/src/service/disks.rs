@@ -1,6 +1,7 @@
 //! Admin calls for the disk volumes of a datanode. The datanode checks the directories and makes the change. The SCM
 //! checks that no container depends on a disk that is given up.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use ozone_common::id::DatanodeId;
@@ -11,7 +12,8 @@ use ozone_proto::scm::v1::{self as wire, DiskAction};
 use super::node_checks::{add, describe, registered, scan};
 use crate::execute::disk_commands;
 use crate::plan::stop;
-use crate::scm::Scm;
+use crate::scm::{Scm, storage_error};
+use crate::tables::operational_state::{self, OperationalState};
 
 /// LIMIT: maximum length of the path in a request, in bytes. The datanode applies a lower limit.
 const PATH_MAX: usize = 4096;
@@ -40,6 +42,11 @@ pub(super) fn resource(op: &Op) -> Option<String> {
     let (node, path, force, dry_run) = match op {
         Op::ManageDisk(request) => (&request.datanode, request.path.as_str(), request.force, request.dry_run),
         Op::RemoveNode(request) => (&request.datanode, "", request.force, request.dry_run),
+        Op::ChangeHost(request) => {
+            let (forced, dry_run) =
+                (if request.force { " (forced)" } else { "" }, if request.dry_run { " (dry run)" } else { "" });
+            return Some(format!("{:.253} {:?}{forced}{dry_run}", request.name, request.action()));
+        }
         Op::SetNodeOperation(request) => {
             let nodes = request.nodes.iter().filter_map(|node| DatanodeId::from_slice(node).ok());
             let nodes: Vec<String> = nodes.take(AUDITED_NODES_MAX).map(|id| id.to_string()).collect();
@@ -70,7 +77,16 @@ pub(super) async fn manage(scm: &Arc<Scm>, request: wire::ManageDisk) -> Result<
     let (mut report, mut may_give_up) = (wire::DiskReport::default(), false);
     if matches!(request.action(), DiskAction::Replace | DiskAction::Remove) {
         let trial = disk_commands::run(scm, node, wire::ManageDisk { dry_run: true, ..request.clone() }, false).await?;
-        if trial.gives_up {
+        if trial.gives_up && trial.disks.iter().any(|disk| is_working(disk, &request.path)) {
+            // The datanode exists only for this disk, so the replicas must have moved to others.
+            let state = operational_state::get(&scm.log.view(), node).map_err(storage_error)?;
+            may_give_up = state == OperationalState::Decommissioned;
+            if !may_give_up && !request.dry_run {
+                let text =
+                    "the disk has its own datanode; decommission that, or use `ozone admin datanode disk remove`";
+                return Err(Error::invalid(text));
+            }
+        } else if trial.gives_up {
             (report, may_give_up) = (check_loss(scm, node, &request).await?, true);
         }
         if request.dry_run {
@@ -79,6 +95,12 @@ pub(super) async fn manage(scm: &Arc<Scm>, request: wire::ManageDisk) -> Result<
     }
     let result = disk_commands::run(scm, node, request, may_give_up).await?;
     Ok(wire::DiskReport { disks: result.disks, ..report })
+}
+
+/// Returns whether `disk` works and is the one at `path`, which may have a media prefix.
+fn is_working(disk: &wire::DiskInfo, path: &str) -> bool {
+    let path = path.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(path, |(_, path)| path);
+    disk.state() == wire::DiskState::Healthy && Path::new(&disk.path) == Path::new(path)
 }
 
 /// Returns the containers that are affected if the failed disks of `node` never return.

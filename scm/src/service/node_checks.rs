@@ -31,7 +31,7 @@ const MISSED_HEARTBEATS: u32 = 3;
 const SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// Adds a container to a sample.
-pub(super) fn add(sample: &mut wire::ContainerSample, id: ContainerId) {
+pub(crate) fn add(sample: &mut wire::ContainerSample, id: ContainerId) {
     sample.count += 1;
     if sample.first.len() < SAMPLE_MAX {
         sample.first.push(id.get());
@@ -39,7 +39,7 @@ pub(super) fn add(sample: &mut wire::ContainerSample, id: ContainerId) {
 }
 
 /// Formats a sample, as in `2 containers (#7, #9)`.
-pub(super) fn describe(sample: &wire::ContainerSample) -> String {
+pub(crate) fn describe(sample: &wire::ContainerSample) -> String {
     let ids: Vec<String> = sample.first.iter().map(|id| format!("#{id}")).collect();
     let more = if sample.count > ids.len() as u64 { ", ..." } else { "" };
     format!("{} container{} ({}{more})", sample.count, if sample.count == 1 { "" } else { "s" }, ids.join(", "))
@@ -54,7 +54,7 @@ pub(super) fn registered(scm: &Scm, id: &[u8]) -> Result<DatanodeId> {
 }
 
 /// Returns the datanodes whose reports are up to date, each with how long this SCM has seen it running.
-fn responsive(scm: &Scm) -> BTreeMap<DatanodeId, Duration> {
+pub(crate) fn responsive(scm: &Scm) -> BTreeMap<DatanodeId, Duration> {
     let now = scm.env.clock.boot();
     let silence = (scm.config.heartbeat.duration() * MISSED_HEARTBEATS).max(SILENCE_MIN);
     let silence = silence.min(scm.config.stale_after.duration());
@@ -66,7 +66,7 @@ fn responsive(scm: &Scm) -> BTreeMap<DatanodeId, Duration> {
 
 /// Calls `visit` for each container that is not deleted, with its replicas and the status of each datanode. Returns the
 /// state that the calls have accumulated.
-pub(super) async fn scan<T: Default + Send + 'static>(
+pub(crate) async fn scan<T: Default + Send + 'static>(
     scm: &Arc<Scm>,
     visit: impl Fn(&mut T, Comparison<'_>, &dyn Fn(DatanodeId) -> NodeStatus) + Send + 'static,
 ) -> Result<T> {
@@ -185,5 +185,9 @@ pub(super) async fn remove(scm: &Arc<Scm>, request: &wire::RemoveNode) -> Result
         tracing::info!(datanode = %node, address = %scm.datanode_address(node), "an admin removed a datanode");
     }
     let binding = Binding::current(&scm.log.view(), node).map_err(storage_error)?;
-    Ok(wire::RemovedNode { certificate_id: binding.map(|it| it.id).unwrap_or_default(), needed_by: Some(needed_by) })
+    let record = node::get(&scm.log.view(), node).map_err(storage_error)?;
+    let left = record.map(|record| crate::hosts::left_without(scm, &record)).transpose()?;
+    let (certificate_id, (host, host_certificates)) =
+        (binding.map(|it| it.id).unwrap_or_default(), left.unwrap_or_default());
+    Ok(wire::RemovedNode { certificate_id, needed_by: Some(needed_by), host, host_certificates })
 }

@@ -8,9 +8,9 @@ use ozone_common::id::ClientId;
 use ozone_common::telemetry::traffic::BUCKETS;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{ActiveRole, Activity, ReportActivity, ServiceRates};
-use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::Peer;
 
+use crate::hosts;
 use crate::scm::Scm;
 
 /// How long a role is listed after its last report.
@@ -25,15 +25,9 @@ const FIELD_MAX: usize = 100;
 const FULL_DISKS_BYTES_MAX: usize = 8 << 10;
 
 /// Checks and stores a role's report.
-pub(crate) fn report(scm: &Scm, peer: &Peer, report: ReportActivity) -> Result<()> {
-    let role = match report.service.as_str() {
-        "s3" => CertificateRole::S3Gateway,
-        "fs" => CertificateRole::FsGateway,
-        "om" => CertificateRole::Om,
-        "datanode" => CertificateRole::Datanode,
-        "scm" => CertificateRole::Scm,
-        "console" => CertificateRole::Console,
-        _ => return Err(Error::invalid("the report's service must be s3, fs, om, scm, datanode or console")),
+pub(crate) fn report(scm: &Scm, peer: &Peer, mut report: ReportActivity) -> Result<()> {
+    let Some((_, role)) = hosts::SERVICES.into_iter().find(|(service, _)| *service == report.service) else {
+        return Err(Error::invalid("the report's service must be s3, fs, om, scm, datanode or console"));
     };
     if !peer.certificate().map_or(peer.authenticated, |subject| subject.role == role) {
         return Err(Error::new(ErrorCode::PermissionDenied, format!("only the role {role} may report this activity")));
@@ -46,6 +40,8 @@ pub(crate) fn report(scm: &Scm, peer: &Peer, report: ReportActivity) -> Result<(
     let port = u16::try_from(report.port).ok().filter(|_| is_bounded && report.interval_ms > 0);
     let port = port.ok_or_else(|| Error::invalid("a field of the activity report is out of range"))?;
     let address = peer.address.map(|ip| SocketAddr::new(ip.to_canonical(), port).to_string()).unwrap_or_default();
+    super::settings::check(&report)?;
+    report.host = hosts::reports::record(scm, peer, &report.service, report.host.take())?;
     scm.observations.activity.lock().insert(peer.client, address, report, scm.env.clock.boot())
 }
 
@@ -74,6 +70,19 @@ impl Reports {
         self.0.retain(|_, entry| now.saturating_sub(entry.at) < LISTED_FOR);
     }
 
+    /// Returns the latest report of each running role, with the name of its host.
+    pub fn by_host(&self, now: Duration) -> impl Iterator<Item = (&str, &ReportActivity)> {
+        let mut entries: Vec<&Entry> = self.0.values().filter(|entry| now.saturating_sub(entry.at) < LISTED_FOR).collect();
+        // The newest report of a role replaces that of the process before a restart.
+        entries.sort_by_key(|entry| entry.at);
+        let mut roles = BTreeMap::new();
+        for Entry { address, report, .. } in entries {
+            let (host, address) = report.host.as_ref().map_or((address, address), |host| (&host.name, &host.address));
+            roles.insert((host, &report.service, address), (host.as_str(), report));
+        }
+        roles.into_values()
+    }
+
     /// Returns the sum of the recent reports.
     pub fn summarize(&mut self, now: Duration) -> Activity {
         self.expire(now);
@@ -82,11 +91,17 @@ impl Reports {
         entries.sort_by_key(|entry| entry.at);
         let (mut services, mut roles) = (BTreeMap::<&str, ServiceRates>::new(), BTreeMap::new());
         for Entry { address, report, at } in entries {
-            let ReportActivity { service, version, alerts, full_disks, .. } = report;
-            if matches!(service.as_str(), "s3" | "fs") || !alerts.is_empty() || !full_disks.is_empty() {
-                let (version, alerts, full_disks) = (version.clone(), alerts.clone(), full_disks.clone());
-                let role =
-                    ActiveRole { service: service.clone(), address: address.clone(), version, alerts, full_disks };
+            let ReportActivity { service, version, alerts, full_disks, https_not_after_ms, .. } = report;
+            let has_news = !alerts.is_empty() || !full_disks.is_empty() || *https_not_after_ms != 0;
+            if matches!(service.as_str(), "s3" | "fs") || has_news {
+                let role = ActiveRole {
+                    service: service.clone(),
+                    address: address.clone(),
+                    version: version.clone(),
+                    alerts: alerts.clone(),
+                    full_disks: full_disks.clone(),
+                    https_not_after_ms: *https_not_after_ms,
+                };
                 roles.insert((service, address), role);
             }
             if now.saturating_sub(*at) < COUNTED_FOR && !matches!(service.as_str(), "scm" | "console") {

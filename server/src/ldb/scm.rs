@@ -6,7 +6,7 @@ use ozone_kvstore::{Read, Table};
 use ozone_scm::tables::container::{self, ContainerState};
 use ozone_scm::tables::history::{self, Numbered};
 use ozone_scm::tables::security::{self, NamedRow};
-use ozone_scm::tables::{container_mark, deleted_block, node, operational_state, packing, sequence, switch};
+use ozone_scm::tables::{container_mark, deleted_block, host, node, operational_state, packing, sequence, settings, switch};
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -18,10 +18,14 @@ rows! {
     }
     container_mark::Mark { blocks deleted is_final is_lost shards held is_provisional }
     node::Node { id host data_port http_port version registered_ms }
+    host::Host { roles certificates aliases is_replacing replaced was_manager }
+    host::ExpectedRole { service address certificate down_since_ms is_supervised is_ephemeral }
     deleted_block::Deletion { transaction containers }
     deleted_block::Range { first count }
     packing::Packing { container packed next is_written excluded_through deleted deleted_since_ms }
     switch::Switch { enabled threshold }
+    settings::Settings { version values has_defaults }
+    settings::Setting { name value is_default }
     security::Secrets { roots keys }
     security::Root { fingerprint certificate stage since_ms version rotate_ms is_untracked, secret private_key }
     security::KeyVersion { purpose id permanent stage since_ms version, secret secret }
@@ -85,12 +89,14 @@ pub(super) fn decode(view: &dyn Read, table: Table, key: &[u8], value: &[u8]) ->
 fn decode_sequence(key: &[u8], value: &[u8]) -> Decoded {
     let starts_with = |prefix: &str| key.starts_with(prefix.as_bytes());
     match key {
+        settings::Settings::KEY => message::<settings::Settings>(value),
         b"security/secrets" => message::<security::Secrets>(value),
         b"container" | b"delete_transaction" | b"om_delete" | b"security/version" => Ok(number(value)),
         _ if starts_with(security::Holder::PREFIX) => message::<security::Holder>(value),
         _ if starts_with(security::Revocation::PREFIX) => message::<security::Revocation>(value),
         _ if starts_with(security::Token::PREFIX) => message::<security::Token>(value),
         _ if starts_with(security::Binding::PREFIX) => message::<security::Binding>(value),
+        _ if starts_with(host::Host::PREFIX) => message::<host::Host>(value),
         _ if starts_with(history::CONDITION_PREFIX) => message::<history::Condition>(value),
         _ if starts_with(history::Event::PREFIX) => message::<history::Event>(value),
         _ if starts_with(history::Sample::PREFIX) => message::<history::Sample>(value),

@@ -83,6 +83,7 @@ impl<E: Executor> Monitor<E> {
             members.iter().any(|member| member.leader) && members.iter().any(|member| member.id == status.id);
         let addresses = members.iter().filter(|_| is_current).filter_map(|member| member.address.clone());
         self.local.credentials.membership().published.set(addresses.collect());
+        self.local.credentials.membership().own.set(vec![self.local.address.clone()]);
         let mut former = self.address_book.members();
         // A connected process may be about to join.
         former.retain(|id| !members.iter().any(|member| member.id == *id) && !self.connected_members.contains(*id));

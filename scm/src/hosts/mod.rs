@@ -1,0 +1,208 @@
+//! The hosts of the cluster, each with its roles and certificates (docs/operations/nodes-and-disks.md).
+//!
+//! Each role names its host in its activity report ([`reports`]). From these reports the leader derives which roles it
+//! expects on each host ([`reconcile`]), and stores the result whenever it changes. Until the upgrade to layout 2 is
+//! finalized, the leader keeps the result in memory.
+
+mod certificates;
+pub(crate) mod change;
+#[cfg(test)]
+mod hosts_test;
+pub(crate) mod list;
+mod reconcile;
+#[cfg(test)]
+mod reconcile_test;
+pub(crate) mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{ErrorCode, Result};
+use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_rpc::pki::{CertificateRole, Subject};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::certificates::left_without;
+use self::reconcile::Facts;
+use crate::core::Command;
+use crate::scm::{Scm, storage_error};
+use crate::tables::host::{FIRST_LAYOUT, Host};
+use crate::tables::node::{self, Node};
+use crate::tables::security::{Holder, NamedRow, Revocation};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The least time without a report after which a role is down. Roles report every 2 s.
+const SILENCE_MIN: Duration = Duration::from_secs(10);
+/// LIMIT: maximum number of hosts in one command. The rest follow in further commands.
+const HOSTS_PER_COMMAND: usize = 64;
+/// The services in startup order, each with the role of its certificate.
+pub(crate) const SERVICES: [(&str, CertificateRole); 6] = [
+    ("scm", CertificateRole::Scm),
+    ("om", CertificateRole::Om),
+    ("datanode", CertificateRole::Datanode),
+    ("s3", CertificateRole::S3Gateway),
+    ("fs", CertificateRole::FsGateway),
+    ("console", CertificateRole::Console),
+];
+
+/// The hosts' records by name.
+type Table = BTreeMap<String, Host>;
+
+/// The leader's soft state about hosts.
+#[derive(Default)]
+pub(crate) struct Hosts {
+    reports: Mutex<reports::Reports>,
+    /// The records, while the layout does not allow storing them.
+    unstored: Mutex<Table>,
+    is_finalized: AtomicBool,
+    /// Held from reading the records until their changes are applied.
+    writer: tokio::sync::Mutex<()>,
+}
+
+fn is_manager(service: &str) -> bool {
+    matches!(service, "om" | "scm")
+}
+
+fn is_gateway(service: &str) -> bool {
+    matches!(service, "s3" | "fs" | "console")
+}
+
+/// Returns how long a role may be silent before it is down.
+fn silence(scm: &Scm) -> Duration {
+    scm.config.stale_after.duration().max(SILENCE_MIN)
+}
+
+/// Returns whether this member has led for long enough to have heard from every running role.
+fn is_settled(scm: &Scm) -> bool {
+    scm.leadership.current().is_some_and(|term| scm.env.clock.boot().saturating_sub(term.since) >= silence(scm))
+}
+
+/// Returns the name under which `host` is listed. Names are compared without case, as in DNS.
+fn name_of(table: &Table, host: &str) -> String {
+    let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
+    if table.contains_key(&host) {
+        return host;
+    }
+    table.iter().find(|(_, record)| record.aliases.contains(&host)).map_or(host, |(name, _)| name.clone())
+}
+
+/// Returns the datanodes that have not been removed, by the name of their host.
+fn datanodes(scm: &Scm, table: &Table) -> Result<BTreeMap<String, Vec<Node>>> {
+    let (removed, mut by_host) = (scm.removed_datanodes()?, BTreeMap::<_, Vec<_>>::new());
+    for node in node::all(&scm.log.view()).map_err(storage_error)? {
+        if !removed.contains(&node.id) {
+            by_host.entry(name_of(table, &node.host)).or_default().push(node);
+        }
+    }
+    Ok(by_host)
+}
+
+fn stored(scm: &Scm) -> Result<Table> {
+    Ok(Host::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect())
+}
+
+/// Returns the records as they follow from the latest reports.
+fn current(scm: &Scm) -> Result<Table> {
+    let mut table = scm.hosts.unstored.lock().clone();
+    table.extend(stored(scm)?);
+    let (now, silence, view) = (scm.env.clock.boot(), silence(scm), scm.log.view());
+    let reports = scm.hosts.reports.lock().recent(now, silence);
+    let (mut revoked, mut unrecorded) = (BTreeSet::new(), BTreeSet::new());
+    let of_roles = table.values().flat_map(|host| &host.roles).map(|role| &role.certificate);
+    let known = table.values().flat_map(|host| &host.certificates).chain(of_roles);
+    let ids: BTreeSet<&String> = known.chain(reports.roles.iter().map(|role| &role.certificate)).collect();
+    for id in ids.into_iter().filter(|id| !id.is_empty()) {
+        if Revocation::get(&view, id).map_err(storage_error)?.is_some() {
+            revoked.insert(id.clone());
+        } else if Holder::get(&view, id).map_err(storage_error)?.is_none() {
+            unrecorded.insert(id.clone());
+        }
+    }
+    let facts = Facts {
+        with_datanodes: datanodes(scm, &table)?.into_keys().collect(),
+        reports,
+        revoked,
+        unrecorded,
+        now_ms: scm.now_ms(),
+        silence_ms: silence.as_millis() as u64,
+        is_settled: is_settled(scm),
+        may_have_old_roles: !scm.hosts.is_finalized.load(Ordering::Relaxed),
+    };
+    reconcile::reconcile(&mut table, &facts);
+    Ok(table)
+}
+
+/// Brings the records up to date, applies `change` to them, and stores those that differ.
+async fn update(scm: &Scm, change: impl FnOnce(&mut Table)) -> Result<()> {
+    let _writer = scm.hosts.writer.lock().await;
+    scm.log.read_barrier().await?;
+    if !scm.hosts.is_finalized.load(Ordering::Relaxed) {
+        let group = scm.log.administer(GroupCommand { command: Some(group_command::Command::Describe(Empty {})) });
+        scm.hosts.is_finalized.store(group.await?.layout >= FIRST_LAYOUT, Ordering::Relaxed);
+    }
+    let mut table = current(scm)?;
+    change(&mut table);
+    if !scm.hosts.is_finalized.load(Ordering::Relaxed) {
+        *scm.hosts.unstored.lock() = table;
+        return Ok(());
+    }
+    let (mut before, mut changes) = (stored(scm)?, Vec::new());
+    for (name, host) in table {
+        if before.remove(&name).as_ref() != Some(&host) {
+            changes.push((name, Some(host)));
+        }
+    }
+    changes.extend(before.into_keys().map(|name| (name, None)));
+    for hosts in changes.chunks(HOSTS_PER_COMMAND) {
+        scm.log.propose(None, Command::SetHosts(hosts.to_vec())).await?;
+    }
+    scm.hosts.unstored.lock().clear();
+    Ok(())
+}
+
+/// Records the certificates that a host has obtained, and from now on expects their roles to run there.
+pub(crate) async fn joined(scm: &Scm, name: &str, subjects: &[Subject]) -> Result<()> {
+    update(scm, |table| reconcile::joined(table, name, subjects, scm.now_ms())).await
+}
+
+/// Keeps the records up to date while this member leads, until shutdown.
+pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let log = |outcome: Result<()>| {
+        static LIMIT: RateLimit = RateLimit::every_ms(60_000);
+        if let Err(error) = outcome
+            && error.code != ErrorCode::NotLeader
+            && let Some(suppressed) = LIMIT.pass()
+        {
+            tracing::warn!(%error, suppressed, "failed to update the records of the hosts; retrying");
+        }
+    };
+    let records = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if scm.leadership.current().is_some() {
+                log(update(&scm, |_| {}).await);
+            } else {
+                // Another leader may remove a host meanwhile.
+                scm.hosts.unstored.lock().clear();
+            }
+        }
+    };
+    let cleanup = async {
+        let mut pause = INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            let started = scm.env.clock.boot();
+            if scm.leadership.current().is_some() {
+                log(certificates::revoke_replaced(&scm).await);
+                log(change::remove_replaced_datanodes(&scm).await);
+            }
+            // LIMIT: the scan of all containers takes at most a twentieth of the time.
+            pause = (scm.env.clock.boot().saturating_sub(started) * 20).clamp(2 * INTERVAL, 600 * INTERVAL);
+        }
+    };
+    shutdown.run_until_cancelled(futures::future::join(records, cleanup)).await;
+}
