@@ -183,6 +183,11 @@ impl Tls {
         self.0.connections.end(&ids);
     }
 
+    /// Returns a token that is cancelled once an SCM has refused this process's own certificate as revoked.
+    pub fn own_revocation(&self) -> tokio_util::sync::CancellationToken {
+        self.0.connections.own_revocation.child_token()
+    }
+
     fn state(&self) -> State {
         self.0.state.read().clone()
     }

@@ -11,9 +11,10 @@ use ozone_common::keyring::KeyRing;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
-use ozone_rpc::pki::{Certificate, CertificateRole, PrivateKey};
+use ozone_rpc::pki::{Certificate, CertificateRole, PrivateKey, Subject};
 use ozone_rpc::tls::Tls;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::directory::{Directory, TRUST};
 use super::fallback::{Fallback, InUse};
@@ -86,7 +87,13 @@ impl Agent {
         let tls = Tls::new(roots, identity.chain(), &identity.key)?;
         let credentials = Credentials::with_certificate(tls.clone(), KeyRing::default())?;
         let scm = Scm::connect(addresses, &credentials, env.clone())?;
-        let (has_keys, stored) = (stored.is_some(), stored.map(|(_, trust)| trust).unwrap_or_default());
+        // An SCM that has joined again after its revocation lacks the root's key.
+        let is_usable = |trust: &Trust| {
+            trust.revoked.contains(&subject.id)
+                || trust.seed.as_ref().is_none_or(|seed| seed.root.is_empty() || !seed.root_key.is_empty())
+        };
+        let has_keys = stored.as_ref().is_some_and(|(_, trust)| is_usable(trust));
+        let stored = stored.map(|(_, trust)| trust).unwrap_or_default();
         tls.set_revoked(stored.revoked.iter().cloned().collect());
         trust::update_ring(credentials.keys(), &stored.keys)?;
         let (fallback, env) = (Fallback::new(&directory, settings, env), env.clone());
@@ -116,10 +123,42 @@ impl Agent {
         }
     }
 
-    /// Runs until the future is dropped.
+    /// Returns the role's certificate ID.
+    pub fn id(&self) -> &str {
+        &self.identity.subject.id
+    }
+
+    /// Returns whether the role has learned in an earlier run that its certificate is revoked.
+    pub fn is_revoked(&self) -> bool {
+        self.stored.revoked.contains(&self.identity.subject.id)
+    }
+
+    /// Returns a token that is cancelled once an SCM refuses the role's certificate as revoked.
+    pub fn revocation(&self) -> CancellationToken {
+        self.tls.own_revocation()
+    }
+
+    /// Runs until the role's certificate is revoked. Then cancels `stop_role`, and stores the revocation.
     ///
     /// cancel-safe: every file is replaced atomically.
-    pub async fn run(mut self) {
+    pub async fn run(mut self, stop_role: CancellationToken) {
+        self.revocation().run_until_cancelled_owned(self.follow()).await;
+        stop_role.cancel();
+        let Self { mut stored, directory, identity, .. } = self;
+        let Subject { cluster, id, .. } = identity.subject;
+        stored.revoked.push(id.clone());
+        // The host issues itself no more certificates. It keeps the other keys, because stored data may depend on them.
+        if let Some(seed) = &mut stored.seed {
+            seed.revoked.push(id);
+            seed.root_key.clear();
+        }
+        if let Err(error) = blocking(move || directory.save_trust(cluster, &stored)).await {
+            tracing::warn!(%error, "failed to store the role's revocation; the next start learns of it again");
+        }
+    }
+
+    /// Runs until the future is dropped.
+    async fn follow(&mut self) {
         ozone_common::telemetry::install_metrics();
         let (role, id) = (self.identity.subject.role.name(), self.identity.subject.id.clone());
         let expiry =
@@ -246,7 +285,7 @@ impl Agent {
 
     async fn renew(&mut self) -> Result<()> {
         let key = PrivateKey::generate()?;
-        let request = RenewCertificate { signing_request: key.signing_request()?.into() };
+        let request = RenewCertificate { signing_request: key.signing_request()?.into(), sibling: String::new() };
         let issued = self.scm.renew_certificate(&Self::context(), request).await?;
         let identity = Identity::new(&issued.chain, key)?;
         identity.check_validity(self.env.clock.now_ms(), "correct the SCMs' clocks")?;

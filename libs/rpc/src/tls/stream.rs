@@ -9,14 +9,15 @@ use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
 use ozone_common::{Error, ErrorCode};
-use ozone_pki::Subject;
+use ozone_pki::{CertificateRole, Subject};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+use tokio_util::sync::CancellationToken;
 
 use super::read_ahead::ReadAhead;
-use super::verify::explain_refusal;
+use super::verify::{explain_refusal, is_own_revocation};
 
 /// The exporter label of RFC 9266.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
@@ -36,16 +37,23 @@ pub(super) struct OpenPeer {
     pub subject: Subject,
     is_revoked: AtomicBool,
     waker: AtomicWaker,
+    /// See [`OpenConnections::own_revocation`].
+    own_revocation: CancellationToken,
 }
 
 /// The open connections whose peers have certificates.
 #[derive(Default)]
-pub(super) struct OpenConnections(Mutex<Vec<Weak<OpenPeer>>>);
+pub(super) struct OpenConnections {
+    peers: Mutex<Vec<Weak<OpenPeer>>>,
+    /// Cancelled once an SCM has refused this process's certificate as revoked.
+    pub own_revocation: CancellationToken,
+}
 
 impl OpenConnections {
     pub fn register(&self, subject: Subject) -> Arc<OpenPeer> {
-        let peer = Arc::new(OpenPeer { subject, is_revoked: AtomicBool::new(false), waker: AtomicWaker::new() });
-        let mut peers = self.0.lock();
+        let (is_revoked, own_revocation) = (AtomicBool::new(false), self.own_revocation.clone());
+        let peer = Arc::new(OpenPeer { subject, is_revoked, waker: AtomicWaker::new(), own_revocation });
+        let mut peers = self.peers.lock();
         // Removing closed connections only before the vector grows takes amortized constant time.
         if peers.len() == peers.capacity() {
             peers.retain(|peer| peer.strong_count() > 0);
@@ -58,7 +66,7 @@ impl OpenConnections {
 
     /// Makes the connections to the subjects with these IDs fail.
     pub fn end(&self, ids: &BTreeSet<String>) {
-        for peer in self.0.lock().iter().filter_map(Weak::upgrade).filter(|peer| ids.contains(&peer.subject.id)) {
+        for peer in self.peers.lock().iter().filter_map(Weak::upgrade).filter(|peer| ids.contains(&peer.subject.id)) {
             peer.is_revoked.store(true, Ordering::Release);
             peer.waker.wake();
         }
@@ -122,10 +130,15 @@ impl Stream {
 
     /// Waits for the server's first bytes without consuming them. They show that it accepted the client's certificate.
     pub(crate) async fn wait_for_server(&mut self) -> Result<(), Error> {
-        match &mut self.0 {
-            Kind::Plain(_) => Ok(()),
-            Kind::Encrypted(stream, _) => stream.fill_buf().await.map(drop).map_err(|error| stream_error(&error)),
+        let Kind::Encrypted(stream, peer) = &mut self.0 else { return Ok(()) };
+        let Err(error) = stream.fill_buf().await else { return Ok(()) };
+        // After the handshake, an alert is authenticated.
+        if let Some(scm) = peer.as_ref().filter(|peer| peer.subject.role == CertificateRole::Scm)
+            && is_own_revocation(&error)
+        {
+            scm.own_revocation.cancel();
         }
+        Err(stream_error(&error))
     }
 
     /// Returns the socket, unless the peer is revoked.

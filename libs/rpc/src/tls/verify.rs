@@ -76,6 +76,11 @@ impl Verifier {
     fn verify(&self, leaf: &[u8], verify_chain: impl FnOnce() -> Result<(), TlsError>) -> Result<(), TlsError> {
         let subject = Certificate::from_der(leaf).and_then(|certificate| certificate.subject());
         let subject = subject.map(|subject| self.presented.get_or_init(|| subject));
+        // A revoked peer learns that cause even after its root has been retired.
+        let is_ours = |subject: &Subject| self.cluster.is_none_or(|cluster| cluster == subject.cluster);
+        if subject.as_ref().is_ok_and(|subject| is_ours(subject) && self.revoked.contains(&subject.id)) {
+            return Err(CertificateError::Revoked.into());
+        }
         verify_chain()?;
         let subject = subject.map_err(|error| refusal(error.message))?;
         if let Some(cluster) = self.cluster.filter(|cluster| *cluster != subject.cluster) {
@@ -84,10 +89,7 @@ impl Verifier {
         if let Some(role) = self.role.filter(|role| *role != subject.role) {
             return Err(refusal(format!("it has the role {}, but the role {role} is required", subject.role)));
         }
-        match self.revoked.contains(&subject.id) {
-            true => Err(CertificateError::Revoked.into()),
-            false => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -175,6 +177,12 @@ impl ClientCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         ServerCertVerifier::supported_verify_schemes(self)
     }
+}
+
+/// Returns whether the peer refused this process's certificate as revoked.
+pub(super) fn is_own_revocation(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|error| error.downcast_ref::<TlsError>());
+    matches!(error, Some(TlsError::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
 /// Returns why a certificate was refused, by either end. Returns `None` if `error` has another cause.
