@@ -68,7 +68,7 @@ pub use position::{FIRST_LAYOUT, GROUP_TABLES};
 pub use restore::Restore;
 pub use sessions::CLIENT_CLOCK_AHEAD_ADVICE;
 pub use status::{GroupStatus, MemberHealth, Problems};
-pub use time::{GroupTime, TimeChange, TimeState};
+pub use time::{GroupTime, RESTORE_GAP_MAX_MS, TimeChange, TimeState};
 
 /// The reason why a member stopped or cannot start. Stopping loses no acknowledged data.
 #[derive(Debug, thiserror::Error)]
@@ -506,10 +506,12 @@ impl<E: Executor> Group<E> {
         }
     }
 
-    /// Returns the space of the file system that holds this member's state, or `None` if it cannot be read.
-    pub(crate) async fn disk_space(&self) -> Option<ozone_common::env::Space> {
+    /// Returns the space of the file system that holds this member's state and its physical device, or `None` if the
+    /// space cannot be read.
+    pub(crate) async fn disk_space(&self) -> Option<(ozone_common::env::Space, u64)> {
         let dirs = self.snapshots.clone();
-        let space = tokio::task::spawn_blocking(move || dirs.space()).await.unwrap_or_else(|error| Err(error.into()));
+        let read = move || dirs.space().map(|space| (space, dirs.device()));
+        let space = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.into()));
         space.inspect_err(|error| tracing::debug!(%error, "failed to read the free space of the member's disk")).ok()
     }
 

@@ -1,5 +1,7 @@
 //! Disaster recovery: makes a stopped member the only voter of its group, keeping the entries in its log.
 
+use std::path::Path;
+
 use ozone_common::env::Env;
 
 use super::marks::CommitMarks;
@@ -7,7 +9,12 @@ use super::snapshots::GroupDirs;
 use super::{GroupConfig, StopReason};
 use crate::core::{Entry, EntryId, HardState, Membership, Payload};
 use crate::generation;
-use crate::log_store::{Identity, LogStore};
+use crate::log_store::{Identity, LogError, LogStore, tail};
+
+/// Returns the last entry in the log of the member in `dir`, without changing any file.
+pub(crate) fn last_entry(env: &Env, dir: &Path) -> Result<EntryId, LogError> {
+    tail::last_entry(&*env.disk, &GroupDirs::new(env.disk.clone(), dir.to_owned()).log())
+}
 
 /// Appends a membership entry that contains only this member to its log. Returns the ID of the preceding entry.
 pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId, StopReason> {

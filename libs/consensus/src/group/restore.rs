@@ -20,6 +20,7 @@ use ozone_kvstore::{Batch, Read};
 
 use super::position::{GROUP_TABLES, Position};
 use super::snapshots::{BEGUN, GroupDirs};
+use super::time::TimeRow;
 use super::{GroupConfig, StopReason};
 use crate::core::{EntryId, HardState, MemberId, Membership};
 use crate::generation;
@@ -235,6 +236,9 @@ fn build_member(
     let mut rows = Batch::new();
     edit(&*store, &mut rows)?;
     position.write(&mut rows);
+    if let Some(time) = TimeRow::read(&*store)?.and_then(|time| time.confirmed_by_restore(env.clock.now_ms())) {
+        time.write(&mut rows);
+    }
     store.write(&rows)?;
     dirs.take_snapshot(&*store, &position)?;
     let identity = log_store::Identity { group: config.group, member: config.member };

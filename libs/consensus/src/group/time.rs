@@ -29,6 +29,8 @@ const SLEW_DIVISOR: u64 = 100;
 /// A quorum of several clocks confirms a gap up to this size, once they have agreed for [`QUORUM_WAIT_MS`].
 const QUORUM_GAP_MAX_MS: u64 = 7 * 24 * 3_600_000;
 const QUORUM_WAIT_MS: u64 = 3_600_000;
+/// LIMIT: a restore confirms its host's clock if that is at most this far ahead of the backup's confirmed time.
+pub const RESTORE_GAP_MAX_MS: u64 = QUORUM_GAP_MAX_MS;
 /// How far an admin's clock may be from the time that the admin confirms.
 const ADMIN_SKEW_MAX_MS: u64 = 60_000;
 
@@ -151,6 +153,13 @@ impl TimeRow {
     pub fn write(&self, batch: &mut Batch) {
         batch.put(TABLE, KEY, self.encode_to_vec());
     }
+
+    /// Returns the row with which a restored group confirms `now_ms`, unless that is not after the confirmed time, or
+    /// [`RESTORE_GAP_MAX_MS`] is exceeded.
+    pub fn confirmed_by_restore(self, now_ms: u64) -> Option<Self> {
+        let is_plausible = now_ms.checked_sub(self.confirmed_ms).is_some_and(|gap_ms| gap_ms <= RESTORE_GAP_MAX_MS);
+        is_plausible.then(|| Self { confirmed_ms: now_ms, epoch: self.epoch + 1, member: 0, boot_ms: 0, ..self })
+    }
 }
 
 /// The clocks that a member knows in addition to its own, as offsets from its boot clock.
@@ -158,7 +167,7 @@ impl TimeRow {
 pub(super) struct OtherClocks<'a> {
     /// The clocks of the other voters that have reported recently.
     pub voters: &'a [i64],
-    /// How many voters make a quorum.
+    /// How many voters must agree on the time.
     pub quorum: usize,
     /// A clock outside the group, which can corroborate a jump of the only voter's clock.
     pub witness: Option<i64>,

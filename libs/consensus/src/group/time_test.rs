@@ -182,3 +182,18 @@ fn serves_new_clients_after_evicting_future_dated_sessions() {
     assert_eq!(add(&mut member), Ok(()));
     assert_eq!(fixture.position().unwrap().now_ms, fixture.clock.now_ms());
 }
+
+#[test]
+fn a_restore_confirms_only_a_clock_that_is_moderately_ahead_of_the_backup() {
+    let leader = Leader::new();
+    let backed_up = leader.keeper.row(leader.now());
+    for (gap_ms, expected) in [
+        (DAY, TimeState::Confirmed),
+        (RESTORE_GAP_MAX_MS, TimeState::Confirmed),
+        (RESTORE_GAP_MAX_MS + 1, TimeState::Unconfirmed),
+    ] {
+        let row = backed_up.clone().confirmed_by_restore(START + gap_ms).unwrap_or(backed_up.clone());
+        assert_eq!(Leader::start(Some(row), START, START + gap_ms, 1_000, 0).errors().2, expected, "{gap_ms}");
+    }
+    assert!(backed_up.confirmed_by_restore(START - 1).is_none());
+}

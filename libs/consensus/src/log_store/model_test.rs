@@ -71,6 +71,7 @@ fn open(disk: &MemDisk) -> Result<LogStore, LogError> {
 fn read(log: &LogStore) -> Model {
     let entries = log.read(log.previous().index.next(), log.last().index, usize::MAX).unwrap();
     assert_eq!(entries.last().map_or(log.previous(), |entry| entry.id), log.last());
+    assert_eq!(super::tail::last_entry(&*log.disk, &log.dir).unwrap(), log.last());
     Model { previous: log.previous(), entries: entries.into(), hard_state: log.hard_state() }
 }
 

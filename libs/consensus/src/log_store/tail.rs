@@ -11,7 +11,7 @@ use super::format::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, Header,
 use super::recover::file_numbers;
 use super::segment::segment_path;
 use super::{LogError, io_error};
-use crate::core::{Entry, Index};
+use crate::core::{Entry, EntryId, Index};
 
 /// Returns the consecutive entries that follow the index `after`. They end at the first entry that is missing or
 /// incomplete, and the last ones may be uncommitted.
@@ -43,6 +43,23 @@ pub(crate) fn entries_after(disk: &dyn Disk, dir: &Path, after: Index) -> Result
     }
     let consecutive = entries.into_iter().zip(after.0 + 1..).take_while(|((index, _), expected)| index == expected);
     Ok(consecutive.map(|((_, entry), _)| entry).collect())
+}
+
+/// Returns the ID of the last complete entry, or of the entry that precedes an empty log.
+pub(crate) fn last_entry(disk: &dyn Disk, dir: &Path) -> Result<EntryId, LogError> {
+    // The header of each file names the entry that the file continues from, so the last file is enough.
+    let missing = || io_error("open the log in", dir, io::ErrorKind::NotFound.into());
+    let path = segment_path(dir, file_numbers(disk, dir)?.into_iter().max().ok_or_else(missing)?);
+    let bytes = Bytes::from(disk.read(&path).map_err(|error| io_error("read", &path, error))?);
+    let header = Header::decode(&bytes[..bytes.len().min(HEADER_BYTES)]);
+    let header = header.map_err(|detail| LogError::Corrupt { path, offset: 0, detail })?;
+    let (mut last, mut start) = (header.previous, HEADER_BYTES);
+    while let Some((records, end)) = frame_at(&bytes, start, header.salt) {
+        let entries =
+            records.iter().filter_map(|record| if let Record::Entry(it) = record { Some(it.id) } else { None });
+        (last, start) = (entries.fold(last, |_, id| id), end);
+    }
+    Ok(last)
 }
 
 /// Returns the records and the end of the frame at `start`, or `None` if there is no complete frame.

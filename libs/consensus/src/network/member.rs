@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use ozone_common::env::{Disk, Env};
 use ozone_common::id::{ClientId, ClusterId};
@@ -33,6 +34,9 @@ use crate::group::marks::CommitMarks;
 use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, corruption};
 use crate::identity::{self, Identity};
 
+/// How long a member with [`StartMode::Rejoin`] waits to hear from a leader.
+const REJOIN_DELAY: Duration = Duration::from_secs(3);
+
 /// What a member does if its directory is empty at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum StartMode {
@@ -44,6 +48,8 @@ pub enum StartMode {
     RequireExisting,
     /// Joins the existing group as a new member.
     Join,
+    /// Like [`Self::Join`]. A member with files also joins again if the group has removed it while it was stopped.
+    Rejoin,
 }
 
 /// Checks that other members can connect to the address that this member advertises. `section` is the role's section
@@ -258,7 +264,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             return Ok(identity);
         }
         let may_found = self.with_dir(|env, dir, _, _| Ok(identity::may_found(env, dir))).await?;
-        if may_found || self.config.start_mode == StartMode::Join {
+        if may_found || matches!(self.config.start_mode, StartMode::Join | StartMode::Rejoin) {
             let local = self.local_member(ClientId::random(&*self.env.rng));
             let negotiation = init::negotiate(&local, &self.config, may_found, listener);
             let stopped = || Error::new(ErrorCode::ShuttingDown, "stopped while waiting for the other members");
@@ -397,6 +403,15 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             let join_task = JoinTask { local, seeds: config.members, dir: config.dir, identity };
             // The join makes progress only once the role serves this member's service, which happens shortly.
             tasks.spawn(stopped.run_until_cancelled_owned(join_task.run()));
+        } else if config.start_mode == StartMode::Rejoin {
+            let group = group.clone();
+            tasks.spawn(stopped.run_until_cancelled_owned(async move {
+                tokio::time::sleep(REJOIN_DELAY).await;
+                // The requests of a member that is still a voter change nothing.
+                if group.state().not_ready_reason().is_some() {
+                    join::join(&local, &config.members).await;
+                }
+            }));
         }
         Member { group, service, tasks, superseded }
     }

@@ -13,13 +13,13 @@ use tokio::time::Instant;
 
 use super::address_book::AddressBook;
 use super::init::{PeerState, joinable_group, probe_all};
-use super::join::{Lineage, RETRY_DELAY};
+use super::join::{self, Lineage, RETRY_DELAY};
 use super::member::MemberConfig;
 use super::peers::LocalMember;
-use crate::core::EntryId;
+use crate::core::{EntryId, MemberId};
 use crate::generation;
-use crate::group::marks::CommitMarks;
-use crate::group::recover::make_sole_voter;
+use crate::group::corruption;
+use crate::group::recover::{last_entry, make_sole_voter};
 use crate::identity::{self, ASIDE_PREFIX, Identity, is_leftover};
 
 /// LIMIT: how long [`find_running_group`] waits for a leader.
@@ -43,10 +43,16 @@ fn prober(config: &MemberConfig, credentials: &Credentials, env: &Env) -> LocalM
     config.local_member(ClientId::random(&*env.rng), credentials, env)
 }
 
+/// Returns the configured members, followed by the others whose addresses the member has stored.
+///
+/// # Errors
+/// Fails if the stored addresses cannot be read.
+pub fn known_members(config: &MemberConfig, env: &Env) -> Result<Vec<String>> {
+    Ok(AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members))
+}
+
 async fn probe(config: &MemberConfig, local: &LocalMember, env: &Env) -> Result<Vec<(String, PeerState)>> {
-    // The group may have members that the settings lack.
-    let members = AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members);
-    probe_all(local, &members).await
+    probe_all(local, &known_members(config, env)?).await
 }
 
 /// Checks that no other configured member is running as a voter. Members that are still joining do not count.
@@ -72,15 +78,34 @@ pub async fn require_stopped_group(config: &MemberConfig, credentials: &Credenti
     }
 }
 
-/// Checks that [`recover`] can run, and returns the last entry that the member is known to have applied.
+/// Returns the address of another configured member that has a leader, if one responds now.
 ///
 /// # Errors
-/// Fails if a configured member is running, or if the directory is empty or in use.
-pub async fn check_survivor(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<EntryId> {
+/// Fails if a member rejects the credentials.
+pub async fn find_leader(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Option<String>> {
+    let states = probe(config, &prober(config, credentials, env), env).await?;
+    Ok(joinable_group(&states).map(|(address, _)| address.to_owned()))
+}
+
+/// How far a stopped member's state has advanced. The greatest value among members marks the one to recover from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Progress {
+    generation: u64,
+    is_intact: bool,
+    /// The last entry of the log.
+    pub last: EntryId,
+}
+
+/// Reads the progress of a stopped member without changing its files.
+///
+/// # Errors
+/// Fails if the directory is empty, in use or unreadable.
+pub fn progress(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Progress> {
     load_survivor(config, credentials, env)?;
     require_unused(config, env)?;
-    require_stopped_group(config, credentials, env).await?;
-    Ok(CommitMarks::read(&*env.disk, &config.dir).map_err(|error| refusal(config, &error))?.applied)
+    let marker = corruption::read_marker(&*env.disk, &config.dir).map_err(|error| refusal(config, &error))?;
+    let last = last_entry(env, &config.dir).map_err(|error| refusal(config, &error))?;
+    Ok(Progress { generation: generation::load(env, &config.dir)?, is_intact: marker.is_none(), last })
 }
 
 fn load_survivor(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Identity> {
@@ -93,8 +118,9 @@ fn load_survivor(config: &MemberConfig, credentials: &Credentials, env: &Env) ->
 /// # Errors
 /// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
 pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<String> {
-    check_survivor(config, credentials, env).await?;
     let identity = load_survivor(config, credentials, env)?;
+    require_unused(config, env)?;
+    require_stopped_group(config, credentials, env).await?;
     let last = make_sole_voter(&config.group_config(credentials.cluster, &identity), env)?;
     identity::save(env, &config.dir, &config.label(), credentials.cluster, &Identity { joining: false, ..identity })?;
     let address_book = AddressBook::open(env.disk.clone(), &config.dir)?;
@@ -138,6 +164,25 @@ pub async fn find_running_group(
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+}
+
+/// Returns whether the leader of the group at `address` has removed the stopped member in `config.dir`, which must be of
+/// that group's generation.
+///
+/// # Errors
+/// Fails if the leader does not respond, or if the member's identity is unreadable.
+pub async fn was_removed(config: &MemberConfig, address: &str, credentials: &Credentials, env: &Env) -> Result<bool> {
+    let Some(identity) = identity::load(env, &config.dir, &config.label(), credentials.cluster)? else {
+        return Ok(false);
+    };
+    let local = prober(config, credentials, env);
+    // A follower's view of the membership may be outdated.
+    let members = join::describe(&local, address).await?.members;
+    let Some(leader) = members.iter().find(|member| member.leader) else { return Ok(false) };
+    let group = join::describe(&local, &leader.address).await?;
+    let is_from_leader = group.members.iter().any(|member| member.leader && member.id == group.responder);
+    let is_listed = group.members.iter().any(|member| member.id == MemberId::from_identity(identity.member).0);
+    Ok(is_from_leader && group.founder == identity.founder.0 && !identity.joining && !is_listed)
 }
 
 /// Returns the latest generation among the running members, if it is later than the one in `config.dir`.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ozone_common::time::Utc;
 use ozone_common::{Error, Result};
+use ozone_rpc::address::host_of;
 use tokio::sync::oneshot;
 
 use super::Member;
@@ -120,7 +121,11 @@ impl<E: Executor> Member<E> {
             false => Some(reading.offset_of(reading.wall_ms)),
         };
         let witness = witness.filter(|_| members.voters().len() == 1);
-        let quorum = members.voters().len() / 2 + 1;
+        // Members on one host read the same clock, so a quorum needs a member of another host.
+        let addresses: Vec<String> =
+            members.voters().iter().filter_map(|id| self.parts.transport.address(*id)).collect();
+        let on_host_of = |address: &String| addresses.iter().filter(|other| host_of(other) == host_of(address)).count();
+        let quorum = addresses.iter().map(on_host_of).fold(members.voters().len() / 2, usize::max) + 1;
         self.monitor.time.update(reading, OtherClocks { voters: &voters, quorum, witness });
     }
 
