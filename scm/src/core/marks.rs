@@ -30,6 +30,8 @@ pub enum MarkChange {
     FinishAdoption,
     /// Clears the list of datanodes that started on older files.
     AcceptNodeRollbacks,
+    /// Takes these datanodes off that list, each only if it still runs with this incarnation.
+    ClearNodeRollbacks(Vec<(DatanodeId, Bytes)>),
 }
 
 /// A datanode's counter of stored marks, as reported.
@@ -88,6 +90,14 @@ pub(super) fn apply_change(view: &dyn Read, stamp: Stamp, apply_change: MarkChan
         MarkChange::AcceptScmRollback(seen) => return accept_scm_rollback(view, stamp, seen),
         MarkChange::RequestRecovery => Recovery { is_requested: true, ..Recovery::read(view)? }.put(&mut rows),
         MarkChange::FinishAdoption => Recovery { is_adopting: false, ..Recovery::read(view)? }.put(&mut rows),
+        MarkChange::ClearNodeRollbacks(nodes) => {
+            for (node, incarnation) in nodes {
+                let mark = marks::node(view, node)?;
+                if mark.incarnation == incarnation {
+                    NodeMark { rolled_back_ms: 0, last_container: 0, ..mark }.put(&mut rows, node);
+                }
+            }
+        }
         MarkChange::AcceptNodeRollbacks => {
             for (node, mark) in marks::rolled_back(view)? {
                 NodeMark { rolled_back_ms: 0, last_container: 0, ..mark }.put(&mut rows, node);

@@ -11,6 +11,7 @@
 pub(crate) mod calls;
 pub(crate) mod monitor;
 pub(crate) mod offline;
+mod reinstalled;
 #[cfg(test)]
 mod rollback_test;
 

@@ -13,6 +13,7 @@ use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{Marks, node_command};
 use tokio_util::sync::CancellationToken;
 
+use super::reinstalled::Verifier;
 use super::{ADOPTING, ReportedMarks, check_behind, current_marks, is_recovering};
 use crate::core::Command;
 use crate::core::marks::{MarkChange, NodeProgress};
@@ -44,10 +45,11 @@ pub(super) struct AffectedContainers {
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let mut monitor =
         Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), rate_limited_until: Duration::ZERO };
+    let mut verifier = Verifier::default();
     let running = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = monitor.tick().await
+            if let Err(error) = monitor.tick(&mut verifier).await
                 && !matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable)
             {
                 static LIMIT: RateLimit = RateLimit::every_ms(10_000);
@@ -73,7 +75,7 @@ struct Monitor {
 }
 
 impl Monitor {
-    async fn tick(&mut self) -> Result<()> {
+    async fn tick(&mut self, verifier: &mut Verifier) -> Result<()> {
         let cause = check_behind(&self.scm).await?;
         gauge!("ozone_scm_state_behind").set(f64::from(u8::from(cause.is_some())));
         if let Some(cause) = cause {
@@ -96,6 +98,9 @@ impl Monitor {
             update_affected(&self.scm).await?;
         }
         self.term = leading.term;
+        if verifier.tick(&self.scm).await? {
+            update_affected(&self.scm).await?;
+        }
         Ok(())
     }
 

@@ -39,7 +39,8 @@ async fn one_use_yields_each_role_of_the_scope_at_most_once() {
         }
         let error = cluster.join(&token, "admin", "", &PrivateKey::generate().unwrap()).await.err().unwrap();
         assert_eq!(error.code, ErrorCode::PermissionDenied);
-        assert_eq!(join(&cluster, &token, Vec::new()).await.unwrap().cluster, cluster.scm.cluster.to_string());
+        let described = join(&cluster, &token, Vec::new()).await.unwrap();
+        assert_eq!((described.cluster, described.scope.as_str()), (cluster.scm.cluster.to_string(), scope));
         assert_eq!(Holder::count(&*cluster.scm.log.store()).unwrap(), holders, "{scope}");
 
         let roles = requests(allowed);

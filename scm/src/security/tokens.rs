@@ -1,19 +1,25 @@
 //! Creates, lists and revokes join tokens.
 
 use bytes::Bytes;
+use ozone_common::env::Env;
 use ozone_common::{Error, Result};
+use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{CreateJoinToken, CreatedJoinToken, JoinTokenInfo, JoinTokenList};
 use ozone_rpc::pki::{JoinToken, Subject, TokenScope};
 use ring::digest::{SHA256, digest};
 
-use super::{active_root, read, secrets, submit};
+use super::{active_root, addresses, read, secrets, submit};
 use crate::core::security::SecurityChange;
 use crate::core::security::holders::TOKEN_TTL_MAX_MS;
-use crate::scm::Scm;
-use crate::tables::security::{NamedRow, Token};
+use crate::scm::{Scm, storage_error};
+use crate::tables::security::{NamedRow, Secrets, Stage, Token};
 
 /// LIMIT: the maximum number of nodes that join with one token.
 pub(super) const USES_MAX: u32 = 10_000;
+/// The lifetime of the token that a recovery or a restore prints: one day.
+const RECOVERY_TTL_MS: u64 = 24 * 3_600_000;
+/// The creator of that token. No admin can have this ID.
+const RECOVERY_CREATOR: &str = "(recovery)";
 
 /// Returns the hash by which the SCM knows a token's secret.
 pub(crate) fn hash(secret: &[u8]) -> Bytes {
@@ -49,8 +55,26 @@ pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToke
         root,
     };
     submit(scm, SecurityChange::CreateToken(row.clone())).await?;
-    let (info, scm_addresses) = (Some(info(row, scm.now_ms())), scm.config.members.clone());
-    Ok(CreatedJoinToken { token: token.expose(), info, scm_addresses })
+    let scm_addresses = addresses::one_per_host(&addresses::of_members(scm).await?);
+    Ok(CreatedJoinToken { token: token.expose(), info: Some(info(row, scm.now_ms())), scm_addresses })
+}
+
+/// Returns a new token for `uses` managers with the change that stores it, or `None` if the tables have no root.
+pub(crate) fn for_managers(view: &dyn Read, uses: u32, env: &Env) -> Result<Option<(JoinToken, SecurityChange)>> {
+    let secrets = Secrets::read(view).map_err(storage_error)?;
+    let Some(root) = secrets.root(Stage::Active).map(|root| root.fingerprint.clone()) else { return Ok(None) };
+    let mut token = JoinToken { root: root.parse()?, secret: [0; 32] };
+    env.rng.fill(&mut token.secret);
+    let row = Token {
+        hash: hash(&token.secret),
+        role: TokenScope::Manager.name().to_owned(),
+        expires_ms: env.clock.now_ms() + RECOVERY_TTL_MS,
+        uses,
+        created_by: RECOVERY_CREATOR.to_owned(),
+        root,
+        ..Token::default()
+    };
+    Ok(Some((token, SecurityChange::CreateToken(row))))
 }
 
 pub(crate) fn list(scm: &Scm) -> Result<JoinTokenList> {

@@ -15,8 +15,8 @@ use crate::scm::Scm;
 use crate::security::{self, certificates, tokens};
 use crate::tables::security::Token;
 
-/// LIMIT: the maximum size of a join request, in bytes.
-pub(crate) const REQUEST_BYTES_MAX: usize = 8192;
+/// LIMIT: the maximum size of a join request, in bytes. That is enough for a host with 64 datanodes.
+pub(crate) const REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The gRPC service for joining nodes.
 pub(crate) struct EnrollmentService(Arc<Scm>);

@@ -39,7 +39,7 @@ use crate::execute::queue::{COMMANDS_MAX, Outgoing};
 use crate::observe::full_report::ReportRange;
 use crate::rollback;
 use crate::scm::{Scm, storage_error};
-use crate::security::certificates;
+use crate::status::refusals;
 use crate::tables::node::{self, Node};
 use crate::tables::security::Binding;
 use crate::tables::sequence::Sequence;
@@ -197,8 +197,11 @@ async fn register(
     let node = parse_registration(scm, authenticator, connection, register)?;
     let stored = node::get(&scm.log.view(), node.id).map_err(storage_error)?;
     let is_new_host = stored.is_none_or(|stored| stored.host != node.host);
-    super::advertised::check("datanode", &node.host, connection.address, is_new_host).await?;
-    wait_until_recorded(scm, connection, &node).await?;
+    let admit = async {
+        super::advertised::check("datanode", &node.host, connection.address, is_new_host).await?;
+        wait_until_recorded(scm, connection, &node).await
+    };
+    admit.await.inspect_err(|error| refusals::record(scm, node.id, error))?;
     let stream = {
         let topology = scm.topology.lock();
         let mut observed = scm.observed.lock();
@@ -257,7 +260,7 @@ fn is_bound(scm: &Scm, connection: &ConnectionInfo, node: DatanodeId) -> Result<
 
 async fn log_record(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
     if let Some(subject) = &connection.certificate {
-        certificates::bind(scm, node.id, &subject.id).await?;
+        super::takeover::bind(scm, node, subject, connection.address).await?;
     }
     let window = scm.config.heartbeat.duration() * DUPLICATE_HEARTBEATS;
     let check = scm.observed.lock().nodes.check_duplicate(node.id, node.incarnation, scm.env.clock.boot(), window);
@@ -369,8 +372,8 @@ impl Scm {
         let address = if report.corrupt.is_empty() { String::new() } else { self.datanode_address(node) };
         {
             let mut observed = self.observed.lock();
+            observed.nodes.set_volumes(node, stream, report.volumes);
             let Some(datanode) = observed.nodes.record_heartbeat(node, stream, now) else { return false };
-            datanode.volumes = report.volumes;
             datanode.replicating = report.copying.iter().filter_map(|id| ContainerId::new(*id)).collect();
             datanode.packed = report.packed.iter().filter_map(|id| ContainerId::new(*id)).collect();
             // After startup, millions of replicas are reported, and the replication manager checks all containers

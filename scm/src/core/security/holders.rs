@@ -11,6 +11,10 @@ use crate::tables::security::{Binding, Holder, Issued, NamedRow, Revocation, Sta
 
 /// LIMIT: the maximum number of certificate IDs on record.
 pub const HOLDERS_MAX: usize = 32_768;
+/// Follows the ID of a datanode in the ID of a *sibling*, whose certificate it has obtained for a new disk.
+pub const SIBLING_SEPARATOR: &str = ".disk-";
+/// LIMIT: the maximum number of siblings on record that descend from one ID.
+pub const SIBLINGS_MAX: usize = 128;
 /// LIMIT: the maximum number of revoked IDs. Every node holds all of them.
 pub const REVOCATIONS_MAX: usize = 32_768;
 /// LIMIT: the maximum number of join tokens, including used and expired ones that are still on record.
@@ -148,8 +152,11 @@ impl Transaction<'_> {
         // The view lacks the rows of this change. Each enrollment therefore counts the same use of the token, and none
         // of them sees the IDs of the others.
         let mut new_ids = 0;
+        let is_for_one_node = Token::get(self.view, &Token::name(token_hash))?.is_some_and(|it| it.role == "datanode");
         for (index, Enrollee { id, role, .. }) in enrollees.iter().enumerate() {
-            if enrollees[..index].iter().any(|other| other.id == *id || other.role == *role) {
+            // A host may have a datanode for each disk.
+            let may_repeat = role == "datanode" && !is_for_one_node;
+            if enrollees[..index].iter().any(|other| other.id == *id || other.role == *role && !may_repeat) {
                 return Err(Error::invalid(format!("the request repeats the role {role} or the ID `{id}`")).into());
             }
             new_ids += usize::from(Holder::get(self.view, id)?.is_none());
@@ -164,9 +171,23 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Returns the IDs of the datanodes that `id` has added, directly or through others.
+    fn siblings(&self, id: &str) -> Result<Vec<String>, Failure> {
+        let prefix = format!("{id}{SIBLING_SEPARATOR}");
+        let is_sibling = |(id, holder): &(String, Holder)| holder.role == "datanode" && id.starts_with(&prefix);
+        Ok(Holder::all(self.view)?.into_iter().filter(is_sibling).map(|(id, _)| id).collect())
+    }
+
     pub(super) fn renew(&mut self, Enrollee { id, role, certificate }: Enrollee) -> Result<(), Failure> {
         let before = self.holder(&id, &role)?;
         self.require_active_root(&certificate.root)?;
+        if let Some((first, _)) = id.split_once(SIBLING_SEPARATOR).filter(|_| before.is_none()) {
+            id.match_indices(SIBLING_SEPARATOR).try_for_each(|(end, _)| require_unrevoked(self.view, &id[..end]))?;
+            if self.siblings(first)?.len() >= SIBLINGS_MAX {
+                let text = format!("`{first}` has added the maximum of {SIBLINGS_MAX} datanodes; run `ozone join`");
+                return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+            }
+        }
         // If the response to an earlier renewal was lost, the holder still uses the certificate from before that one.
         let previous = before.map(|before| before.previous.unwrap_or(before.latest));
         Holder { role, latest: certificate, previous, token_hash: Bytes::new() }.put(&mut self.rows, &id);
@@ -220,7 +241,10 @@ impl Transaction<'_> {
         for (name, _) in Token::all(self.view)?.iter().filter(|(_, token)| token.created_by == id) {
             Token::delete(&mut self.rows, name);
         }
-        Revocation { role, revoked_ms: self.now_ms }.put(&mut self.rows, &id);
+        // Nor may a stolen datanode come back as one of its siblings.
+        for id in self.siblings(&id)?.iter().chain([&id]) {
+            Revocation { role: role.clone(), revoked_ms: self.now_ms }.put(&mut self.rows, id);
+        }
         self.has_revoked = true;
         self.publish_keys(keys)?;
         root.map_or(Ok(()), |(root, signed_by)| self.publish_root(root, &signed_by))
@@ -231,11 +255,7 @@ impl Transaction<'_> {
         match Binding::current(self.view, node)? {
             Some(owner) if owner.id == id => {}
             Some(Binding { id: owner }) => {
-                let text = format!(
-                    "datanode {node} belongs to certificate ID `{owner}`, not `{id}`; if its host has joined again, \
-                     run `ozone admin cert revoke {owner} --role datanode`; if it still runs elsewhere, this host \
-                     has one of its disks"
-                );
+                let text = format!("datanode {node} belongs to certificate ID `{owner}`, not `{id}`");
                 return Err(Error::new(ErrorCode::PermissionDenied, text).into());
             }
             None => Binding { id }.put(&mut self.rows, &node.to_string()),

@@ -1,0 +1,87 @@
+//! Clears the rollback of a datanode that has lost its data directory but kept its disks, once its replicas are proven.
+//!
+//! Such a datanode starts without marks, which says nothing about the age of its disks. The containers' own marks do.
+//! A datanode that starts with older marks, or lacks anything that a container's mark demands, is left to an admin.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::Result;
+use ozone_common::id::DatanodeId;
+
+use crate::core::Command;
+use crate::core::marks::MarkChange;
+use crate::plan::compare::Comparison;
+use crate::plan::marks::review;
+use crate::scm::{Scm, storage_error};
+use crate::service::node_checks::scan;
+use crate::tables::container::ContainerState;
+use crate::tables::marks;
+
+/// LIMIT: the range of the pause between two scans of all containers. It doubles while the same datanodes wait.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// The datanodes that wait for their verification.
+#[derive(Default)]
+pub(super) struct Verifier {
+    waiting: BTreeSet<DatanodeId>,
+    pause: Duration,
+    /// The boot time of the next scan.
+    due: Duration,
+}
+
+/// Returns whether the replica of the member `node` has everything that the container is known to have had.
+fn is_proven(comparison: Comparison<'_>, node: DatanodeId) -> bool {
+    let container = comparison.container;
+    !container.reported
+        || container.state == ContainerState::Closed
+            && comparison.healthy_members().any(|replica| replica.node == node)
+            && !comparison.members_differ()
+            && !review(comparison, true).rolled_back
+}
+
+impl Verifier {
+    /// Verifies the waiting datanodes if a scan is due. Returns whether it cleared any.
+    pub async fn tick(&mut self, scm: &Arc<Scm>) -> Result<bool> {
+        let flagged: Vec<(DatanodeId, u64)> = {
+            let state = scm.witnesses.0.lock();
+            let has_lost_marks = |node| state.nodes.get(node).is_some_and(|it| it.marks.saves_at_start == 0);
+            let nodes = state.affected.nodes.iter().filter(|(node, _)| has_lost_marks(*node));
+            nodes.map(|(node, last_container)| (*node, *last_container)).collect()
+        };
+        let (waiting, now) = (flagged.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>(), scm.env.clock.boot());
+        if waiting != self.waiting {
+            *self = Self { waiting, pause: PAUSE_MIN, due: now + PAUSE_MIN };
+        }
+        if flagged.is_empty() || now < self.due {
+            return Ok(false);
+        }
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.due = now + self.pause;
+        // A datanode that restarts during the scan has another mark, and is not cleared.
+        let mut candidates = marks::rolled_back(&scm.log.view()).map_err(storage_error)?;
+        let unproven = scan(scm, move |unproven: &mut BTreeSet<DatanodeId>, comparison, _| {
+            let container = comparison.container;
+            let members = flagged.iter().filter(|(node, last)| {
+                container.id.get() <= *last && container.members.contains(node) && !is_proven(comparison, *node)
+            });
+            unproven.extend(members.map(|(node, _)| *node));
+        });
+        let unproven = unproven.await?;
+        candidates.retain(|(node, _)| self.waiting.contains(node) && !unproven.contains(node));
+        if candidates.is_empty() {
+            return Ok(false);
+        }
+        let proven: Vec<_> = candidates.into_iter().map(|(node, mark)| (node, mark.incarnation)).collect();
+        scm.log.propose(None, Command::Marks(MarkChange::ClearNodeRollbacks(proven.clone()))).await?;
+        for (node, _) in proven {
+            tracing::info!(
+                datanode = %node, address = %scm.datanode_address(node),
+                "a datanode that lost its data directory has all its replicas"
+            );
+        }
+        Ok(true)
+    }
+}
