@@ -106,11 +106,11 @@ enum Command {
     /// Runs each of `cluster.roles` as a child process, and restarts a role that exits. SIGHUP is forwarded to the
     /// roles. SIGTERM and SIGINT stop the gateways first, and then the OM, the datanode and the SCM.
     Server(host::server::ServerArgs),
-    /// Recover a manager group that has lost its quorum or all its data
+    /// Continue the cluster with this host's OM and SCM, after a majority of the managers has lost its data
     ///
-    /// These commands work on the files of this host, whose roles must be stopped.
-    #[command(subcommand)]
-    Recover(recover::Command),
+    /// This works on the files of this host, whose roles must be stopped, and prints the command for the other hosts. If
+    /// several still have data, stop them all and choose the one for which --dry-run shows the latest entry.
+    Recover(recover::RecoverArgs),
     /// Run an Ozone Manager (OM), which stores the namespace
     Om(role::RoleArgs),
     /// Run a Storage Container Manager (SCM), which tracks datanodes and containers

@@ -1,20 +1,32 @@
-//! `ozone recover`: recovers a manager group from one member or from the other roles, and makes members rejoin it.
+//! `ozone recover`: recovers the managers' groups from one host or from the other roles, and makes members rejoin it.
 
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 use ozone_common::env::Env;
-use ozone_server::{HostLock, Rebuild, Rejoin, Role, Settings, Survivor, become_owner};
+use ozone_server::{HostLock, Rebuild, Recovery, Rejoin, Rejoining, Role, Settings, become_owner};
 
 use crate::confirm::confirm;
 use crate::connect::block_on;
 use crate::host::SettingsArgs;
+use crate::host::join::join_command;
 use crate::render::TEXT_OUTPUT;
 
-/// The subcommands of `ozone recover`.
+const START: &str = "Start this host (`systemctl start ozone`).";
+
+/// The arguments of `ozone recover`.
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct RecoverArgs {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    options: Options,
+}
+
 #[derive(Subcommand)]
-pub enum Command {
+enum Command {
     /// Continue the OM group with this host's member alone, after a majority has lost its data
     ///
     /// If several members still have data, stop them all and choose the one for which --dry-run shows the latest entry.
@@ -42,16 +54,16 @@ pub enum Command {
 
 /// A manager that can rejoin its group.
 #[derive(ValueEnum, Clone, Copy)]
-pub enum Manager {
+enum Manager {
     /// The Ozone Manager
     Om,
     /// The Storage Container Manager
     Scm,
 }
 
-// The options of every subcommand.
+// The options of the command and of every subcommand.
 #[derive(Args)]
-pub struct Options {
+struct Options {
     /// Run the checks and show what would change, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -74,10 +86,33 @@ impl Options {
     }
 }
 
-impl Command {
+/// Returns the command with which the other managers join.
+pub fn rejoin_command(rejoining: &Rejoining) -> String {
+    join_command(std::slice::from_ref(&rejoining.address), &rejoining.token.expose())
+}
+
+/// Returns what to do on the other managers after this host has got the only member of `groups`.
+pub fn step_for_other_managers(rejoining: Option<&Rejoining>, groups: &[&str]) -> String {
+    match (rejoining, groups) {
+        (Some(rejoining), _) => format!(
+            "On {}, stopped or reinstalled, run this within 24 hours, and then start them too:\n\n     {}\n",
+            rejoining.hosts.join(", "),
+            rejoin_command(rejoining)
+        ),
+        (None, groups) => format!(
+            "On any other manager, run `ozone recover rejoin{}` (after a reinstallation, `ozone join`), and start it.",
+            if let [only] = groups { format!(" {only}") } else { String::new() }
+        ),
+    }
+}
+
+impl RecoverArgs {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let (Self::Om(options) | Self::Scm { options, .. } | Self::Rejoin { options, .. }) = &self;
+        let options = match &self.command {
+            Some(Command::Om(options) | Command::Scm { options, .. } | Command::Rejoin { options, .. }) => options,
+            None => &self.options,
+        };
         let settings = options.settings.load()?;
         become_owner(&settings)?;
         let _lock = HostLock::offline(&settings)?;
@@ -89,26 +124,46 @@ impl Command {
 
     /// Returns the admin's next steps, unless nothing was changed.
     async fn execute(&self, options: &Options, settings: &Settings, env: &Env) -> Result<Option<String>> {
-        match self {
-            Self::Scm { rebuild: true, .. } => {
+        match &self.command {
+            None => recover(None, options, settings, env).await,
+            Some(Command::Om(_)) => recover(Some(Role::Om(1)), options, settings, env).await,
+            Some(Command::Scm { rebuild: false, .. }) => recover(Some(Role::Scm(1)), options, settings, env).await,
+            Some(Command::Scm { rebuild: true, .. }) => {
                 let rebuild = Rebuild::check(settings, env).await?;
                 Ok(if options.approve(&rebuild.effect)? { Some(rebuild.run().await?) } else { None })
             }
-            Self::Om(_) | Self::Scm { .. } => {
-                let role = if matches!(self, Self::Om(_)) { Role::Om(1) } else { Role::Scm(1) };
-                let survivor = Survivor::check(role, settings, env).await?;
-                Ok(if options.approve(&survivor.effect)? { Some(survivor.run().await?) } else { None })
-            }
-            Self::Rejoin { manager, .. } => {
+            Some(Command::Rejoin { manager, .. }) => {
                 let role = manager.map(|manager| match manager {
                     Manager::Om => Role::Om(1),
                     Manager::Scm => Role::Scm(1),
                 });
                 let rejoin = Rejoin::check(role, settings, env).await?;
                 rejoin.notes.iter().try_for_each(|note| TEXT_OUTPUT.line(note))?;
-                let is_approved = rejoin.effect.as_deref().map(|effect| options.approve(effect)).transpose()?;
-                Ok(if is_approved == Some(true) { Some(rejoin.run()?) } else { None })
+                if rejoin.effect.as_deref().map(|effect| options.approve(effect)).transpose()? != Some(true) {
+                    return Ok(None);
+                }
+                rejoin.run()?.iter().try_for_each(|line| TEXT_OUTPUT.line(line))?;
+                Ok(Some(format!("{START} A manager that runs by its own command needs --bootstrap.")))
             }
         }
     }
+}
+
+async fn recover(role: Option<Role>, options: &Options, settings: &Settings, env: &Env) -> Result<Option<String>> {
+    let recovery = Recovery::check(role, settings, env).await?;
+    recovery.notes.iter().try_for_each(|note| TEXT_OUTPUT.line(note))?;
+    if !options.approve(&recovery.effect)? {
+        return Ok(None);
+    }
+    let groups = recovery.groups();
+    let others = step_for_other_managers(recovery.run().await?.as_ref(), &groups);
+    let check = match groups.contains(&"om") {
+        true => {
+            "Run `ozone admin rollback status`. If the OM is BEHIND, this host lacked the last changes, and \
+             `ozone admin rollback accept om` gives them up."
+        }
+        false => "The SCM adopts any containers that it lacks; `ozone admin rollback status` shows its progress.",
+    };
+    let groups = groups.join(" group and the ");
+    Ok(Some(format!("Recovered the {groups} group from this host. Next:\n  1. {START}\n  2. {others}\n  3. {check}")))
 }

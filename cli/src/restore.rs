@@ -3,16 +3,19 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use ozone_backup::{Key, Manifest, Target};
 use ozone_common::env::Env;
 use ozone_common::telemetry::print_stderr;
-use ozone_server::{DEFAULT_CERTIFICATES, HostLock, Restore, RestoredRole, Role, become_owner};
+use ozone_server::{
+    DEFAULT_CERTIFICATES, HostLock, Rejoining, Restore, RestoredRole, Role, become_owner, create_disk_directories,
+};
 use serde::Serialize;
 
 use crate::confirm::confirm;
 use crate::host::SettingsArgs;
+use crate::recover::{rejoin_command, step_for_other_managers};
 use crate::render::{self, Output};
 use crate::runtime;
 
@@ -59,10 +62,13 @@ struct Report {
     roles: Vec<RestoredRole>,
     key_files: Vec<PathBuf>,
     warnings: Vec<String>,
+    /// The command with which the other managers join.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
 }
 
 impl Report {
-    fn describe(&self) -> String {
+    fn describe(&self, rejoining: Option<&Rejoining>) -> String {
         let mut pairs =
             vec![("Backup", self.backup.clone()), ("Cluster", self.cluster.clone()), ("Created", self.created.clone())];
         for RestoredRole { role, directory, had_files, moved_to } in &self.roles {
@@ -75,14 +81,13 @@ impl Report {
         }
         pairs.extend(self.key_files.iter().map(|path| ("Keys", format!("`{}`", path.display()))));
         pairs.extend(self.warnings.iter().map(|warning| ("Warning", warning.clone())));
-        let only = if let [only] = &self.roles[..] { format!(" {}", only.role) } else { String::new() };
+        let others = step_for_other_managers(rejoining, &self.roles.iter().map(|it| it.role).collect::<Vec<_>>());
         let next = match self.dry_run {
             true => "The backup is intact. Nothing was changed.".to_owned(),
             false => format!(
                 "Restored. Next:\n  \
                  1. Start this host (`systemctl start ozone`), and all hosts that are not managers.\n  \
-                 2. On each other manager, run `ozone recover rejoin{only}` (after a reinstallation, \
-                 `ozone join`), and start it.\n  \
+                 2. {others}\n  \
                  3. Run `ozone admin restore report`. No space is freed until `ozone admin restore release`."
             ),
         };
@@ -91,25 +96,31 @@ impl Report {
 }
 
 /// Returns what a restore of `roles` gives up.
-fn effect(manifest: &Manifest, roles: &[RestoredRole]) -> String {
+fn effect(manifest: &Manifest, roles: &[RestoredRole], now_ms: u64) -> String {
     let directories: Vec<String> = roles.iter().map(|role| format!("`{}`", role.directory.display())).collect();
     let loss = match roles.iter().any(|role| role.role == "om") {
         true => "All keys, buckets and users that were written since then are lost",
         false => "Changes to certificates and datanode states since then are lost",
     };
     format!(
-        "This replaces {} with the backup from {}, and moves the old files aside. {loss}",
+        "This replaces {} with the backup from {}, and moves the old files aside. It takes this host's time, {}, to be \
+         right. {loss}",
         directories.join(" and "),
-        render::time(manifest.id.created_ms)
+        render::time(manifest.id.created_ms),
+        render::time(now_ms)
     )
 }
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
-    let mut settings = args.settings.load()?;
+    let env = Env::system();
+    let mut settings = args.settings.load()?.with_live_pair(&env);
     // ORDER: read the key and the S3 credentials first, because they may be private to root.
     let key = Key::load(args.key_file.as_ref().unwrap_or(&settings.backup.key_file))?;
     let target = Target::open(&args.source, &settings.backup)?;
+    if !args.dry_run {
+        create_disk_directories(&settings, &env)?;
+    }
     become_owner(&settings)?;
     let _lock = HostLock::offline(&settings)?;
     let roles: &[Role] = match args.only {
@@ -117,7 +128,7 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
         Some(Only::Om) => &[Role::Om(1)],
         Some(Only::Scm) => &[Role::Scm(1)],
     };
-    let (runtime, env) = (runtime::build()?, Env::system());
+    let runtime = runtime::build()?;
     let backup = runtime.block_on(target.select(&key))?;
     // A host that has lost the default certificate directory no longer shows that it had one.
     if let Some(file) = args.settings.sources().file.filter(|_| !settings.uses_certificates())
@@ -131,11 +142,11 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
             for warning in restore.warnings() {
                 print_stderr(format_args!("warning: {warning}"));
             }
-            confirm(&effect(&backup.manifest, &restore.roles()))?;
+            confirm(&effect(&backup.manifest, &restore.roles(), env.clock.now_ms()))?;
         }
         runtime.block_on(restore.run())?;
     }
-    let report = Report {
+    let mut report = Report {
         backup: backup.location.to_string(),
         cluster: backup.manifest.cluster()?.to_string(),
         created: render::time(backup.manifest.id.created_ms),
@@ -143,7 +154,15 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
         roles: restore.roles(),
         key_files: restore.key_files(),
         warnings: restore.warnings(),
+        command: None,
     };
-    Output { json: args.json }.show(&report, || report.describe())?;
+    let mut rejoining = None;
+    if !args.dry_run {
+        let incomplete = "the restore is incomplete; run it again";
+        report.warnings.extend(settings.set_up_disks(&env).context(incomplete)?.1);
+        rejoining = runtime.block_on(restore.invite()).context(incomplete)?;
+        report.command = rejoining.as_ref().map(rejoin_command);
+    }
+    Output { json: args.json }.show(&report, || report.describe(rejoining.as_ref()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,16 +1,18 @@
 //! Stores the managers that a role has learned, so that it finds the cluster after a restart even if all configured
 //! addresses are gone (docs/internals/formats/known-managers.md).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ozone_common::env::Env;
+use ozone_common::config::Sources;
+use ozone_common::env::{Disk, Env};
 use ozone_rpc::Credentials;
 use ozone_rpc::membership::MemberList;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::{Role, Settings};
+use crate::host::certificates_directory;
+use crate::{ClientConfig, Error, Role, Settings};
 
 const FILE: &str = "known-managers.toml";
 const HEADER: &str = "# The managers that this role has learned from the cluster. It is safe to delete this file.\n";
@@ -52,22 +54,111 @@ struct Contents {
 
 /// A role's stored managers.
 pub(crate) struct KnownManagers {
+    role: Role,
     path: PathBuf,
     env: Env,
     contents: Contents,
 }
 
 fn path(role: Role, settings: &Settings) -> PathBuf {
+    state_file(role, settings, FILE)
+}
+
+/// Returns the path of a small file in which a role keeps what it has learned from the cluster.
+pub(crate) fn state_file(role: Role, settings: &Settings, file: &str) -> PathBuf {
     match (settings.certificate_directory(role), role) {
-        (Some(directory), _) => directory.join(FILE),
-        (None, Role::Om(_)) => settings.om.data.join(FILE),
-        (None, Role::Scm(_)) => settings.scm.data.join(FILE),
-        (None, Role::Datanode(_)) => settings.datanode.data.join(FILE),
+        (Some(directory), _) => directory.join(file),
+        (None, Role::Om(_)) => settings.om.data.join(file),
+        (None, Role::Scm(_)) => settings.scm.data.join(file),
+        (None, Role::Datanode(_)) => settings.datanode.data.join(file),
         (None, Role::S3g | Role::Httpfs | Role::Console) => {
-            let name = format!("{}-{FILE}", role.command());
+            let name = format!("{}-{file}", role.command());
             let beside_secret = || settings.cluster.secret_file.with_file_name(&name);
             settings.cluster.data.as_ref().map_or_else(beside_secret, |data| data.join(&name))
         }
+    }
+}
+
+/// Gives a role that starts for the first time the managers that another role of its host has learned.
+pub(crate) fn inherit(role: Role, settings: &Settings, env: &Env) -> ozone_common::Result<()> {
+    let mut others = settings.roles().into_iter().rev().filter(|other| !other.is_manager());
+    let Some(text) = others.find_map(|other| env.disk.read(&path(other, settings)).ok()) else { return Ok(()) };
+    let path = path(role, settings);
+    let failed = |error| ozone_common::Error::internal(format!("failed to write `{}`: {error}", path.display()));
+    env.disk.write_atomic(&path, &text).map_err(failed)
+}
+
+/// Adds the members that a manager and its host's gateways have learned to the member lists. A manager with an empty
+/// directory needs them if the cluster has outgrown the host's `cluster.managers`.
+pub(crate) fn add_learned_members(manager: Role, settings: &mut Settings, env: &Env) {
+    if settings.cluster.managers.is_empty() {
+        return;
+    }
+    let stored = [manager, Role::S3g, Role::Console].map(|role| KnownManagers::load(role, settings, env).contents);
+    for Contents { om, scm } in stored {
+        for (list, learned) in [(&mut settings.om.members, om.members), (&mut settings.scm.members, scm.members)] {
+            let new: Vec<String> = learned.into_iter().filter(|member| !list.contains(member)).collect();
+            list.extend(new);
+        }
+    }
+}
+
+/// Gives the roles of a host that has just joined the current `scms`, and the OMs beside them. A role would otherwise
+/// not find a manager whose first metadata disk has failed.
+pub(crate) fn introduce(scms: &[String], settings: &Settings, env: &Env) -> ozone_common::Result<()> {
+    let oms: Vec<String> = scms.iter().filter_map(|scm| settings.om_beside(scm)).collect();
+    for role in settings.roles().into_iter().filter(|role| settings.is_on_live_disk(*role, env)) {
+        let KnownManagers { path, mut contents, .. } = KnownManagers::load(role, settings, env);
+        let mut is_changed = false;
+        for (group, members) in [(&mut contents.om, &oms[..]), (&mut contents.scm, scms)] {
+            if !group.configured.is_empty() && members.iter().any(|member| !group.configured.contains(member)) {
+                (group.members, is_changed) = (members.to_vec(), true);
+                group.members.sort_unstable();
+            }
+        }
+        if is_changed && path.parent().is_some_and(|directory| env.disk.exists(directory)) {
+            contents.write(&*env.disk, &path).map_err(|error| {
+                ozone_common::Error::internal(format!("failed to write `{}`: {error}", path.display()))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+impl Contents {
+    fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Box<dyn std::error::Error>> {
+        Ok(toml::from_str(std::str::from_utf8(&disk.read(path)?)?)?)
+    }
+
+    fn write(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+        let text = HEADER.to_owned() + &toml::to_string(self).map_err(std::io::Error::other)?;
+        disk.write_atomic(path, text.as_bytes())
+    }
+}
+
+impl ClientConfig {
+    /// Puts the managers that the roles of this host have learned before the configured ones, if the caller may read
+    /// their files. Commands then work after all configured managers are gone.
+    ///
+    /// # Errors
+    /// Fails if the settings cannot be read.
+    pub fn with_learned_managers(mut self, sources: &Sources) -> Result<Self, Error> {
+        let Some(base) = certificates_directory(sources)? else { return Ok(self) };
+        let disk = Env::system().disk;
+        let paths =
+            [Role::S3g, Role::Httpfs, Role::Console, Role::Om(1)].map(|role| base.join(role.command()).join(FILE));
+        // The files are only hints, and each role logs it if its own is unreadable.
+        let (oms, scms): (Vec<Group>, Vec<Group>) =
+            paths.iter().filter_map(|path| Contents::read(&*disk, path).ok()).map(|it| (it.om, it.scm)).unzip();
+        for (addresses, stored) in [(&mut self.om_addresses, oms), (&mut self.scm_addresses, scms)] {
+            let mut learned = stored.iter().map(|stored| Group::restore(stored, addresses.clone()).members);
+            if let Some(mut members) = learned.find(|members| !members.is_empty()) {
+                addresses.retain(|address| !members.contains(address));
+                members.append(addresses);
+                *addresses = members;
+            }
+        }
+        Ok(self)
     }
 }
 
@@ -75,9 +166,7 @@ impl KnownManagers {
     /// Reads the role's file. An unreadable file is logged and ignored, because the configured addresses may suffice.
     pub fn load(role: Role, settings: &Settings, env: &Env) -> Self {
         let path = path(role, settings);
-        let read = || -> Result<Contents, Box<dyn std::error::Error>> {
-            Ok(toml::from_str(std::str::from_utf8(&env.disk.read(&path)?)?)?)
-        };
+        let read = || Contents::read(&*env.disk, &path);
         let stored = env.disk.exists(&path).then(read).transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, path = %path.display(), "failed to read the known managers; ignoring the file");
             None
@@ -87,10 +176,16 @@ impl KnownManagers {
             Role::S3g => settings.s3.om_addresses.clone(),
             Role::Httpfs => settings.fs.om_addresses.clone(),
             Role::Console => settings.console.om_addresses.clone(),
-            Role::Om(_) | Role::Scm(_) | Role::Datanode(_) => Vec::new(),
+            Role::Om(_) => settings.om.members.clone(),
+            Role::Scm(_) | Role::Datanode(_) => Vec::new(),
         };
         let (om, scm) = (Group::restore(&stored.om, oms), Group::restore(&stored.scm, settings.scm_addresses(role)));
-        Self { path, env: env.clone(), contents: Contents { om, scm } }
+        Self { role, path, env: env.clone(), contents: Contents { om, scm } }
+    }
+
+    /// Returns the SCMs that the role has learned, or none if those are the configured ones.
+    pub fn scms(&self) -> &[String] {
+        &self.contents.scm.members
     }
 
     /// Returns settings in which the stored SCMs follow the configured ones. A role may need an SCM to get its
@@ -124,7 +219,10 @@ impl KnownManagers {
 
     /// Stores each change of the members, until the future is dropped.
     pub async fn save_changes(mut self, credentials: Credentials) {
-        let (mut om, mut scm) = (credentials.membership().om.subscribe(), credentials.membership().scm.subscribe());
+        let lists = credentials.membership();
+        // An OM is no client of its own group. Without certificates, its file is lost together with its state.
+        let is_om = matches!(self.role, Role::Om(_)) && credentials.tls().is_some();
+        let (mut om, mut scm) = (if is_om { &lists.published } else { &lists.om }.subscribe(), lists.scm.subscribe());
         loop {
             let mut contents = self.contents.clone();
             contents.om.update(&mut om);
@@ -150,9 +248,8 @@ impl KnownManagers {
     }
 
     async fn write(&self, contents: &Contents) -> std::io::Result<()> {
-        let text = HEADER.to_owned() + &toml::to_string(contents).map_err(std::io::Error::other)?;
-        let (disk, path) = (self.env.disk.clone(), self.path.clone());
-        tokio::task::spawn_blocking(move || disk.write_atomic(&path, text.as_bytes())).await?
+        let (disk, path, contents) = (self.env.disk.clone(), self.path.clone(), contents.clone());
+        tokio::task::spawn_blocking(move || contents.write(&*disk, &path)).await?
     }
 }
 
@@ -160,6 +257,25 @@ impl KnownManagers {
 mod tests {
     use super::*;
     use crate::new_secret;
+
+    #[test]
+    fn managers_and_commands_of_a_joined_host_find_the_members_on_other_ports() {
+        let (directory, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let data = directory.path().to_str().unwrap();
+        let flags = [("data", data), ("managers", "192.0.2.1,192.0.2.2"), ("host", "192.0.2.2")];
+        let flags = flags.map(|(name, value)| (format!("cluster.{name}"), value.to_owned())).into();
+        let sources = Sources { flags, ..Sources::default() };
+        let mut settings = Settings::load(&sources).unwrap();
+        env.disk.create_dir_all(&settings.certificate_directory(Role::Om(1)).unwrap()).unwrap();
+        introduce(&["192.0.2.1:21082".into(), "192.0.2.1:9860".into()], &settings, &env).unwrap();
+
+        let client = ClientConfig::load(&sources).unwrap().with_learned_managers(&sources).unwrap();
+        assert_eq!(client.scm_addresses, ["192.0.2.1:21082", "192.0.2.1:9860", "192.0.2.2:9860"]);
+        add_learned_members(Role::Om(1), &mut settings, &env);
+        assert_eq!(settings.om.members, ["192.0.2.1:9862", "192.0.2.2:9862", "192.0.2.1:21092"]);
+        let other = ClientConfig::default().with_learned_managers(&sources).unwrap();
+        assert_eq!(other, ClientConfig::default());
+    }
 
     #[tokio::test]
     async fn members_survive_a_restart_unless_the_settings_change_or_the_file_is_corrupt() {

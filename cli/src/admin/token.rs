@@ -6,10 +6,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use ozone_client::pki::{CertificateRole, TokenScope};
 use ozone_client::proto::scm::v1::{CreateJoinToken, JoinTokenInfo, ListJoinTokens, RevokeJoinToken};
 use ozone_common::config::TimeSpan;
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Manager};
-use crate::host::join::join_command;
+use crate::host::join::{RENAME_ADVICE, join_command};
 use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone admin token`.
@@ -67,6 +68,9 @@ impl Command {
                         addresses = cluster.config()?.scm_addresses;
                     }
                     let is_for_host = !matches!(role, TokenScope::Role(_));
+                    if is_for_host && addresses.iter().all(|address| address.starts_with("localhost:")) {
+                        print_stderr(format_args!("warning: {RENAME_ADVICE}, and then create another token"));
+                    }
                     let command = is_for_host.then(|| join_command(&addresses, &created.token));
                     let text = command.clone().unwrap_or_else(|| created.token.clone());
                     let info = created.info.unwrap_or_default();

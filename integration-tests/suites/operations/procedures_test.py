@@ -121,7 +121,7 @@ class Procedures:
             for container in self.cluster.admin("container list --state OPEN"):
                 self.hosts["h1"].run(f"admin container close {container['containerID']}")
             self.load.advance()
-        self.follow("nodes-and-disks.md#Decommission a datanode")
+        self.follow("nodes-and-disks.md#Remove a host")
         self.site.remove_host(self.hosts.pop("h4"))
         assert self.datanodes() == MANAGERS
 
@@ -159,7 +159,7 @@ class Procedures:
             self.hosts["h1"].run("admin om transfer -n h1:9862")
         with self.load.outage():
             self.destroy(["h2", "h3"], "om")
-            self.follow("recovery.md#Recover the OM from one member")
+            self.follow("recovery.md#Recover from one host")
 
     def lose_all_scms(self) -> None:
         with self.load.outage():

@@ -100,6 +100,7 @@ def test_backup_restores_a_host_that_lost_its_managers_and_keys(one_host, direct
     assert "ozone admin restore report" in host.run(f"restore {target} --yes")
     for role in ("scm", "om", "datanode", "s3g"):
         host.start(role)
+    # The datanode would take its earlier self over after `scm.stale_after`. The revocation spares the wait.
     advice = wait_for("the SCM refuses", lambda: re.search("`ozone (admin cert .*?)`", host.log("datanode")))
     cluster.run(f"{advice[1]} --yes")
     cluster.wait_until_ready()

@@ -7,7 +7,6 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::{ClusterSecret, load_secret, save_secret, write_private};
 use ozone_common::{Error, Result};
-use ozone_rpc::pki::files::IDENTITY;
 
 use crate::certificates::RestoredCertificates;
 use crate::paths::may_exist;
@@ -29,14 +28,7 @@ impl KeyFiles {
         let mut files = Self::default();
         if keys.trust.is_some() || settings.uses_certificates() {
             let trust = keys.trust.as_deref();
-            let certificates = RestoredCertificates::plan(settings, cluster, trust, roles, env)?;
-            let datanode = settings.certificate_directory(Role::Datanode(1));
-            if datanode.is_some_and(|path| certificates.paths().contains(&path) && !may_exist(&path.join(IDENTITY))) {
-                let text = "this host's datanode gets a new certificate ID; if the SCM then refuses it, revoke the old \
-                            ID, which the datanode's log names";
-                files.warnings.push(text.to_owned());
-            }
-            files.certificates = Some(certificates);
+            files.certificates = Some(RestoredCertificates::plan(settings, cluster, trust, roles, env)?);
         } else if let Some(secret) = keys.secret {
             let path = &settings.cluster.secret_file;
             if !may_exist(path) {

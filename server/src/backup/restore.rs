@@ -11,12 +11,15 @@ use ozone_backup::{Backup, Section};
 use ozone_common::env::Env;
 use ozone_common::time::Utc;
 use ozone_common::{Error, Result};
-use ozone_consensus::group::Restore as DirectoryRestore;
+use ozone_consensus::group::{RESTORE_GAP_MAX_MS, Restore as DirectoryRestore};
+use ozone_consensus::network::MemberConfig;
+use ozone_consensus::network::recovery::{known_members, set_aside};
 use serde::Serialize;
 use tokio::net::TcpStream;
 
 use super::keys::KeyFiles;
-use crate::{Role, Settings};
+use crate::recovery::{live_members, member_config, siblings};
+use crate::{Rejoining, Role, Settings};
 
 /// How long another member may take to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,8 +39,13 @@ pub struct RestoredRole {
 }
 
 struct Manager {
+    role: Role,
     section: Section,
     directory: DirectoryRestore,
+    /// The addresses of the group's members before the restore.
+    members: Vec<String>,
+    /// This host's other members of the group, which are emptied.
+    siblings: Vec<MemberConfig>,
     summary: RestoredRole,
 }
 
@@ -51,7 +59,8 @@ pub struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    /// Checks that `roles`, each an OM or an SCM, can be restored, and verifies the whole backup. Changes nothing.
+    /// Checks that `roles`, each an OM or an SCM, can be restored, and verifies the whole backup. Changes nothing. On a
+    /// host with metadata disks, the first one that works gets the backup.
     ///
     /// # Errors
     /// Fails if the backup is damaged, too new or of another cluster, or if a member of a restored group is running.
@@ -62,23 +71,29 @@ impl<'a> Restore<'a> {
             if !host_roles.contains(role) {
                 return Err(Error::invalid(format!("this host does not run the role {role}; restore on a manager")));
             }
-            let (section, layout, config) = match role {
-                Role::Om(_) => (Section::Om, manifest.om_layout, ozone_om::member_config(&settings.om, String::new())),
-                _ => (Section::Scm, manifest.scm_layout, ozone_scm::member_config(&settings.scm, String::new())),
+            let (section, layout) = match role {
+                Role::Om(_) => (Section::Om, manifest.om_layout),
+                _ => (Section::Scm, manifest.scm_layout),
             };
-            let (path, members) = (config.dir.clone(), config.members.clone());
+            let role = live_members(*role, settings, env).map_err(invalid)?[0];
+            let config = member_config(role, settings, env);
+            // Unreadable addresses must not prevent the restore that replaces them.
+            let members = known_members(&config, env).unwrap_or_else(|_| config.members.clone());
+            let (path, siblings) = (config.dir.clone(), siblings(role, settings, env).map_err(invalid)?);
             let directory = DirectoryRestore::check(config, cluster, layout, env)?;
             if let Some(address) = find_running(&members).await {
-                let text = format!("the {role} at {address} is running; stop it on all managers first");
+                let text = format!("the {} at {address} is running; stop it on all managers first", role.command());
                 return Err(Error::invalid(text));
             }
             let had_files = directory.has_old_files();
             let summary = RestoredRole { role: role.command(), directory: path, had_files, moved_to: None };
-            managers.push(Manager { section, directory, summary });
+            managers.push(Manager { role, section, directory, members, siblings, summary });
         }
+        settings.disk_layout.require_cluster(cluster, env).map_err(invalid)?;
         // Only a host that gets the root's key issues certificates for its other roles.
-        let certified = if roles.contains(&Role::Scm(1)) { &host_roles[..] } else { roles };
-        let keys = KeyFiles::plan(settings, cluster, backup.keys().await?, certified, env)?;
+        let mut certified: Vec<Role> = managers.iter().map(|manager| manager.role).collect();
+        certified.extend(host_roles.into_iter().filter(|_| roles.contains(&Role::Scm(1))));
+        let keys = KeyFiles::plan(settings, cluster, backup.keys().await?, &certified, env)?;
         backup.verify().await?;
         Ok(Self { settings, backup, managers, keys, env })
     }
@@ -107,6 +122,10 @@ impl<'a> Restore<'a> {
         if let Some(state) = unpinned.filter(|_| restores_om) {
             warnings.push(format!("the backup {state}, so keys that were deleted since then may be unreadable"));
         }
+        if restores_om && now_ms.saturating_sub(manifest.id.created_ms) > RESTORE_GAP_MAX_MS {
+            let text = "the backup is over 7 days old, so nothing expires until you run `ozone admin om time confirm`";
+            warnings.push(text.to_owned());
+        }
         warnings
     }
 
@@ -124,6 +143,18 @@ impl<'a> Restore<'a> {
             return Err(error.context("the managers' data was not changed"));
         }
         self.install().map_err(|error| error.context("the restore is incomplete; run it again"))
+    }
+
+    /// After [`Self::run`], creates the token with which the other managers join, if there are any.
+    ///
+    /// # Errors
+    /// Fails if the restored SCM cannot be opened.
+    pub async fn invite(self) -> Result<Option<Rejoining>> {
+        // This also releases the locks of the directories.
+        let scm =
+            self.managers.into_iter().filter(|it| it.section == Section::Scm).map(|it| (it.role, it.members)).next();
+        let Some((scm, members)) = scm else { return Ok(None) };
+        Rejoining::invite(scm, &members, self.settings, self.env).await.map_err(invalid)
     }
 
     /// Builds the new members beside the old files, and adds the keys that the host lacks.
@@ -145,10 +176,15 @@ impl<'a> Restore<'a> {
         // ORDER: every directory is marked before any changes, and all have changed before any role may start.
         self.managers.iter().try_for_each(|manager| manager.directory.mark(&suffix))?;
         for manager in &mut self.managers {
+            manager.siblings.iter().try_for_each(|sibling| set_aside(sibling, self.env).map(drop))?;
             manager.summary.moved_to = manager.directory.install()?;
         }
         self.managers.iter().try_for_each(|manager| manager.directory.finish())
     }
+}
+
+fn invalid(error: crate::Error) -> Error {
+    Error::invalid(error.to_string())
 }
 
 /// Returns an address that accepts connections. This needs no credentials, which the host may have lost.

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ozone_client::proto::scm::v1::enrollment_client::EnrollmentClient;
-use ozone_client::proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, RoleRequest};
+use ozone_client::proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost};
+use ozone_common::id::ClusterId;
 use ozone_common::peer::read_private;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey};
+use ozone_rpc::address::host_of;
+use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey, TokenScope};
 use ozone_rpc::tls::Tls;
 use ozone_rpc::{channel, status};
 use tokio::time::{Instant, sleep, timeout};
@@ -69,16 +71,36 @@ pub(super) async fn join(
     joined.certificates.pop().ok_or_else(|| Error::internal("the SCM's response has no certificate"))
 }
 
-/// Requests the certificates of a host's `roles`. Without roles, this only describes the cluster, and the host's
-/// `clock_ms` is not used.
-pub(super) async fn join_host(
-    addresses: &[String],
-    token: &JoinToken,
-    roles: Vec<RoleRequest>,
-    clock_ms: u64,
-) -> Result<JoinedHost> {
-    let count = roles.len();
-    let request = JoinHostRequest { secret: token.secret.to_vec().into(), roles, clock_ms };
+/// What a join token tells a host about its cluster.
+pub struct Invitation {
+    /// The cluster's ID.
+    pub cluster: ClusterId,
+    /// The hosts of the managers.
+    pub managers: Vec<String>,
+    /// Whether the token is a manager's. An SCM of release 0.1.1 or earlier does not say so.
+    pub is_for_manager: bool,
+}
+
+impl Invitation {
+    /// Asks the SCMs at `addresses`. The token is not used up.
+    ///
+    /// # Errors
+    /// Fails if no SCM accepts the token.
+    pub async fn fetch(addresses: &[String], token: &JoinToken) -> Result<Self> {
+        let JoinedHost { cluster, scm_addresses, scope, .. } = join_host(addresses, token, Default::default()).await?;
+        let mut managers: Vec<String> = Vec::new();
+        for host in if scm_addresses.is_empty() { addresses } else { &scm_addresses }.iter().map(|it| host_of(it)) {
+            managers.extend((!managers.iter().any(|other| other == host)).then(|| host.to_owned()));
+        }
+        let cluster = cluster.parse().map_err(|_| Error::internal("the SCM's response has no cluster ID"))?;
+        Ok(Self { cluster, managers, is_for_manager: scope == TokenScope::Manager.name() })
+    }
+}
+
+/// Sends `request` with the secret of `token`. Without roles, this only describes the cluster.
+pub(super) async fn join_host(addresses: &[String], token: &JoinToken, request: JoinHostRequest) -> Result<JoinedHost> {
+    let count = request.roles.len();
+    let request = JoinHostRequest { secret: token.secret.to_vec().into(), ..request };
     let joined = call_leader(addresses, token, Request::Host(request)).await?;
     match joined.certificates.len() {
         issued if issued == count => Ok(joined),

@@ -33,14 +33,18 @@ pub(crate) struct Reseed<'a> {
 
 impl<'a> Reseed<'a> {
     /// Assembles the seed without changing anything. Returns `None` if the SCM has its seed, or needs none.
-    pub fn plan(settings: &'a Settings, env: &'a Env) -> Result<Option<Self>> {
+    pub fn plan(scm: Role, settings: &'a Settings, env: &'a Env) -> Result<Option<Self>> {
         let Some(base) = settings.cluster.certificates.as_deref() else { return Ok(None) };
-        let trust_of = |role: Role| Directory::new(&base.join(role.command()), env).trust();
-        if trust_of(SCM)?.is_some_and(|(_, trust)| trust.seed.is_some()) {
+        let trust_of = |role: Role| Directory::new(&settings.certificates_in(base, role), env).trust();
+        if trust_of(scm)?.is_some_and(|(_, trust)| trust.seed.is_some()) {
             return Ok(None);
         }
+        if settings.disk_for(scm).is_some() || scm != SCM {
+            let text = "this SCM has no keys; start the host once, which copies them from its other disks";
+            return Err(Error::invalid(format!("{text}, or restore a backup")));
+        }
         let (mut roles, mut stored) = (Vec::new(), Vec::new());
-        for role in OTHER_ROLES {
+        for role in OTHER_ROLES.into_iter().flat_map(|role| settings.instances(role)) {
             if let Some(found) = trust_of(role)? {
                 roles.push(role);
                 stored.push(found);
@@ -81,7 +85,7 @@ impl<'a> Reseed<'a> {
         }
         // ORDER: the SCM comes last, because its seed marks the work as complete.
         for role in self.roles.iter().filter(|_| self.replaces_root()).chain(&[SCM]) {
-            holders.push(self.holder(role.command(), role.certificate_role(), "")?);
+            holders.push(self.holder(&role.name(), role.certificate_role(), "")?);
         }
         let aside = self.base.join(aside);
         for Holder { directory, .. } in &holders {

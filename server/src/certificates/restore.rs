@@ -54,8 +54,12 @@ impl RestoredCertificates {
         let backup = backup.map_err(|error| Error::invalid(format!("the backup's keys are invalid: {error}")))?;
         let (mut stored, mut own, mut holders) = (Vec::new(), None, Vec::new());
         let (now_ms, suffix) = (env.clock.now_ms(), env.rng.next_u64() as u32);
-        for role in [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console] {
-            let directory = Directory::new(&base.join(role.command()), env);
+        // The first SCM in `roles` is the restored one.
+        let restored = roles.iter().copied().find(|role| matches!(role, Role::Scm(_)));
+        let all = [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
+        let all = all.into_iter().flat_map(|role| settings.instances(role));
+        for role in all.filter(|role| settings.is_on_live_disk(*role, env)) {
+            let directory = Directory::new(&settings.certificates_in(base, role), env);
             let unreadable = |error: Error| error.context("move the unreadable file away, and restore again");
             let (trust, identity) = (directory.trust().map_err(unreadable)?, directory.identity().map_err(unreadable)?);
             let clusters = [trust.as_ref().map(|(id, _)| *id), identity.as_ref().map(|own| own.subject.cluster)];
@@ -66,18 +70,25 @@ impl RestoredCertificates {
                 )));
             }
             if let Some((_, trust)) = trust {
-                if role == SCM {
+                if Some(role) == restored {
                     own = Some(trust.clone());
                 }
                 stored.push(trust);
             }
             if roles.contains(&role) && identity.as_ref().is_none_or(|own| !own.is_valid(now_ms)) {
-                let id = identity.map_or_else(|| format!("{}-{suffix:08x}", role.command()), |own| own.subject.id);
+                let id = identity.map_or_else(|| format!("{}-{suffix:08x}", role.name()), |own| own.subject.id);
                 holders.push(Holder { directory: directory.path().to_owned(), role: role.certificate_role(), id });
             }
         }
-        // The host's own seed is at least as new as the backup's, so its root and its current keys win.
-        let mut merged = own.iter().chain(&backup).find(|trust| trust.seed.is_some()).cloned();
+        if let Some(copy) = settings.authority_directory().filter(|_| settings.disk_for(SCM).is_some()) {
+            stored.extend(Directory::new(&copy, env).trust()?.filter(|(id, _)| *id == cluster).map(|(_, trust)| trust));
+        }
+        // The host's own seed is at least as new as the backup's, so its root and its current keys win. A revoked SCM has
+        // given up the root's key.
+        let is_complete =
+            |it: &&Trust| it.seed.as_ref().is_some_and(|it| it.root.is_empty() || !it.root_key.is_empty());
+        let newest = stored.iter().rev().filter(is_complete).max_by_key(|trust| trust.version);
+        let mut merged = newest.or(backup.iter().find(is_complete)).cloned();
         if merged.is_none() && holders.is_empty() {
             merged = Some(Trust::default());
         }
@@ -89,9 +100,9 @@ impl RestoredCertificates {
         })?;
         let has_seed = merged.seed.is_some();
         backup.iter().chain(&stored).for_each(|other| merge(&mut merged, other));
-        let restores_scm = roles.contains(&SCM) && has_seed;
+        let restored = restored.filter(|_| has_seed);
         let admin = Directory::new(&base.join(ADMIN_DIRECTORY), env);
-        if restores_scm && admin.identity().is_ok_and(|identity| identity.is_none()) {
+        if restored.is_some() && admin.identity().is_ok_and(|identity| identity.is_none()) {
             let id = settings.scm.admins.first().cloned().unwrap_or_else(|| "root".to_owned());
             holders.push(Holder { directory: admin.path().to_owned(), role: CertificateRole::Admin, id });
         }
@@ -99,7 +110,8 @@ impl RestoredCertificates {
         if settings.cluster.ca_file.is_some() || merged.seed.as_ref().is_none_or(|seed| seed.root.is_empty()) {
             holders.clear();
         }
-        let scm = (restores_scm && own.as_ref() != Some(&merged)).then(|| Directory::new(&base.join("scm"), env));
+        let scm = restored.filter(|_| own.as_ref() != Some(&merged));
+        let scm = scm.map(|role| Directory::new(&settings.certificates_in(base, role), env));
         Ok(Self { cluster, merged, scm, holders, env: env.clone() })
     }
 
