@@ -8,7 +8,7 @@ use clap::Args;
 use futures::future::join_all;
 use ozone_cluster::{Health, check_health_with_warnings};
 use ozone_common::config::TimeSpan;
-use ozone_server::{Role, Settings};
+use ozone_server::{ALL_VOLUMES_FAILED, Role, Settings};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -34,21 +34,32 @@ pub struct HealthArgs {
 #[derive(Serialize)]
 struct RoleHealth {
     role: String,
+    /// The address of the status port.
+    address: String,
     ready: bool,
     health: String,
     warnings: Vec<String>,
+    /// Whether the host is ready without this role, because it has another of the same kind on a working disk.
+    #[serde(skip)]
+    is_spare: bool,
+}
+
+impl RoleHealth {
+    const fn is_acceptable(&self) -> bool {
+        self.ready || self.is_spare
+    }
 }
 
 impl HealthArgs {
-    /// Prints the health of each role, and fails unless all are ready.
+    /// Prints the health of each role, and fails unless all are ready. A failed disk of `cluster.disks` is a warning.
     pub fn run(&self) -> Result<ExitCode> {
         let settings = self.settings.load()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let roles = runtime.block_on(async {
             let deadline = connect::deadline(self.wait);
             loop {
-                let roles = join_all(settings.roles().into_iter().map(|role| check(role, &settings))).await;
-                if roles.iter().all(|role| role.ready) || Instant::now() >= deadline {
+                let roles = check(&settings).await;
+                if roles.iter().all(RoleHealth::is_acceptable) || Instant::now() >= deadline {
                     return roles;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -62,25 +73,48 @@ impl HealthArgs {
             text
         };
         Output { json: self.json }.show(&roles, text)?;
-        let unready: Vec<&str> = roles.iter().filter(|role| !role.ready).map(|role| role.role.as_str()).collect();
+        let unready: Vec<&str> =
+            roles.iter().filter(|role| !role.is_acceptable()).map(|role| role.role.as_str()).collect();
         ensure!(unready.is_empty(), "not ready: {}", unready.join(", "));
         Ok(ExitCode::SUCCESS)
     }
 }
 
 /// Returns the address of a role's status port. On Linux, a connection to 0.0.0.0 or `[::]` goes to loopback.
-pub fn status_address(role: Role, settings: &Settings) -> &str {
+pub fn status_address(role: Role, settings: &Settings) -> String {
+    let Settings { scm, om, datanode, s3, fs, console, .. } = settings.for_role(role);
     match role {
-        Role::Scm(_) => &settings.scm.http_bind,
-        Role::Om(_) => &settings.om.http_bind,
-        Role::Datanode(_) => &settings.datanode.http_bind,
-        Role::S3g => &settings.s3.http_bind,
-        Role::Httpfs => &settings.fs.http_bind,
-        Role::Console => &settings.console.http_bind,
+        Role::Scm(_) => scm.http_bind,
+        Role::Om(_) => om.http_bind,
+        Role::Datanode(_) => datanode.http_bind,
+        Role::S3g => s3.http_bind,
+        Role::Httpfs => fs.http_bind,
+        Role::Console => console.http_bind,
     }
 }
 
-async fn check(role: Role, settings: &Settings) -> RoleHealth {
-    let (health, warnings) = check_health_with_warnings(status_address(role, settings)).await;
-    RoleHealth { role: role.command().to_owned(), ready: health == Health::Ready, health: health.to_string(), warnings }
+async fn check(settings: &Settings) -> Vec<RoleHealth> {
+    let probe = async |role| (role, check_health_with_warnings(&status_address(role, settings)).await);
+    let all = join_all(settings.roles().into_iter().map(probe)).await;
+    let has_failed_disk = |datanode: Role| {
+        let is_cause = |reasons: &[String]| reasons.iter().any(|reason| reason == ALL_VOLUMES_FAILED);
+        all.iter()
+            .any(|(role, (health, _))| *role == datanode && matches!(health, Health::NotReady(it) if is_cause(it)))
+    };
+    let is_served = |kind: Role| all.iter().any(|(role, it)| role.command() == kind.command() && it.0 == Health::Ready);
+    let describe = |(role, (health, warnings)): &(Role, (Health, Vec<String>))| {
+        let (ready, mut warnings) = (*health == Health::Ready, warnings.clone());
+        let failed = settings.disk_for(*role).filter(|(_, datanode)| !ready && has_failed_disk(*datanode));
+        warnings.extend(failed.map(|(path, _)| format!("its disk `{}` has failed or is not mounted", path.display())));
+        let is_spare = failed.is_some() && is_served(*role);
+        RoleHealth {
+            role: role.name(),
+            address: status_address(*role, settings),
+            ready,
+            health: health.to_string(),
+            warnings,
+            is_spare,
+        }
+    };
+    all.iter().map(describe).collect()
 }

@@ -14,6 +14,7 @@ use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
 use ozone_server::{DEFAULT_CERTIFICATES, Holder, Issuer, Settings, new_secret};
 use serde::Deserialize;
 
+use crate::host::disks::DisksArgs;
 use crate::host::{self, SettingsArgs, found};
 use crate::render::TEXT_OUTPUT;
 
@@ -21,8 +22,11 @@ use crate::render::TEXT_OUTPUT;
 #[derive(Args)]
 pub struct InitArgs {
     /// Hosts that run an OM and an SCM, starting with this one; added to the settings file as `cluster.managers`
+    /// [default with --disks: this host alone]
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', conflicts_with = "migrate")]
     managers: Vec<String>,
+    #[command(flatten)]
+    disks: DisksArgs,
     #[command(flatten)]
     settings: SettingsArgs,
     /// User name in the first admin's certificate [default: the first of `scm.admins`, or without managers the current
@@ -33,7 +37,7 @@ pub struct InitArgs {
     #[arg(long)]
     shared_secret: bool,
     /// Create the certificates for the existing cluster of `cluster.secret_file`, which keeps its ID and its data
-    #[arg(long, conflicts_with = "shared_secret")]
+    #[arg(long, conflicts_with_all = ["shared_secret", "disks"])]
     migrate: bool,
 }
 
@@ -60,16 +64,19 @@ struct ExplicitSecurity {
 pub fn run(args: &InitArgs) -> Result<ExitCode> {
     let sources = args.settings.sources();
     let (settings, explicit): (Settings, Explicit) = (host::load(&sources)?, config::load(&sources)?);
+    let has_disks = args.disks.is_given() || !settings.cluster.disks.is_empty();
     let has_managers = !args.managers.is_empty() || !settings.cluster.managers.is_empty();
-    if has_managers && !args.migrate && settings.cluster.ca_file.is_none() {
+    if (has_managers || has_disks) && !args.migrate && settings.cluster.ca_file.is_none() {
         let request = found::Request {
             managers: &args.managers,
+            disks: &args.disks,
             admin: args.admin.as_deref(),
             shared_secret: args.shared_secret,
         };
         return found::run(&sources, settings, &request);
     }
     ensure!(args.managers.is_empty(), "--managers cannot be used with `cluster.ca_file`; edit the settings file");
+    ensure!(args.migrate || !has_disks, "`cluster.disks` needs `ozone server`, which cannot use `cluster.ca_file`");
     if settings.cluster.data.is_some() {
         ensure!(
             args.migrate || !settings.scm.members.is_empty(),

@@ -1,6 +1,9 @@
 # An example configuration of Prometheus for a cluster of the hosts h1, h2 and h3. See docs/operations/monitoring.md.
 #
 # The rules and the dashboards expect job names that contain "ozone". The label `cluster` keeps clusters apart.
+#
+# With `cluster.disks`, also list each host's further datanodes, from port 21102. A sole manager has further OMs on 21192
+# and 21193, and further SCMs on 21182 and 21183. `ozone health --json` prints the address of each process.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -19,7 +19,9 @@ impl Settings {
     pub fn default_audit_file(&self, role: Role) -> Result<PathBuf, String> {
         let own = data_directories(role, self).pop().map(|(path, _)| path);
         let path = match (&self.cluster.data, own) {
-            (Some(data), _) => data.join(DIRECTORY).join(format!("{}.log", role.command())),
+            (Some(data), _) => data
+                .join(DIRECTORY)
+                .join(format!("{}.log", if self.has_disks() { role.name() } else { role.command().to_owned() })),
             (None, Some(own)) => {
                 let device = |path: &std::path::Path| path.metadata().ok().map(|metadata| metadata.dev());
                 // The parent of a mount point may be the root disk, or the temporary layer of a container.

@@ -2,15 +2,18 @@
 //! `cluster.bind` (docs/operations/networking.md). A setting that a source names is never replaced.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 
 use ozone_common::config::{Sources, TimeSpan, list, load};
 use ozone_rpc::address::{self, check_host, is_loopback, parse_ip, port_of, with_port};
 use serde::Deserialize;
 
+use crate::disks::{DEFAULT_DISK_PORTS, add_local_members};
+use crate::paths::Resolver;
 use crate::{ClientConfig, Error, Origins, Settings};
 
-const OM_PORT: u16 = 9862;
-const SCM_PORT: u16 = 9860;
+pub(crate) const OM_PORT: u16 = 9862;
+pub(crate) const SCM_PORT: u16 = 9860;
 /// The gateways' `drain_delay`, and the S3 gateway's `drain_timeout`, in a cluster with `cluster.managers`.
 const DRAIN_DELAY: TimeSpan = TimeSpan::secs(2);
 const DRAIN_TIMEOUT: TimeSpan = TimeSpan::secs(60);
@@ -134,6 +137,24 @@ impl Settings {
     /// Returns whether `cluster.managers` lists this host.
     pub const fn is_manager(&self) -> bool {
         self.cluster.manager_name.is_some()
+    }
+
+    /// Returns the entry for this host in a new `cluster.managers`. May block on DNS.
+    ///
+    /// # Errors
+    /// Fails if it would be the machine's name, and that does not resolve.
+    pub fn own_name(&self) -> Result<String, Error> {
+        match self.cluster.bind.filter(|ip| !ip.is_unspecified()) {
+            _ if !self.cluster.host.is_empty() => Ok(self.cluster.host.clone()),
+            Some(ip) => Ok(ip.to_string()),
+            None => match ThisMachine.name() {
+                name if ThisMachine.resolve(&name).is_empty() => Err(Error::Host(format!(
+                    "this machine's name `{name}` does not resolve; add it to /etc/hosts, or give a name or an \
+                     address with --managers"
+                ))),
+                name => Ok(name),
+            },
+        }
     }
 
     /// Fills in the settings that `cluster.managers`, `cluster.host` and `cluster.bind` imply. May block on DNS.
@@ -280,23 +301,29 @@ impl ClientConfig {
         struct Cluster {
             #[serde(deserialize_with = "list::names")]
             managers: Vec<String>,
+            data: Option<PathBuf>,
+            disk_ports: Option<u16>,
         }
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Manager {
             rpc_bind: String,
         }
-        let File { cluster: Cluster { managers }, om, scm, mut client } = load(sources)?;
-        if managers.is_empty() {
+        let File { cluster: Cluster { managers, mut data, disk_ports }, om, scm, mut client } = load(sources)?;
+        if managers.is_empty() && data.is_none() {
             return Ok(client);
         }
         validate(&managers, "")?;
         let origins = Origins::load(sources)?;
-        if !origins.is_set("client.om_addresses") {
+        if !managers.is_empty() && !origins.is_set("client.om_addresses") {
             client.om_addresses = addresses(&managers, &om.rpc_bind, OM_PORT);
         }
-        if !origins.is_set("client.scm_addresses") {
+        if !managers.is_empty() && !origins.is_set("client.scm_addresses") {
             client.scm_addresses = addresses(&managers, &scm.rpc_bind, SCM_PORT);
+        }
+        if let Some(data) = &mut data {
+            Resolver::new(sources.file.as_deref()).path("cluster.data", data)?;
+            add_local_members(&mut client, data, disk_ports.unwrap_or(DEFAULT_DISK_PORTS), &origins);
         }
         Ok(client)
     }

@@ -149,14 +149,14 @@ impl Resolver {
     }
 
     /// Resolves the disk volumes, and splits comma-separated entries.
-    pub fn volumes(&mut self, volumes: &mut Vec<VolumeFolder>) -> Result<(), Error> {
+    pub fn volumes(&mut self, name: &str, volumes: &mut Vec<VolumeFolder>) -> Result<(), Error> {
         for volume in std::mem::take(volumes) {
             let literal = vec![VolumeFolder { path: self.base.join(&volume.path), media: volume.media }];
             let meaning = match self.interpret_volumes(&volume.to_string()) {
                 Err(_) if self.has_comma_in_existing_directory(&volume.path) => Ok(literal.clone()),
                 meaning => meaning,
             };
-            volumes.extend(self.choose("datanode.volumes", &volume.path.to_string_lossy(), literal, meaning)?);
+            volumes.extend(self.choose(name, &volume.path.to_string_lossy(), literal, meaning)?);
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ mod tests {
     /// Resolves one entry of `datanode.volumes`, and returns the volumes with `BASE` for the settings file's directory.
     fn volumes(resolver: &mut Resolver, text: &str) -> Result<String, String> {
         let mut volumes = vec![VolumeFolder::try_from(text.to_owned()).unwrap()];
-        resolver.volumes(&mut volumes).map_err(|error| error.to_string())?;
+        resolver.volumes("datanode.volumes", &mut volumes).map_err(|error| error.to_string())?;
         let paths: Vec<String> = volumes.iter().map(ToString::to_string).collect();
         Ok(paths.join(" + ").replace(resolver.base.to_str().unwrap(), "BASE"))
     }

@@ -20,9 +20,10 @@ pub fn keep_new_files_private() {
 
 /// Returns the data directories of a role, each with the name of the identity file that marks it as the role's.
 pub(crate) fn data_directories(role: Role, settings: &Settings) -> Vec<(PathBuf, &'static str)> {
+    let settings = settings.for_role(role);
     match role {
-        Role::Om(_) => vec![(settings.om.data.clone(), "OM")],
-        Role::Scm(_) => vec![(settings.scm.data.clone(), "SCM")],
+        Role::Om(_) => vec![(settings.om.data, "OM")],
+        Role::Scm(_) => vec![(settings.scm.data, "SCM")],
         Role::Datanode(_) => {
             let volumes = settings.datanode.volumes.iter().map(|volume| (volume.path.clone(), "VOLUME"));
             volumes.chain([(settings.datanode.data.clone(), "DATANODE")]).collect()

@@ -1,4 +1,4 @@
-//! The server roles, and the names of their instances in a development cluster.
+//! The server roles, and the names of their instances.
 
 use std::fmt;
 use std::str::FromStr;
@@ -52,6 +52,37 @@ impl Role {
             Self::S3g => CertificateRole::S3Gateway,
             Self::Httpfs => CertificateRole::FsGateway,
             Self::Console => CertificateRole::Console,
+        }
+    }
+
+    /// Returns whether this is an OM or an SCM.
+    pub const fn is_manager(self) -> bool {
+        matches!(self, Self::Scm(_) | Self::Om(_))
+    }
+
+    /// Returns the instance's number, which is 1 for a gateway.
+    pub const fn number(self) -> u32 {
+        match self {
+            Self::Scm(number) | Self::Om(number) | Self::Datanode(number) => number,
+            Self::S3g | Self::Httpfs | Self::Console => 1,
+        }
+    }
+
+    /// Returns the instance of the same role with another number. A gateway has only one.
+    pub const fn with_number(self, number: u32) -> Self {
+        match self {
+            Self::Scm(_) => Self::Scm(number),
+            Self::Om(_) => Self::Om(number),
+            Self::Datanode(_) => Self::Datanode(number),
+            Self::S3g | Self::Httpfs | Self::Console => self,
+        }
+    }
+
+    /// Returns the instance's name among the processes of `ozone server`, such as `datanode` or `datanode2`.
+    pub fn name(self) -> String {
+        match self.number() {
+            1 => self.command().to_owned(),
+            number => format!("{}{number}", self.command()),
         }
     }
 

@@ -37,7 +37,7 @@ impl Settings {
 
     /// Returns the certificate directory of `role`, or `None` if the cluster has no certificates.
     pub fn certificate_directory(&self, role: Role) -> Option<PathBuf> {
-        self.cluster.certificates.as_ref().map(|base| base.join(role.command()))
+        self.cluster.certificates.as_ref().map(|base| self.certificates_in(base, role))
     }
 
     /// Returns the addresses at which `role` reaches the SCMs.

@@ -1,11 +1,12 @@
 //! The settings file `ozone.toml`, which has one section per role and several shared sections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use ozone_client::Tuning;
 use ozone_common::config::{ByteSize, SecurityConfig, Sources, Updates, load};
+use ozone_common::env::Env;
 use ozone_common::telemetry::{LogFilter, LogSettings};
 use ozone_consensus::network::StartMode;
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,15 @@ pub struct Settings {
     /// The settings that [`Settings::load`] derived from another one, each with the name of its source.
     #[serde(skip)]
     pub derived: BTreeMap<String, &'static str>,
+    /// The cluster settings that the file, a variable or a flag names.
+    #[serde(skip)]
+    pub named: BTreeSet<&'static str>,
+    /// The datanodes and managers of `cluster.disks`.
+    #[serde(skip)]
+    pub disk_layout: crate::DiskLayout,
+    /// Whether `ozone server` has started this process, and with it the other roles of `cluster.roles`.
+    #[serde(skip)]
+    pub is_supervised: bool,
     /// The settings of later reloads, which [`crate::start_role`] passes on to the role.
     #[serde(skip)]
     pub updates: Updates<Settings>,
@@ -84,6 +94,13 @@ pub struct ClusterConfig {
     pub manager_name: Option<String>,
     /// Directory for this host's state. It is the default parent of `om/`, `scm/`, `datanode/` and `certificates/`.
     pub data: Option<PathBuf>,
+    /// Directories, one per disk, for each of which `ozone server` runs a datanode, so that replicas and shards spread
+    /// over the disks of one host. A sole manager also keeps its metadata and keys on three of them. The prefixes are
+    /// those of `datanode.volumes`, which this replaces. A disk stays in use until `ozone admin datanode disk remove`.
+    #[serde(deserialize_with = "ozone_datanode::deserialize_volumes")]
+    pub disks: Vec<ozone_datanode::VolumeFolder>,
+    /// The first of the 200 ports for the processes that `disks` adds. Do not change it once they have run.
+    pub disk_ports: u16,
     /// Roles that `ozone server` runs on this host, from `scm`, `om`, `datanode`, `s3g`, `httpfs` and `console`. If
     /// empty, a manager runs all six, and any other host a datanode and both gateways.
     #[serde(deserialize_with = "ozone_common::config::list::values")]
@@ -119,6 +136,8 @@ impl Default for ClusterConfig {
             bind: None,
             manager_name: None,
             data: None,
+            disks: Vec::new(),
+            disk_ports: crate::disks::DEFAULT_DISK_PORTS,
             roles: Vec::new(),
             memory: None,
             apply: None,
@@ -223,25 +242,37 @@ impl Settings {
     /// # Errors
     /// Returns a one-line error that names the invalid setting, its source and the expected value.
     pub fn load(sources: &Sources) -> Result<Self, Error> {
+        Self::load_with(sources, &Env::system())
+    }
+
+    /// Like [`Self::load`], but finds the host's disks through `env`.
+    pub(crate) fn load_with(sources: &Sources, env: &Env) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
         let origins = crate::Origins::load(sources)?;
         settings.derive_addresses(&origins)?;
-        settings.share_memory(&origins)?;
         settings.resolve_paths(sources.file.as_deref())?;
         settings.derive_directories(sources)?;
-        for (group, users) in &mut settings.om.groups {
-            let names = ozone_common::config::list::split_names(users.as_slice());
-            *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
-        }
+        settings.derive_disks(env)?;
+        settings.share_memory(&origins)?;
+        settings.note_cluster_settings(&origins)?;
         settings.share_security();
         settings.om.kms = settings.s3.kms_settings();
-        for limits in [&mut settings.om.limits, &mut settings.s3.limits, &mut settings.fs.limits] {
-            limits.clone_from(&settings.limits);
-        }
-        settings.validate()?;
+        settings.share_and_validate()?;
         settings.om.filesystem_root.clone_from(&settings.fs.root);
         settings.om.filesystem_root_mode = settings.fs.root_mode().map_err(|error| Error::Settings(error.message))?;
         Ok(settings)
+    }
+
+    /// Updates what follows from the cluster settings, which can change after loading, and validates the result.
+    pub(crate) fn share_and_validate(&mut self) -> Result<(), Error> {
+        for (group, users) in &mut self.om.groups {
+            let names = ozone_common::config::list::split_names(users.as_slice());
+            *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
+        }
+        for limits in [&mut self.om.limits, &mut self.s3.limits, &mut self.fs.limits] {
+            limits.clone_from(&self.limits);
+        }
+        self.validate()
     }
 
     fn resolve_paths(&mut self, file: Option<&Path>) -> Result<(), Error> {
@@ -288,7 +319,8 @@ impl Settings {
             self.cluster.certificates.get_or_insert(default);
         }
         self.om.target_files_mut().try_for_each(|path| resolver.path("om.webhooks or om.kafka_topics", path))?;
-        resolver.volumes(&mut self.datanode.volumes)?;
+        resolver.volumes("datanode.volumes", &mut self.datanode.volumes)?;
+        resolver.volumes("cluster.disks", &mut self.cluster.disks)?;
         if let Some(table) = &mut self.scm.topology_table {
             resolver.path_or_working_directory("scm.topology_table", table)?;
         }
@@ -435,8 +467,12 @@ impl Settings {
     /// Returns the console's section, with what it needs to know about this host's S3 gateway.
     pub(crate) fn console_config(&self) -> ozone_console::Config {
         let scheme = if self.s3.plain { "http" } else { "https" };
+        let bind = self.addresses(Role::S3g).0;
+        let is_reachable = bind.parse().is_ok_and(|bind: std::net::SocketAddr| !bind.ip().is_loopback());
+        let host = if self.s3.host.contains(':') { format!("[{}]", self.s3.host) } else { self.s3.host.clone() };
         ozone_console::Config {
-            local_s3_endpoint: format!("{scheme}://{}", self.addresses(Role::S3g).0),
+            local_s3_endpoint: format!("{scheme}://{bind}"),
+            local_s3_host: (is_reachable && !host.is_empty()).then_some(host),
             s3_region: self.s3.region.clone(),
             ..self.console.clone()
         }

@@ -10,9 +10,14 @@ const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// core. With a worker per core in every process, idle workers would keep waking to look for tasks, and take the cores
 /// from workers that have some. A number that the operator has set is kept.
 pub fn share_cores(command: &mut Command) {
+    share_cores_among(command, 1);
+}
+
+/// Like [`share_cores`], for one of several `datanodes` of a host, which together get about a thread per core.
+pub fn share_cores_among(command: &mut Command, datanodes: usize) {
     if std::env::var_os(WORKERS_VARIABLE).is_none() {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        command.env(WORKERS_VARIABLE, cores.div_ceil(2).to_string());
+        command.env(WORKERS_VARIABLE, cores.div_ceil(datanodes.max(1)).max(2).min(cores.div_ceil(2)).to_string());
     }
 }
 

@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use ozone_client::pki::files;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
-use ozone_server::{Founded, Founding, HostLock, Settings, become_owner, write_managers};
+use ozone_server::{Founded, Founding, HostLock, Settings, become_owner, create_disk_directories, write_managers};
 
+use super::disks::{DisksArgs, warn_of_disks};
 use super::join::{START_ADVICE, join_command};
 use super::with_managers;
 use crate::connect::block_on;
@@ -17,19 +18,23 @@ use crate::render::TEXT_OUTPUT;
 pub struct Request<'a> {
     /// The value of `--managers`, which may be empty.
     pub managers: &'a [String],
+    /// The value of `--disks`.
+    pub disks: &'a DisksArgs,
     /// The value of `--admin`.
     pub admin: Option<&'a str>,
     /// Whether `--shared-secret` was given.
     pub shared_secret: bool,
 }
 
-/// Creates the cluster. `stored` are the settings without `--managers`.
+/// Creates the cluster. `stored` are the settings without `--managers` and `--disks`.
 pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result<ExitCode> {
     let env = Env::system();
-    let settings = match request.managers {
-        [] => stored.clone(),
-        managers => Settings::load(&with_managers(sources, managers))?,
-    };
+    let with_disks = request.disks.apply(sources)?;
+    let settings = Settings::load(&match request.managers {
+        [] if stored.cluster.managers.is_empty() => with_managers(&with_disks, &[stored.own_name()?]),
+        [] => with_disks,
+        managers => with_managers(&with_disks, managers),
+    })?;
     let (old, new) = (&stored.cluster.managers, &settings.cluster.managers);
     ensure!(!new.is_empty(), "--managers names no host");
     ensure!(
@@ -42,21 +47,35 @@ pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result
         false => ensure!(request.admin.is_none(), "--admin needs certificates, but the settings select a secret"),
     }
     let founding = Founding { settings: &settings, admin: request.admin, env: &env };
-    block_on(async { Ok(founding.check().await?) })?;
+    match settings.has_recovered_disks() {
+        true => settings.check_disks(&env)?,
+        false => block_on(async { Ok(founding.check().await?) })?,
+    }
+    request.disks.save(sources, &settings, &env)?;
     if old.is_empty() {
         let file = sources.file.as_ref().context("without a settings file, set OZONE__CLUSTER__MANAGERS instead")?;
         write_managers(file, new, &env)?;
     }
+    create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;
     let _lock = HostLock::exclusive(&settings, &env)?;
-    ensure!(founding.existing()?.is_none(), "another command has just created a cluster on this host");
-    TEXT_OUTPUT.line(describe(&settings, &founding.create()?))?;
+    if settings.has_recovered_disks() {
+        let cluster = block_on(async { Ok(founding.resume().await?) })?;
+        TEXT_OUTPUT.line(format_args!(
+            "The disks belong to cluster {cluster}, and this host has its certificates and datanodes back. To start \
+             it, {START_ADVICE}."
+        ))?;
+    } else {
+        ensure!(founding.existing()?.is_none(), "another command has just created a cluster on this host");
+        TEXT_OUTPUT.line(describe(&settings, &founding.create()?, &env))?;
+    }
+    warn_of_disks(&settings, &env)?;
     super::warn_of_plaintext(&settings)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the result and the next steps.
-fn describe(settings: &Settings, Founded { cluster, token }: &Founded) -> String {
+fn describe(settings: &Settings, Founded { cluster, token }: &Founded, env: &Env) -> String {
     let others = settings.cluster.managers.get(1..).unwrap_or_default().join(", ");
     let mut steps = vec![format!("Start this host: {START_ADVICE}.")];
     if let Some(token) = token {
@@ -77,5 +96,8 @@ fn describe(settings: &Settings, Founded { cluster, token }: &Founded) -> String
         )),
     }
     let steps: String = (1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")).collect();
-    format!("Created the new cluster {cluster} in `{}`. Next steps:{steps}", settings.data_directory().display())
+    let facts = settings.describe_disks(env).into_iter().chain(settings.describe_replication());
+    let facts: String = facts.map(|line| format!("\n{line}")).collect();
+    let (data, separator) = (settings.data_directory().display(), if facts.is_empty() { ' ' } else { '\n' });
+    format!("Created the new cluster {cluster} in `{data}`.{facts}{separator}Next steps:{steps}")
 }

@@ -1,5 +1,6 @@
 //! The commands that set up and run a whole host, and the options that select a host's settings.
 
+pub mod disks;
 pub mod found;
 pub mod join;
 mod output;

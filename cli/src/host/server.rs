@@ -14,18 +14,18 @@ use ozone_common::telemetry::DefaultAudit;
 use ozone_server::apply::Startup;
 use ozone_server::{
     Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap, check_set_up,
-    load_bootstrap_secret, restrict_or_warn,
+    create_disk_directories, load_bootstrap_secret, restrict_or_warn,
 };
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::disks::{self, DisksArgs, Plan};
 use super::join::NO_AUTHORITY;
 use super::service_manager::wait_for_other_hosts;
 use super::supervisor::Supervisor;
 use super::{SettingsArgs, TokenArgs};
 use crate::runtime;
 
-/// The settings of `--standalone`, which apply unless a source names them.
-const STANDALONE: [(&str, &str); 2] = [("cluster.managers", "localhost"), ("om.replication", "RATIS/ONE")];
 /// The pause after no SCM has responded to a join.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between two checks of the host's certificates.
@@ -38,9 +38,11 @@ pub struct ServerArgs {
     settings: SettingsArgs,
     /// Run a cluster of this host alone, and create it if the data directory is empty
     ///
-    /// `cluster.managers` defaults to localhost, and `om.replication` to RATIS/ONE, which stores only one replica.
+    /// `cluster.managers` defaults to localhost. Without --disks, new buckets store only one replica.
     #[arg(long, conflicts_with_all = ["bootstrap_secret_file", "join_token_file"])]
     standalone: bool,
+    #[command(flatten)]
+    disks: DisksArgs,
     /// Derive the certificate authority from this private file, which has the same random text on every host
     ///
     /// Replaces `ozone init` and `ozone join`. The cluster is created once all managers are running without data.
@@ -53,11 +55,9 @@ pub struct ServerArgs {
 /// Runs the command until SIGTERM or SIGINT.
 pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     runtime::survive_hangups()?;
-    let mut sources = args.settings.sources();
-    if args.standalone {
-        let origins = Origins::load(&sources)?;
-        let defaults = STANDALONE.into_iter().filter(|(name, _)| !origins.is_set(name));
-        sources.flags.extend(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let mut sources = args.disks.apply(&args.settings.sources())?;
+    if args.standalone && !Origins::load(&sources)?.is_set("cluster.managers") {
+        sources = super::with_managers(&sources, &["localhost".to_owned()]);
     }
     let (mut settings, env) = (super::load(&sources)?, Env::system());
     ensure!(
@@ -71,6 +71,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     // ORDER: the files may be readable only for root. A token that is not needed may be missing.
     let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
     let token = args.token.source().map(|source| source.read());
+    create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;
     if settings.roles().contains(&Role::Om(1)) {
         // The OM would otherwise fail on invalid declarations at every restart.
@@ -90,6 +91,9 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
             Some(outcome) => outcome?,
             None => return Ok(ExitCode::SUCCESS),
         }
+        // A new cluster has stored its layout in the meantime.
+        let stored = if settings.has_disks() { settings.with_disks_of(&Settings::load(&sources)?) } else { settings };
+        let settings = disks::set_up(&stored, &env)?;
         serve(&sources, &settings, secret, &env, &shutdown).await.map(|()| ExitCode::SUCCESS)
     });
     runtime::shutdown(runtime);
@@ -107,7 +111,9 @@ async fn set_up(
     // Kubernetes may have opened the files of a volume to a group.
     settings.cluster.certificates.iter().filter(|base| base.exists()).for_each(|base| restrict_or_warn(base));
     let founding = Founding { settings, admin: None, env };
-    if standalone && founding.existing()?.is_none() {
+    if standalone && settings.has_recovered_disks() {
+        tracing::info!(cluster = %founding.resume().await?, "took this host's certificates from its disks");
+    } else if standalone && founding.existing()?.is_none() {
         ensure!(
             token.is_none(),
             "--standalone would create a new cluster; to join one with the token, omit the option"
@@ -115,6 +121,7 @@ async fn set_up(
         founding.check().await?;
         let cluster = founding.create()?.cluster;
         tracing::info!(%cluster, "created a new cluster");
+        settings.describe_replication().iter().for_each(|line| tracing::info!("{line}"));
     }
     // A token comes first, because the cluster may have replaced the root that the secret yields.
     if let Some(token) = token {
@@ -132,7 +139,12 @@ async fn set_up(
     } else if let Some(secret) = secret {
         bootstrap(settings, secret, env)?;
     }
-    Ok(check_set_up(settings, env)?)
+    check_set_up(settings, env)?;
+    // A cluster from release 0.1 has no stored default yet. The host's own value applies only as long as it is set.
+    if standalone {
+        settings.propose_default("om.replication", settings.replication_for_disks(), settings.cluster_id(env)?, env)?;
+    }
+    Ok(())
 }
 
 /// Joins the cluster, and waits for its SCMs for as long as necessary.
@@ -170,19 +182,24 @@ async fn serve(
     env: &Env,
     shutdown: &CancellationToken,
 ) -> Result<()> {
+    let supervisor = Supervisor::new(sources, settings, shutdown)?;
     // Settings without managers describe a cluster whose admins keep their own certificates.
     if !settings.cluster.managers.is_empty() {
-        let task = maintain_certificates(settings.clone(), secret, env.clone());
+        let task = maintain_certificates(supervisor.plans(), secret, env.clone());
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
+        let plans = supervisor.plans();
+        let task = ozone_server::retire_extra_pairs(move || plans.borrow().settings.clone(), env.clone());
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
     }
-    Supervisor::new(sources, settings, shutdown)?.run().await
+    supervisor.run().await
 }
 
 /// Keeps the certificate with which commands on a manager authenticate valid. With a bootstrap secret, also replaces
 /// the roles' certificates if a step of the clock has made them invalid.
-async fn maintain_certificates(settings: Settings, secret: Option<Vec<u8>>, env: Env) {
-    let Some(certificates) = HostCertificates::new(&settings, &env) else { return };
+async fn maintain_certificates(plans: watch::Receiver<Plan>, secret: Option<Vec<u8>>, env: Env) {
     let refresh = || {
+        let settings = plans.borrow().settings.clone();
+        let Some(certificates) = HostCertificates::new(&settings, &env) else { return Ok(()) };
         let renewed = secret.as_deref().map_or(Ok(()), |secret| certificates.renew_from_secret(secret));
         certificates.refresh_admin().and(renewed)
     };

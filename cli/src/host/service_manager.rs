@@ -3,7 +3,7 @@
 //! The start is complete once each role responds on its status port, keeps failing, or has run for a while without
 //! responding. It never waits for a quorum or for another host, because that host may be booting too.
 
-use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -11,7 +11,10 @@ use futures::future::join_all;
 use ozone_cluster::{Health, check_health};
 use ozone_server::{Role, Settings};
 use sd_notify::NotifyState;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+
+use super::disks::Plan;
 
 /// LIMIT: how long the start waits for a process that does not respond, because it recovers or waits for a manager.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -22,6 +25,10 @@ const START_INTERVAL: Duration = Duration::from_millis(100);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// LIMIT: the maximum length of one role's state, in characters. systemd drops a message of more than 4 KiB.
 const STATE_LENGTH_MAX: usize = 150;
+/// LIMIT: the maximum number of roles that the status names.
+const STATES_MAX: usize = 6;
+/// How long a role may wait for its disk or its certificate before the start stops waiting for it.
+const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What the supervisor knows about the processes of a role.
 #[derive(Clone, Copy, Default)]
@@ -30,7 +37,12 @@ pub struct Process {
     pub running_since: Option<Instant>,
     /// The number of processes that have ended since the role last ran for a long time.
     pub exits: u32,
+    /// Since when the role has been waiting for its disk or its certificate, if it is.
+    pub waiting_since: Option<Instant>,
 }
+
+/// The processes of all supervised roles.
+pub type Processes = BTreeMap<Role, Process>;
 
 /// The state of a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +51,8 @@ enum State {
     Starting,
     /// The role ends again and again.
     Failing,
+    /// The role has no disk or no certificate.
+    Waiting,
     /// The role responds, or has run for a long time without doing so.
     Running(Health),
 }
@@ -77,13 +91,14 @@ pub async fn wait_for_other_hosts<T>(status: &str, work: impl Future<Output = T>
 ///
 /// # Errors
 /// Fails if none of the roles that the host exists for can start.
-pub async fn report(settings: &Settings, processes: &[(Role, Cell<Process>)]) -> Result<()> {
+pub(super) async fn report(plan: &watch::Sender<Plan>, processes: &watch::Sender<Processes>) -> Result<()> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return std::future::pending().await;
     }
     let (mut has_started, mut reported) = (false, String::new());
     loop {
-        let states = join_all(processes.iter().map(|(role, process)| check(settings, *role, process))).await;
+        let Plan { settings, roles } = plan.borrow().clone();
+        let states = join_all(roles.into_iter().map(|role| check(&settings, role, processes))).await;
         let status = describe(&states);
         if status != reported {
             notify(&[NotifyState::Status(&status)]);
@@ -98,9 +113,12 @@ pub async fn report(settings: &Settings, processes: &[(Role, Cell<Process>)]) ->
     }
 }
 
-async fn check(settings: &Settings, role: Role, process: &Cell<Process>) -> (Role, State) {
-    let health = check_health(crate::health::status_address(role, settings)).await;
-    let Process { running_since, exits } = process.get();
+async fn check(settings: &Settings, role: Role, processes: &watch::Sender<Processes>) -> (Role, State) {
+    let health = check_health(&crate::health::status_address(role, settings)).await;
+    let Process { running_since, exits, waiting_since } = processes.borrow().get(&role).copied().unwrap_or_default();
+    if waiting_since.is_some_and(|since| since.elapsed() >= ADMISSION_WAIT_MAX) {
+        return (role, State::Waiting);
+    }
     (role, State::new(health, running_since.map(|since| since.elapsed()), exits))
 }
 
@@ -110,7 +128,7 @@ fn check_start(states: &[(Role, State)]) -> Result<()> {
     let stores_data = |role: &Role| matches!(role, Role::Scm(_) | Role::Om(_) | Role::Datanode(_));
     let has_storage = states.iter().any(|(role, _)| stores_data(role));
     let essential = || states.iter().filter(|(role, _)| stores_data(role) || !has_storage);
-    let names: Vec<&str> = essential().map(|(role, _)| role.command()).collect();
+    let names: Vec<String> = essential().map(|(role, _)| role.name()).collect();
     if !names.is_empty() && essential().all(|(_, state)| *state == State::Failing) {
         bail!("failed to start {}; the lines of each role in the log name the cause", names.join(", "));
     }
@@ -125,11 +143,16 @@ fn describe(states: &[(Role, State)]) -> String {
             State::Running(health) => health.to_string(),
             State::Starting => "starting".to_owned(),
             State::Failing => "keeps failing, see the log".to_owned(),
+            State::Waiting => "waiting for its disk or its certificate, see the log".to_owned(),
         };
         let text: String = text.chars().filter(|character| !character.is_control()).take(STATE_LENGTH_MAX).collect();
-        Some(format!("{}: {text}", role.command()))
+        Some(format!("{}: {text}", role.name()))
     });
-    let problems: Vec<String> = problems.collect();
+    let mut problems: Vec<String> = problems.collect();
+    if problems.len() > STATES_MAX {
+        let omitted = problems.drain(STATES_MAX..).count();
+        problems.push(format!("and {omitted} more"));
+    }
     if problems.is_empty() { "all roles are ready".to_owned() } else { problems.join(" | ") }
 }
 
@@ -171,7 +194,7 @@ mod tests {
     fn the_status_is_one_line_that_systemd_accepts() {
         assert_eq!(describe(&[(Role::S3g, READY)]), "all roles are ready");
         let long = State::Running(Health::NotReady(vec!["\u{10000}\n".repeat(4096)]));
-        let status = describe(&vec![(Role::Datanode(1), long); 6]);
+        let status = describe(&vec![(Role::Datanode(1), long); 70]);
         assert!(status.starts_with("datanode: not ready: ") && status.len() < 4000 && !status.contains('\n'));
     }
 }

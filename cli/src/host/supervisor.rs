@@ -9,23 +9,26 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures::future::{join, join_all};
+use futures::future::join3;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use ozone_common::config::Sources;
-use ozone_server::{Role, Settings};
+use ozone_server::{Hangups, Role, Settings};
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use sd_notify::NotifyState;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::disks::{Keeper, Plan};
 use super::output::relay;
-use super::service_manager::{Process, notify, report};
+use super::service_manager::{Process, Processes, notify, report};
 
-/// The roles that stop together, in order. Each role needs the later ones to finish its requests.
-const STOP_ORDER: [&[Role]; 4] =
-    [&[Role::S3g, Role::Httpfs, Role::Console], &[Role::Om(1)], &[Role::Datanode(1)], &[Role::Scm(1)]];
+/// The number of values of [`stage`].
+const STAGES: usize = 4;
 /// LIMIT: the time for a role to stop, in addition to a gateway's time to drain. Every role recovers from a kill.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// LIMIT: the range of the pause before a restart.
@@ -47,6 +50,16 @@ pub fn end_with(supervisor: i32) -> Result<()> {
     Ok(rustix::thread::set_name(c"ozone")?)
 }
 
+/// Returns when a role stops. Each role needs those of the later stages to finish its requests.
+const fn stage(role: Role) -> usize {
+    match role {
+        Role::S3g | Role::Httpfs | Role::Console => 0,
+        Role::Om(_) => 1,
+        Role::Datanode(_) => 2,
+        Role::Scm(_) => 3,
+    }
+}
+
 /// Returns the pause before a restart, given the previous pause and the time for which the role ran.
 fn backoff(previous: Duration, ran_for: Duration) -> Duration {
     if ran_for >= STABLE_AFTER { BACKOFF_MIN } else { (previous * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) }
@@ -55,7 +68,7 @@ fn backoff(previous: Duration, ran_for: Duration) -> Duration {
 /// Returns a role's own variant of a log file, because processes cannot share a file that is rotated.
 fn file_of(role: Role, path: &Path) -> PathBuf {
     let mut name = path.file_stem().unwrap_or_default().to_owned();
-    name.push(format!("-{}", role.command()));
+    name.push(format!("-{}", role.name()));
     path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default())
 }
 
@@ -72,10 +85,14 @@ fn send(child: &Child, signal: Signal) -> io::Result<()> {
 
 /// The supervisor of a host's roles.
 pub struct Supervisor<'a> {
+    sources: &'a Sources,
     settings: &'a Settings,
     /// The arguments that all roles get.
     arguments: Vec<OsString>,
     shutdown: &'a CancellationToken,
+    plan: watch::Sender<Plan>,
+    /// Has an entry for as long as a role is supervised.
+    processes: watch::Sender<Processes>,
 }
 
 impl<'a> Supervisor<'a> {
@@ -83,13 +100,27 @@ impl<'a> Supervisor<'a> {
     ///
     /// # Errors
     /// Fails if the path of the settings file is invalid.
-    pub fn new(sources: &Sources, settings: &'a Settings, shutdown: &'a CancellationToken) -> Result<Self> {
+    pub fn new(sources: &'a Sources, settings: &'a Settings, shutdown: &'a CancellationToken) -> Result<Self> {
         let mut arguments: Vec<OsString> = vec![format!("--supervisor={}", std::process::id()).into()];
         if let Some(file) = &sources.file {
             arguments.extend([OsString::from("--config"), std::path::absolute(file)?.into_os_string()]);
         }
         arguments.extend(sources.flags.iter().map(|(name, value)| OsString::from(format!("--set={name}={value}"))));
-        Ok(Self { settings, arguments, shutdown })
+        let (plan, processes) = (watch::Sender::new(settings.clone().into()), watch::Sender::default());
+        Ok(Self { sources, settings, arguments, shutdown, plan, processes })
+    }
+
+    /// Returns the current roles and settings, which change with the host's disks.
+    pub(super) fn plans(&self) -> watch::Receiver<Plan> {
+        self.plan.subscribe()
+    }
+
+    const fn keeper(&self) -> Keeper<'_> {
+        Keeper { sources: self.sources, plan: &self.plan, processes: &self.processes }
+    }
+
+    fn update(&self, role: Role, change: impl FnOnce(&mut Process)) {
+        self.processes.send_modify(|processes| change(processes.entry(role).or_default()));
     }
 
     /// Runs the roles until `shutdown` is cancelled, and then stops them. The main thread must poll this future,
@@ -98,74 +129,126 @@ impl<'a> Supervisor<'a> {
     /// # Errors
     /// Fails if a role had to be killed, or if the start under a service manager has failed.
     pub async fn run(&self) -> Result<()> {
-        let roles = self.settings.roles();
-        let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
+        let names: Vec<String> = self.settings.roles().into_iter().map(Role::name).collect();
         tracing::info!(host = self.settings.cluster.host, roles = names.join(","), "starting the roles of this host");
-        let processes: Vec<(Role, Cell<Process>)> = roles.iter().map(|role| (*role, Cell::default())).collect();
-        let stops = STOP_ORDER.map(|_| CancellationToken::new());
-        // The roles start in the reverse order, without waiting for each other.
-        let stages = STOP_ORDER.iter().zip(&stops).enumerate().rev().map(|(index, (stage, stop))| {
-            let tasks = stage.iter().filter_map(|role| processes.iter().find(|(other, _)| other == role));
-            let tasks = tasks.map(|(role, process)| self.supervise(*role, process, stop));
-            let (tasks, next) = (join_all(tasks), stops.get(index + 1));
-            async move {
-                let outcomes = tasks.await;
-                stop.cancelled().await;
-                next.into_iter().for_each(CancellationToken::cancel);
-                outcomes
-            }
-        });
         let lifecycle = async {
-            let start = self.shutdown.run_until_cancelled(report(self.settings, &processes)).await;
+            let start = self.shutdown.run_until_cancelled(report(&self.plan, &self.processes)).await;
             if start.is_none() {
                 notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
             }
             self.shutdown.cancel();
-            stops[0].cancel();
             start
         };
-        let (outcomes, start) = join(join_all(stages), lifecycle).await;
-        start.into_iter().chain(outcomes.into_iter().flatten()).collect()
+        let keeper = self.keeper();
+        let disks = self.shutdown.run_until_cancelled(keeper.run(Hangups::listen()?));
+        let (start, _, outcomes) = join3(lifecycle, disks, self.run_roles()).await;
+        start.into_iter().chain(outcomes).collect()
     }
 
-    /// Keeps one role running until `stop` is cancelled.
-    async fn supervise(&self, role: Role, process: &Cell<Process>, stop: &CancellationToken) -> Result<()> {
-        let (name, mut pause) = (role.command(), Duration::ZERO);
+    /// Starts each role of the plan, without waiting for the others. At the shutdown, stops them stage by stage.
+    async fn run_roles(&self) -> Vec<Result<()>> {
+        let stops = [(); STAGES].map(|()| CancellationToken::new());
+        let (mut plans, mut tasks, mut outcomes) = (self.plans(), FuturesUnordered::new(), Vec::new());
+        while !self.shutdown.is_cancelled() {
+            let roles = plans.borrow_and_update().roles.clone();
+            for role in roles.into_iter().filter(|role| !self.processes.borrow().contains_key(role)) {
+                self.update(role, |_| ());
+                let supervised = self.supervise(role, &stops[stage(role)]);
+                tasks.push(
+                    supervised.inspect(move |_| self.processes.send_modify(|all| all.retain(|it, _| *it != role))),
+                );
+            }
+            tokio::select! {
+                _ = plans.changed() => {}
+                Some(outcome) = tasks.next() => outcomes.push(outcome),
+                () = self.shutdown.cancelled() => {}
+            }
+        }
+        for (index, stop) in stops.iter().enumerate() {
+            stop.cancel();
+            while self.processes.borrow().keys().any(|role| stage(*role) == index) {
+                outcomes.extend(tasks.next().await);
+            }
+        }
+        outcomes
+    }
+
+    /// Returns once the plan no longer has `role`.
+    async fn dropped(&self, role: Role) {
+        // The sender outlives this future, so the wait cannot fail.
+        drop(self.plans().wait_for(|plan| !plan.roles.contains(&role)).await);
+    }
+
+    /// Awaits `work`, unless the host shuts down or the plan drops `role` first.
+    async fn while_wanted<T>(&self, role: Role, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.shutdown.cancelled() => None,
+            () = self.dropped(role) => None,
+            output = work => Some(output),
+        }
+    }
+
+    /// Keeps one role running until `stop` is cancelled, or until the plan drops it.
+    async fn supervise(&self, role: Role, stop: &CancellationToken) -> Result<()> {
+        let (name, keeper, mut pause) = (role.name(), self.keeper(), Duration::ZERO);
         loop {
-            let started = Instant::now();
-            process.set(Process { running_since: Some(started), ..process.get() });
-            let outcome = self.run_once(role, stop).await;
-            let earlier_exits = if started.elapsed() < STABLE_AFTER { process.get().exits } else { 0 };
-            process.set(Process { running_since: None, exits: earlier_exits.saturating_add(1) });
+            self.update(role, |process| process.waiting_since = Some(Instant::now()));
+            let Some(volume) = self.while_wanted(role, keeper.admit(role)).await else { return Ok(()) };
+            let (started, has_lost_disk) = (Instant::now(), Cell::new(false));
+            self.update(role, |process| (process.waiting_since, process.running_since) = (None, Some(started)));
+            let halt = async {
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = self.dropped(role) => {}
+                    () = keeper.watch(role, volume) => has_lost_disk.set(true),
+                }
+            };
+            let outcome = self.run_once(role, halt).await;
+            self.update(role, |process| {
+                let earlier_exits = if started.elapsed() < STABLE_AFTER { process.exits } else { 0 };
+                (process.running_since, process.exits) = (None, earlier_exits.saturating_add(1));
+            });
+            if has_lost_disk.get() {
+                tracing::warn!(role = name, "a role has stopped, because its disk is gone");
+                continue;
+            }
             if self.shutdown.is_cancelled() {
                 let status = outcome.with_context(|| format!("failed to stop {name}"))?;
                 ensure!(status.signal() != Some(Signal::KILL.as_raw()), "{name} was killed before it had stopped");
                 tracing::info!(role = name, %status, "a role has stopped");
                 return Ok(());
             }
-            pause = backoff(pause, started.elapsed());
             let cause = outcome.map_or_else(|error| error.to_string(), |status| status.to_string());
+            if !self.plan.borrow().roles.contains(&role) {
+                tracing::info!(role = name, status = cause, "a role has stopped for a change of the disk layout");
+                return Ok(());
+            }
+            pause = backoff(pause, started.elapsed());
             tracing::error!(role = name, cause, ?pause, "a role has ended; restarting it after a pause");
-            if self.shutdown.run_until_cancelled(sleep(pause)).await.is_none() {
+            if self.while_wanted(role, sleep(pause)).await.is_none() {
                 return Ok(());
             }
         }
     }
 
-    /// Runs one process of a role until it exits, or until `stop` is cancelled and it has stopped.
-    async fn run_once(&self, role: Role, stop: &CancellationToken) -> io::Result<ExitStatus> {
-        let mut hangups = signal(SignalKind::hangup())?;
+    /// Runs one process of a role until it exits, or until `halt` has completed and it has stopped.
+    async fn run_once(&self, role: Role, halt: impl Future<Output = ()>) -> io::Result<ExitStatus> {
+        let (mut hangups, mut plans, mut halt) = (signal(SignalKind::hangup())?, self.plans(), std::pin::pin!(halt));
         let (mut child, output) = self.spawn(role)?;
-        tracing::info!(role = role.command(), pid = child.id(), "started a role");
+        tracing::info!(role = role.name(), pid = child.id(), "started a role");
         let status = loop {
             tokio::select! {
+                biased;
                 status = child.wait() => break status?,
+                () = &mut halt => break self.stop(role, &mut child).await?,
                 _ = hangups.recv() => send(&child, Signal::HUP)?,
-                () = stop.cancelled() => break self.stop(role, &mut child).await?,
+                // The layout may have given the datanode another directory on its device.
+                _ = plans.changed(), if matches!(role, Role::Datanode(_)) => send(&child, Signal::HUP)?,
             }
         };
         if let Ok(Ok(Err(error))) = timeout(OUTPUT_TIMEOUT, output).await {
-            tracing::warn!(role = role.command(), %error, "failed to read the output of a role");
+            tracing::warn!(role = role.name(), %error, "failed to read the output of a role");
         }
         Ok(status)
     }
@@ -175,11 +258,13 @@ impl<'a> Supervisor<'a> {
         // This path stays the running program if an upgrade replaces the file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("ozone").arg(role.command()).args(&self.arguments);
-        if matches!(role, Role::Om(_) | Role::Scm(_)) {
-            command.arg("--bootstrap");
-        }
-        if has_several_busy_roles(&self.settings.roles()) {
-            ozone_server::share_cores(command.as_std_mut());
+        command.args(role.is_manager().then_some("--bootstrap"));
+        command.args((role.number() > 1).then(|| format!("--instance={}", role.number())));
+        let roles = self.plan.borrow().roles.clone();
+        if has_several_busy_roles(&roles) {
+            let datanodes =
+                roles.iter().filter(|other| matches!((role, other), (Role::Datanode(_), Role::Datanode(_))));
+            ozone_server::share_cores_among(command.as_std_mut(), datanodes.count());
         }
         let telemetry = &self.settings.telemetry;
         for (name, path) in [("log_file", &telemetry.log_file), ("audit_file", &telemetry.audit_file)] {
@@ -193,7 +278,7 @@ impl<'a> Supervisor<'a> {
         // With its own process group, a role does not get the terminal's Ctrl-C, and stops in its turn.
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
         let format = telemetry.log_format;
-        Ok((child, tokio::task::spawn_blocking(move || relay(role.command(), format, reader, io::stderr()))))
+        Ok((child, tokio::task::spawn_blocking(move || relay(&role.name(), format, reader, io::stderr()))))
     }
 
     async fn stop(&self, role: Role, child: &mut Child) -> io::Result<ExitStatus> {
@@ -204,12 +289,12 @@ impl<'a> Supervisor<'a> {
             Role::Console => console.drain_timeout.duration(),
             Role::Om(_) | Role::Scm(_) | Role::Datanode(_) => Duration::ZERO,
         };
-        tracing::info!(role = role.command(), "stopping a role");
+        tracing::info!(role = role.name(), "stopping a role");
         send(child, Signal::TERM)?;
         if let Ok(status) = timeout(drain + STOP_TIMEOUT, child.wait()).await {
             return status;
         }
-        tracing::error!(role = role.command(), "a role did not stop in time; killing it");
+        tracing::error!(role = role.name(), "a role did not stop in time; killing it");
         child.start_kill()?;
         // A process that waits for a failed disk may never end, and must not keep the other roles from stopping.
         timeout(STOP_TIMEOUT, child.wait()).await?

@@ -45,6 +45,9 @@ pub struct RoleArgs {
     /// Process ID of the `ozone server` that started this role
     #[arg(long, hide = true, value_name = "PID")]
     supervisor: Option<i32>,
+    /// Number of the OM, SCM or datanode among those of a host with `cluster.disks`
+    #[arg(long, hide = true, value_name = "NUMBER", default_value_t = 1)]
+    instance: u32,
 }
 
 /// Splits `section.key=value` into the setting's name and its value.
@@ -55,12 +58,22 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Returns the settings of `role`, given those of its host.
+fn select(role: Role, settings: &Settings) -> Result<Settings, ozone_server::Error> {
+    let is_unlisted = role.number() > 1 || settings.has_disks() && matches!(role, Role::Datanode(_));
+    match is_unlisted && !settings.roles().contains(&role) {
+        true => Err(ozone_server::Error::Host(format!("no disk of this host has the role {}", role.name()))),
+        false => Ok(settings.for_role(role)),
+    }
+}
+
 /// Runs the role, or only initializes or recovers its data directory if `--init` or `--recover` is given.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     runtime::survive_hangups()?;
     ozone_server::keep_new_files_private();
     let sources = args.settings.sources();
-    let (mut settings, token) = (host::load(&sources)?, args.token.source());
+    let role = role.with_number(args.instance);
+    let (mut settings, token) = (select(role, &host::load(&sources)?)?, args.token.source());
     if settings.cluster.data.is_some() {
         ozone_server::become_owner(&settings)?;
     }
@@ -68,8 +81,9 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     if let Some(file) = sources.file.as_ref().filter(|_| token.is_some() && !settings.uses_certificates()) {
         settings.use_certificates(std::path::absolute(file)?.with_file_name(DEFAULT_CERTIFICATES));
     }
+    let env = settings.env_for(role, &Env::system())?;
     if args.init || args.recover {
-        let (runtime, env) = (runtime::build()?, Env::system());
+        let runtime = runtime::build()?;
         let credentials = runtime.block_on(load_credentials(role, &settings, token.as_ref(), &env))?;
         let outcome = match args.init {
             true => runtime.block_on(init_member(role, &settings, &credentials, &env, args.force)),
@@ -79,6 +93,7 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     settings.set_bootstrap(args.bootstrap);
+    settings.is_supervised = args.supervisor.is_some();
     let default_audit = settings.default_audit_file(role).map_or_else(DefaultAudit::NoPlace, DefaultAudit::File);
     runtime::init_logging(&settings.telemetry, default_audit)?;
     let volumes = if matches!(role, Role::Datanode(_)) { settings.datanode.volumes.len() } else { 0 };
@@ -89,9 +104,9 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
         ozone_server::export_traces(&settings.tracing, &format!("ozone-{}", role.command()))?;
         // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
         let stop = shutdown.child_token();
-        Hangups::listen()?.reload(&mut settings, vec![role], move || Settings::load(&sources))?;
+        Hangups::listen()?.reload(&mut settings, vec![role], move || select(role, &Settings::load(&sources)?))?;
         stop.run_until_cancelled(Startup::run(role, &settings, &Env::system())).await.transpose()?;
-        let running = start_role(role, settings, token, Env::system(), stop).await?;
+        let running = start_role(role, settings, token, env, stop).await?;
         running.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
         anyhow::ensure!(shutdown.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");
         Ok(ExitCode::SUCCESS)

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ozone_client::proto::scm::v1::RoleRequest;
+use ozone_client::proto::scm::v1::{JoinHostRequest, RoleRequest};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::{Error, Result};
@@ -12,6 +12,7 @@ use super::directory::Directory;
 use super::identity::Identity;
 use super::join::join_host;
 use super::{Agent, Holder, Issuer};
+use crate::known_managers::{self, KnownManagers};
 use crate::{Role, Settings};
 
 /// The subdirectory of `cluster.certificates` with an admin's certificate.
@@ -20,16 +21,8 @@ pub const ADMIN_DIRECTORY: &str = "admin";
 const HOST_LENGTH_MAX: usize = 96;
 const SCM: Role = Role::Scm(1);
 
-/// Returns the hosts of the managers of the cluster that `token` belongs to. The token is not used up.
-///
-/// # Errors
-/// Fails if no SCM at `addresses` accepts the token.
-pub async fn find_managers(addresses: &[String], token: &JoinToken) -> Result<Vec<String>> {
-    let members = join_host(addresses, token, Vec::new(), 0).await?.scm_addresses;
-    let host = |address: &String| {
-        address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']).to_owned()
-    };
-    Ok(if members.is_empty() { addresses } else { &members }.iter().map(host).collect())
+const fn is_scm(role: Role) -> bool {
+    matches!(role, Role::Scm(_))
 }
 
 /// The certificate directories of the roles of this host. All methods block on disk I/O.
@@ -47,23 +40,105 @@ impl<'a> HostCertificates<'a> {
     }
 
     fn path(&self, role: Role) -> PathBuf {
-        self.base.join(role.command())
+        self.settings.certificates_in(self.base, role)
     }
 
     fn directory(&self, role: Role) -> Directory {
         Directory::new(&self.path(role), self.env)
     }
 
+    /// Returns the roles of the host, except for an OM and an SCM whose disk is not available.
+    fn roles(&self) -> Vec<Role> {
+        self.settings.roles().into_iter().filter(|role| self.settings.is_on_live_disk(*role, self.env)).collect()
+    }
+
+    /// Returns the directory with the newest seed among the host's SCMs, or else the one with the host's copy.
+    fn seed_directory(&self) -> PathBuf {
+        let scms = self.roles().into_iter().filter(|role| is_scm(*role) && self.settings.has_disks());
+        // An SCM reports its own unreadable files, and the others can serve instead.
+        let version = |role: Role| Some((self.directory(role).trust().ok()??.1.version, self.path(role)));
+        let newest = scms.filter_map(version).max().map(|(_, path)| path);
+        newest.or_else(|| self.settings.authority_directory()).unwrap_or_else(|| self.path(SCM))
+    }
+
+    /// Returns the cluster's certificate authority, if this host has the root's key.
+    fn issuer(&self) -> Result<Option<Issuer>> {
+        Issuer::load([self.seed_directory().as_path()], self.env)
+    }
+
+    /// Returns the cluster that the host's certificates belong to.
+    pub(crate) fn cluster(&self) -> Result<ClusterId> {
+        // The managers come last, because their disks may have failed.
+        let mut identities = self.settings.roles().into_iter().rev().map(|role| self.directory(role).identity());
+        let first = identities.find_map(Result::transpose).transpose()?;
+        first.map(|identity| identity.subject.cluster).ok_or_else(|| Error::invalid("this host has no certificate"))
+    }
+
     /// Returns each role of the host with its certificate.
     fn identities(&self) -> Result<Vec<(Role, Option<Identity>)>> {
         let load = |role| -> Result<_> { Ok((role, self.directory(role).identity()?)) };
-        self.settings.roles().into_iter().map(load).collect()
+        self.roles().into_iter().map(load).collect()
     }
 
-    /// Returns the roles that have never had a certificate on this host.
+    /// Returns the roles that have never had a certificate on this host, and that [`Self::provide`] is not for.
     pub(crate) fn missing(&self) -> Vec<Role> {
         let is_missing = |role: &Role| !self.env.disk.exists(&self.path(*role).join(files::IDENTITY));
-        self.settings.roles().into_iter().filter(is_missing).collect()
+        let (on_disks, others): (Vec<Role>, Vec<Role>) = self
+            .settings
+            .roles()
+            .into_iter()
+            .partition(|role| self.settings.disk_for(*role).is_some() || role.number() > 1);
+        let mut missing: Vec<Role> = others.iter().copied().filter(is_missing).collect();
+        if missing.len() == others.len() && on_disks.iter().all(|role| role.is_manager() || is_missing(role)) {
+            missing.extend(on_disks.into_iter().filter(is_missing));
+        }
+        missing
+    }
+
+    /// Gives a role of a host with `cluster.disks` its first certificate: a datanode for a new disk, or a manager whose
+    /// disk was replaced. A manager's host issues it, and on any other host a datanode asks the SCM for it.
+    ///
+    /// # Errors
+    /// Fails if the host must join again, if no SCM responds, or if a file cannot be written.
+    pub async fn provide(&self, role: Role) -> Result<()> {
+        if self.env.disk.exists(&self.path(role).join(files::IDENTITY)) {
+            return Ok(());
+        }
+        let (id, roles) = (self.id(role), self.settings.roles());
+        let refuse = |cause: &str| Err(Error::invalid(format!("{} {cause}; run `ozone join`", role.name())));
+        match self.issuer()?.filter(|_| roles.contains(&SCM)) {
+            Some(issuer) if issuer.is_revoked(&id) => return refuse(&format!("had the revoked certificate ID `{id}`")),
+            Some(issuer) => issuer.refresh(&self.holder(role, id), &self.settings.scm)?,
+            None => {
+                let now_ms = self.env.clock.now_ms();
+                let sponsors = self.identities()?.into_iter().filter(|(role, _)| matches!(role, Role::Datanode(_)));
+                let sponsors = sponsors.filter_map(|(role, it)| Some((it.filter(|it| it.is_valid(now_ms))?, role)));
+                let sponsor = sponsors.min_by_key(|(identity, _)| identity.subject.id.len());
+                let Some(((_, sponsor), suffix)) = sponsor.zip(self.datanode_suffix(role)) else {
+                    return refuse("has no certificate");
+                };
+                super::sibling::enroll(&self.directory(role), sponsor, &suffix, self.settings, self.env).await?;
+            }
+        }
+        tracing::info!(role = role.name(), "obtained a role's first certificate");
+        known_managers::inherit(role, self.settings, self.env)
+    }
+
+    /// Issues the certificates of a reinstalled host, with the root's key on one of its disks.
+    pub(crate) async fn reissue(&self) -> Result<()> {
+        if self.issuer()?.is_none() {
+            let text = "no disk of this host has the cluster's keys; mount a metadata disk, or run `ozone join`";
+            return Err(Error::invalid(text));
+        }
+        for role in self.roles() {
+            self.provide(role).await?;
+        }
+        self.refresh_admin()
+    }
+
+    /// Returns the start of a datanode's ID, which tells it from an earlier one with the same number.
+    fn datanode_suffix(&self, role: Role) -> Option<String> {
+        self.settings.datanode_id(role).map(|id| hex::encode(&id.as_bytes()[..4]))
     }
 
     /// Returns whether a role lacks a certificate that is valid now. An SCM replaces an invalid one by itself.
@@ -72,9 +147,12 @@ impl<'a> HostCertificates<'a> {
     /// Fails if a certificate is unreadable.
     pub fn needs_join(&self) -> Result<bool> {
         let now_ms = self.env.clock.now_ms();
+        if !self.missing().is_empty() {
+            return Ok(true);
+        }
         for (role, identity) in self.identities()? {
-            let Some(identity) = identity else { return Ok(true) };
-            let is_invalid = role != SCM && !identity.is_valid(now_ms);
+            let Some(identity) = identity else { continue };
+            let is_invalid = !is_scm(role) && !identity.is_valid(now_ms);
             if is_invalid && self.directory(role).previous_identity(&identity.subject, now_ms)?.is_none() {
                 return Ok(true);
             }
@@ -88,21 +166,26 @@ impl<'a> HostCertificates<'a> {
     /// Fails if the SCM's seed is unreadable.
     pub fn renews_itself(&self) -> Result<bool> {
         let is_complete_manager = self.settings.roles().contains(&SCM) && self.missing().is_empty();
-        Ok(is_complete_manager && Issuer::load([self.path(SCM).as_path()], self.env)?.is_some())
+        Ok(is_complete_manager && self.issuer()?.is_some())
     }
 
     /// Returns whether every role trusts the root that `token` names.
     pub fn trusts_root_of(&self, token: &JoinToken) -> bool {
         let has_root = |roots: Vec<Certificate>| roots.iter().any(|root| root.fingerprint() == token.root);
-        self.settings.roles().into_iter().all(|role| self.directory(role).roots().is_ok_and(has_root))
+        self.roles().into_iter().all(|role| self.directory(role).roots().is_ok_and(has_root))
     }
 
-    /// Returns `ROLE-HOST`, in the characters that a certificate ID may have.
+    /// Returns `ROLE-HOST`, with a suffix for the datanode of a disk, in the characters that a certificate ID may have.
     fn id(&self, role: Role) -> String {
+        self.id_with(role, self.datanode_suffix(role))
+    }
+
+    fn id_with(&self, role: Role, suffix: Option<String>) -> String {
         let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
         let host = self.settings.cluster.host.replace(|character| !is_allowed(character), "-");
         let host: String = host.chars().take(HOST_LENGTH_MAX).collect();
-        if host.is_empty() { role.command().to_owned() } else { format!("{}-{host}", role.command()) }
+        let parts = [Some(role.name()), Some(host).filter(|host| !host.is_empty()), suffix];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("-")
     }
 
     fn holder(&self, role: Role, id: String) -> Holder {
@@ -131,7 +214,7 @@ impl<'a> HostCertificates<'a> {
     /// Creates a certificate authority and this host's certificates. Returns the cluster's ID, and a token for the
     /// other managers if there are any. The authority of an interrupted attempt is kept.
     pub(crate) fn found(&self, admin: Option<&str>) -> Result<(ClusterId, Option<JoinToken>)> {
-        let existing = Issuer::load([self.path(SCM).as_path()], self.env)?;
+        let existing = self.issuer()?;
         let mut issuer = existing.map_or_else(|| Issuer::generate(None, self.env), Ok)?;
         let (admin, others) = (self.admin(admin), self.settings.cluster.managers.len().saturating_sub(1));
         let token = (others > 0).then(|| issuer.first_token(others as u32, &admin.id)).transpose()?;
@@ -160,9 +243,9 @@ impl<'a> HostCertificates<'a> {
         for (role, identity) in identities {
             let directory = self.directory(role);
             // An SCM renews by itself, from its seed.
-            let has_seed = role == SCM && directory.trust()?.is_some();
+            let has_seed = is_scm(role) && directory.trust()?.is_some();
             match identity {
-                Some(identity) if has_seed || role != SCM && identity.is_valid(now_ms) => {}
+                Some(identity) if has_seed || !is_scm(role) && identity.is_valid(now_ms) => {}
                 Some(identity) => issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?,
                 None => issuer.refresh(&self.holder(role, self.id(role)), &self.settings.scm)?,
             }
@@ -184,36 +267,48 @@ impl<'a> HostCertificates<'a> {
     /// # Errors
     /// Fails if a file is corrupt or cannot be written.
     pub fn replace_expired(&self) -> Result<()> {
-        let Some(issuer) = Issuer::load([self.path(SCM).as_path()], self.env)? else { return Ok(()) };
+        let Some(issuer) = self.issuer()? else { return Ok(()) };
         let now_ms = self.env.clock.now_ms();
         for (role, identity) in self.identities()? {
-            if let Some(identity) = identity.filter(|identity| role != SCM && !identity.is_valid(now_ms)) {
+            if let Some(identity) = identity.filter(|identity| !is_scm(role) && !identity.is_valid(now_ms)) {
                 issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?;
             }
         }
         self.refresh_admin()
     }
 
-    /// Returns whether every role has a valid certificate and trusts the root of `token`.
-    fn has_joined(&self, identities: &[(Role, Option<Identity>)], token: &JoinToken) -> bool {
-        let now_ms = self.env.clock.now_ms();
-        let is_valid = |identity: &Option<Identity>| identity.as_ref().is_some_and(|it| it.is_valid(now_ms));
-        identities.iter().all(|(_, identity)| is_valid(identity)) && self.trusts_root_of(token)
+    /// Returns the certificate IDs that `role` may have on this host. Its directory may be lost.
+    pub(crate) fn ids(&self, role: Role) -> Vec<String> {
+        let stored = self.directory(role).identity().ok().flatten().map(|identity| identity.subject.id);
+        stored.filter(|id| *id != self.id(role)).into_iter().chain([self.id(role)]).collect()
     }
 
-    /// Exchanges `token` for the certificates that are missing, invalid or from a retired root, and returns their
-    /// roles. `addresses` are those of SCMs; if there are none, the settings provide them.
+    /// Returns whether every role trusts the root of `token`, and has a valid certificate that it does not know to be
+    /// revoked.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable.
+    pub fn has_joined(&self, token: &JoinToken) -> Result<bool> {
+        for (role, identity) in self.identities()? {
+            let Some(identity) = identity.filter(|it| it.is_valid(self.env.clock.now_ms())) else { return Ok(false) };
+            if self.directory(role).trust()?.is_some_and(|(_, trust)| trust.revoked.contains(&identity.subject.id)) {
+                return Ok(false);
+            }
+        }
+        Ok(self.trusts_root_of(token))
+    }
+
+    /// Exchanges `token` for the certificates that are missing, invalid, revoked or from a retired root, and returns
+    /// their roles. `addresses` are those of SCMs; if there are none, the settings provide them.
     ///
     /// # Errors
     /// Fails without changing a certificate if the SCM refuses the token, or if the host belongs to another cluster.
     pub async fn join(&self, addresses: &[String], token: &JoinToken) -> Result<Vec<Role>> {
         let identities = self.identities()?;
-        if self.has_joined(&identities, token) {
-            return Ok(Vec::new());
-        }
         let configured = identities.first().map(|(role, _)| self.settings.scm_addresses(*role)).unwrap_or_default();
         let addresses = if addresses.is_empty() { configured.as_slice() } else { addresses };
-        let described = join_host(addresses, token, Vec::new(), 0).await?;
+        let held_ids = identities.iter().filter_map(|(_, it)| Some(it.as_ref()?.subject.id.clone())).collect();
+        let described = join_host(addresses, token, JoinHostRequest { held_ids, ..Default::default() }).await?;
         let (roots, now_ms) = (Certificate::from_pem(&described.roots)?, self.env.clock.now_ms());
         let mut pending = Vec::new();
         for (role, identity) in identities {
@@ -230,11 +325,21 @@ impl<'a> HostCertificates<'a> {
                     described.cluster
                 )));
             }
-            if !identity.is_valid(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer) {
+            if described.revoked_ids.contains(&identity.subject.id) {
+                pending.push((role, None));
+            } else if !identity.is_valid(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer) {
                 pending.push((role, Some(identity.subject.id)));
             }
         }
-        self.enroll(addresses, token, pending).await
+        // A token yields one OM and one SCM. The host issues the certificates of its other pairs, unless it was replaced.
+        for (role, id) in pending.extract_if(.., |(role, _)| role.is_manager() && role.number() > 1) {
+            if id.is_none() && self.ids(role).iter().any(|id| described.revoked_ids.contains(id)) {
+                self.settings.retire_pair(role.number(), self.env).map_err(|error| Error::internal(error.to_string()))?;
+            }
+        }
+        let joined = if pending.is_empty() { Vec::new() } else { self.enroll(addresses, token, pending).await? };
+        known_managers::introduce(&described.scm_members, self.settings, self.env)?;
+        Ok(joined)
     }
 
     /// Obtains and stores a certificate for each role, under its earlier ID if it has one.
@@ -250,11 +355,13 @@ impl<'a> HostCertificates<'a> {
             let signing_request = key.signing_request()?;
             // The suffix distinguishes a wiped host from its earlier self, and is the same in a retry.
             let suffix = Fingerprint::of(SigningRequest::from_der(&signing_request)?.public_key());
-            let id = id.unwrap_or_else(|| format!("{}-{}", self.id(role), hex::encode(&suffix.0[..4])));
+            let id = id.unwrap_or_else(|| self.id_with(role, Some(hex::encode(&suffix.0[..4]))));
             requests.push(RoleRequest { signing_request: signing_request.into(), role: role.command().to_owned(), id });
             keys.push((role, key));
         }
-        let joined = join_host(addresses, token, requests, self.env.clock.now_ms()).await?;
+        let (host, clock_ms) = (self.settings.cluster.host.clone(), self.env.clock.now_ms());
+        let request = JoinHostRequest { roles: requests, clock_ms, host, ..Default::default() };
+        let joined = join_host(addresses, token, request).await?;
         let mut roles = Vec::new();
         for ((role, key), issued) in keys.into_iter().zip(joined.certificates) {
             self.directory(role).finish_join(&issued.roots, &Identity::new(&issued.chain, key)?)?;
@@ -268,8 +375,9 @@ impl<'a> HostCertificates<'a> {
     /// # Errors
     /// Fails if the SCM's certificate is not valid, or if no SCM responds.
     pub async fn fetch_admin(&self) -> Result<()> {
-        if self.settings.roles().contains(&SCM) && self.directory(SCM).trust()?.is_none() {
-            Agent::start(SCM, self.settings, &self.path(SCM), None, self.env).await?;
+        if self.roles().contains(&SCM) {
+            let settings = KnownManagers::load(SCM, self.settings, self.env).with_stored_scms(SCM, self.settings);
+            Agent::start(SCM, &settings, &self.path(SCM), None, self.env).await?;
         }
         self.refresh_admin()
     }
@@ -280,11 +388,25 @@ impl<'a> HostCertificates<'a> {
     /// # Errors
     /// Fails if a file is corrupt or cannot be written.
     pub fn refresh_admin(&self) -> Result<()> {
-        let Some(issuer) = Issuer::load([self.path(SCM).as_path()], self.env)? else { return Ok(()) };
+        let Some(issuer) = self.issuer()? else { return Ok(()) };
         let current = Directory::new(&self.base.join(ADMIN_DIRECTORY), self.env).identity()?;
         let admin = self.admin(current.as_ref().map(|identity| identity.subject.id.as_str()));
         issuer.refresh(&admin, &self.settings.scm)?;
-        Directory::new(self.base, self.env).save_roots(&issuer.roots())
+        Directory::new(self.base, self.env).save_roots(&issuer.roots())?;
+        self.copy_seed()
+    }
+
+    /// Keeps a copy of the seed in `cluster.certificates` if the first SCM is on one of `cluster.disks`, so that the host
+    /// can still issue certificates after it has lost its last SCM's disk.
+    fn copy_seed(&self) -> Result<()> {
+        let Some(copy) = self.settings.authority_directory().filter(|copy| *copy != self.path(SCM)) else {
+            return Ok(());
+        };
+        let (copy, seed) = (Directory::new(&copy, self.env), Directory::new(&self.seed_directory(), self.env).trust()?);
+        match seed.filter(|seed| !copy.trust().is_ok_and(|stored| stored.as_ref() == Some(seed))) {
+            Some((cluster, trust)) => copy.save_trust(cluster, &trust),
+            None => Ok(()),
+        }
     }
 }
 

@@ -51,7 +51,7 @@ impl Check<'_> {
             .collect();
         for (index, (role, path)) in all.iter().enumerate() {
             if let Some((other, _)) = all[..index].iter().find(|(other, used)| other != role && used == path) {
-                let (first, second, path) = (other.command(), role.command(), path.display());
+                let (first, second, path) = (other.name(), role.name(), path.display());
                 let text = format!("the {first} and the {second} cannot share the directory `{path}` on one host");
                 self.findings.add(self.are_roles_known, text);
             }
@@ -59,16 +59,25 @@ impl Check<'_> {
     }
 
     pub(super) fn directories(&mut self) {
-        let Settings { cluster, telemetry, om, scm, datanode, .. } = self.settings;
-        for role in self.roles.clone() {
+        let Settings { cluster, telemetry, .. } = self.settings;
+        // A host with `cluster.disks` starts without any one of them.
+        let is_on_disk = |role: Role| role.is_manager() && self.settings.disk_for(role).is_some();
+        let roles: Vec<Role> = self.roles.iter().copied().filter(|role| !is_on_disk(*role)).collect();
+        for role in roles.iter().copied() {
+            let Settings { om, scm, datanode, .. } = &self.settings.for_role(role);
             let (name, path) = match role {
                 Role::Om(_) => ("om.data", &om.data),
                 Role::Scm(_) => ("scm.data", &scm.data),
                 Role::Datanode(_) => {
                     // A datanode starts as long as one of its volumes is usable.
                     let is_fatal = datanode.volumes.iter().all(|volume| check_directory(&volume.path).is_err());
+                    let (name, is_fatal) = if self.settings.has_disks() {
+                        ("cluster.disks", false)
+                    } else {
+                        ("datanode.volumes", is_fatal)
+                    };
                     for volume in &datanode.volumes {
-                        self.writable("datanode.volumes", &volume.path, check_directory(&volume.path), is_fatal);
+                        self.writable(name, &volume.path, check_directory(&volume.path), is_fatal);
                     }
                     ("datanode.data", &datanode.data)
                 }
@@ -78,7 +87,7 @@ impl Check<'_> {
         }
         if let Some(path) = &cluster.certificates {
             // Each role writes only to its own subdirectory.
-            for own in self.roles.iter().map(|role| path.join(role.command())).collect::<Vec<_>>() {
+            for own in roles.iter().map(|role| self.settings.certificates_in(path, *role)).collect::<Vec<_>>() {
                 self.writable("cluster.certificates", path, check_directory(&own), true);
             }
         }

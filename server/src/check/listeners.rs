@@ -8,10 +8,10 @@ use ozone_rpc::listener::check_bind;
 use super::Check;
 use crate::{Role, Settings};
 
-struct Listener<'a> {
+struct Listener {
     role: Role,
     setting: &'static str,
-    host: &'a str,
+    host: String,
     port: u16,
     /// The address that the role would bind, unless `host` is a name that is not resolved.
     ip: Option<IpAddr>,
@@ -44,7 +44,7 @@ fn binds(settings: &Settings, role: Role) -> Vec<(&'static str, &String)> {
     all.into_iter().filter(|(_, _, is_open)| *is_open).map(|(name, bind, _)| (name, bind)).collect()
 }
 
-impl Listener<'_> {
+impl Listener {
     fn clashes_with(&self, other: &Self) -> bool {
         // `::` also covers IPv4, but `0.0.0.0` does not cover IPv6.
         let covers = |wildcard: Option<IpAddr>, ip: Option<IpAddr>| {
@@ -55,11 +55,12 @@ impl Listener<'_> {
     }
 }
 
-impl<'a> Check<'a> {
+impl Check<'_> {
     pub(super) fn listeners(&mut self) {
-        let mut earlier: Vec<Listener<'a>> = Vec::new();
+        let mut earlier: Vec<Listener> = Vec::new();
         for role in self.roles.clone() {
-            for (setting, bind) in binds(self.settings, role) {
+            for (setting, bind) in binds(&self.settings.for_role(role), role) {
+                let setting = if role.number() > 1 { "cluster.disk_ports" } else { setting };
                 let Some(listener) = self.listener(role, setting, bind) else { continue };
                 if let Some(other) = earlier.iter().find(|other| other.clashes_with(&listener)) {
                     let is_loopback = listener.ip.is_some_and(|ip| ip.is_loopback());
@@ -74,7 +75,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks one address, and returns it unless it is malformed.
-    fn listener(&mut self, role: Role, setting: &'static str, bind: &'a str) -> Option<Listener<'a>> {
+    fn listener(&mut self, role: Role, setting: &'static str, bind: &str) -> Option<Listener> {
         let parts = bind.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         let Some((host, port)) = parts.filter(|(host, _)| !host.is_empty() && !host.contains(['/', ',', ' '])) else {
             self.findings.add(true, format!("{setting}: invalid listen address `{bind}`; expected HOST:PORT"));
@@ -102,7 +103,7 @@ impl<'a> Check<'a> {
         if let Some(ip) = ip.filter(|ip| !self.is_other_host && !ip.is_unspecified() && !can_bind(*ip)) {
             self.findings.add(self.are_roles_known, format!("{setting}: {ip} is not an address of this machine"));
         }
-        Some(Listener { role, setting, host, port, ip })
+        Some(Listener { role, setting, host: host.to_owned(), port, ip })
     }
 }
 

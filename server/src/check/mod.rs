@@ -62,7 +62,11 @@ impl Settings {
         let describes_host = cluster.data.is_some() || !cluster.roles.is_empty() || !cluster.managers.is_empty();
         let mut check = Check {
             settings: self,
-            roles: if options.roles.is_empty() { self.roles() } else { options.roles.clone() },
+            roles: if options.roles.is_empty() {
+                self.roles()
+            } else {
+                options.roles.iter().flat_map(|role| self.instances(*role)).collect()
+            },
             are_roles_known: describes_host || !options.roles.is_empty(),
             is_other_host: options.is_other_host,
             findings: Findings { errors: Vec::new(), warnings: self.advice() },
@@ -71,6 +75,8 @@ impl Settings {
         check.listeners();
         check.distinct_directories();
         if !options.is_other_host {
+            check.findings.errors.extend(self.disk_errors(env));
+            check.findings.warnings.extend(self.disk_warnings(env));
             check.directories();
             check.files(env).await;
         }

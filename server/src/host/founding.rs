@@ -41,8 +41,8 @@ fn manager_directories(settings: &Settings) -> Vec<(PathBuf, &'static str)> {
 
 /// Returns a file which shows that a role of this host has stored data for a cluster.
 fn find_data(settings: &Settings) -> Result<Option<PathBuf>, Error> {
-    let roles = [Role::Scm(1), Role::Om(1), Role::Datanode(1)];
-    for (directory, name) in roles.into_iter().flat_map(|role| data_directories(role, settings)) {
+    let roles = [Role::Scm(1), Role::Om(1), Role::Datanode(1)].into_iter().flat_map(|role| settings.instances(role));
+    for (directory, name) in roles.flat_map(|role| data_directories(role, settings)) {
         let path = directory.join(name);
         if path.try_exists().map_err(io_error(&path))? {
             return Ok(Some(path));
@@ -128,6 +128,7 @@ impl Founding<'_> {
                 settings.cluster.host
             ));
         }
+        settings.check_disks(self.env)?;
         let directories = manager_directories(settings);
         if directories.len() < 2 {
             return refuse("the host that creates the cluster needs `scm` and `om` in `cluster.roles`".to_owned());
@@ -162,13 +163,33 @@ impl Founding<'_> {
             Some(certificates) => certificates.found(self.admin).map_err(host_error)?,
             None => (self.create_secret()?, None),
         };
-        for (directory, label) in manager_directories(settings) {
+        set_up_all_disks(settings, env)?;
+        // The host's other pairs join these groups when they start.
+        for (directory, label) in
+            [Role::Scm(1), Role::Om(1)].into_iter().flat_map(|role| data_directories(role, settings))
+        {
             identity::load_or_create(env, &directory, label, cluster).map_err(host_error)?;
+        }
+        if let Some(replication) = settings.initial_replication() {
+            settings.propose_default("om.replication", replication, cluster, env)?;
         }
         // ORDER: the marker's removal is durable before a role runs, or a second call could replace live certificates.
         let removed = env.disk.remove_file(&marker).and_then(|()| env.disk.sync_dir(settings.data_directory()));
         removed.map_err(io_error(&marker))?;
         Ok(Founded { cluster, token })
+    }
+
+    /// Gives a reinstalled host its certificates and datanodes back, from the disks that it has kept. The caller must
+    /// hold the host's lock. An interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// Fails if no disk has the cluster's keys, or if a file cannot be written.
+    pub async fn resume(&self) -> Result<ClusterId, Error> {
+        if let Some(certificates) = HostCertificates::new(self.settings, self.env) {
+            certificates.reissue().await.map_err(host_error)?;
+        }
+        set_up_all_disks(self.settings, self.env)?;
+        self.settings.cluster_id(self.env)
     }
 
     fn create_secret(&self) -> Result<ClusterId, Error> {
@@ -177,6 +198,11 @@ impl Founding<'_> {
         let secret = saved.and_then(|()| load_secret(path));
         secret.map(|secret| secret.cluster).map_err(|error| Error::Host(error.to_string()))
     }
+}
+
+fn set_up_all_disks(settings: &Settings, env: &Env) -> Result<(), Error> {
+    let (_, errors) = settings.set_up_disks(env)?;
+    if errors.is_empty() { Ok(()) } else { Err(Error::Host(errors.join("; "))) }
 }
 
 /// Returns `address` if it accepts a connection.
@@ -246,9 +272,13 @@ pub fn check_set_up(settings: &Settings, env: &Env) -> Result<(), Error> {
         return Err(Error::Host("`ozone init` was interrupted on this host; run it again".to_owned()));
     }
     warn_of_idle_managers(settings);
+    let init = match settings.has_recovered_disks() {
+        true => "`ozone init` to take the certificates from the disks of this reinstalled host",
+        false => "`ozone init` on the first host of a new one",
+    };
     let missing = match HostCertificates::new(settings, env).map(|certificates| certificates.missing()) {
         Some(roles) if !roles.is_empty() => {
-            let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
+            let names: Vec<String> = roles.iter().map(|role| role.name()).collect();
             format!("this host has no certificate for {}", names.join(", "))
         }
         None if !settings.uses_certificates() && !settings.cluster.secret_file.exists() => {
@@ -257,8 +287,7 @@ pub fn check_set_up(settings: &Settings, env: &Env) -> Result<(), Error> {
         _ => return Ok(()),
     };
     Err(Error::Host(format!(
-        "{missing}; check that `{}` is mounted, run `ozone join` to join a cluster, or run `ozone init` on the first \
-         host of a new one",
+        "{missing}; check that `{}` is mounted, run `ozone join` to join a cluster, or run {init}",
         settings.data_directory().display()
     )))
 }

@@ -40,7 +40,8 @@ impl From<HostRole> for String {
 }
 
 impl Settings {
-    /// Returns the roles that `ozone server` runs on this host, in startup order.
+    /// Returns the roles that `ozone server` runs on this host, in startup order. With `cluster.disks`, there are
+    /// several of a kind, and [`Self::for_role`] returns the settings of each.
     pub fn roles(&self) -> Vec<Role> {
         let is_member = |members: &[String], own: String| match self.cluster.managers.is_empty() {
             true => members.is_empty() || members.contains(&own),
@@ -53,7 +54,7 @@ impl Settings {
             Role::Om(_) | Role::Console => is_member(&self.om.members, self.om.advertised_address()),
             Role::Datanode(_) | Role::S3g | Role::Httpfs => true,
         };
-        ROLES.into_iter().filter(is_selected).collect()
+        ROLES.into_iter().filter(is_selected).flat_map(|role| self.instances(role)).collect()
     }
 
     /// Returns `cluster.data`, or else the directory that contains `om.data`.
@@ -100,6 +101,12 @@ fn default_certificates(data: Option<&Path>, managers: &[String], sources: &Sour
 /// # Errors
 /// Fails if the settings cannot be read, or if one of the paths is invalid.
 pub fn admin_directory(sources: &Sources) -> Result<Option<PathBuf>, Error> {
+    let directory = certificates_directory(sources)?.map(|base| base.join(ADMIN_DIRECTORY));
+    Ok(directory.filter(|directory| directory.join(files::IDENTITY).exists()))
+}
+
+/// Returns `cluster.certificates` if the settings describe a whole host, without validating the others.
+pub(crate) fn certificates_directory(sources: &Sources) -> Result<Option<PathBuf>, Error> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct File {
@@ -121,8 +128,7 @@ pub fn admin_directory(sources: &Sources) -> Result<Option<PathBuf>, Error> {
     for (name, path) in [("cluster.data", data.as_mut()), ("cluster.certificates", certificates.as_mut())] {
         path.map_or(Ok(()), |path| resolver.path(name, path))?;
     }
-    let base = certificates.or_else(|| default_certificates(data.as_deref(), &managers, sources));
-    Ok(base.map(|base| base.join(ADMIN_DIRECTORY)).filter(|directory| directory.join(files::IDENTITY).exists()))
+    Ok(certificates.or_else(|| default_certificates(data.as_deref(), &managers, sources)))
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ mod managers_line;
 mod owner;
 
 pub use founding::{Founded, Founding, bootstrap, check_set_up, load_bootstrap_secret};
+pub(crate) use layout::certificates_directory;
 pub use layout::{DEFAULT_SETTINGS_FILE, HostRole, admin_directory, settings_file};
 pub use lock::HostLock;
-pub use managers_line::write_managers;
+pub use managers_line::{write_disks, write_managers};
 pub use owner::{as_owner, become_owner};

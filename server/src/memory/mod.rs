@@ -1,7 +1,8 @@
 //! Derives the memory budgets of a host's roles from the host's memory.
 //!
 //! Each role is first given a fixed overhead. Half of the remainder is left for the page cache, for connections and for
-//! memory that the allocator keeps. The other half is divided among the budgets of the host's roles, by weight.
+//! memory that the allocator keeps. The other half is divided among the budgets of the host's roles, by weight. The
+//! processes of one role divide its share equally.
 
 mod machine;
 
@@ -25,6 +26,13 @@ struct Budget {
     /// LIMIT: the lowest and the highest derived value, in MiB.
     range_mib: (u64, u64),
     field: fn(&mut Settings) -> &mut ByteSize,
+}
+
+impl Budget {
+    /// Returns how many of `roles` have this budget.
+    fn processes(&self, roles: &[Role]) -> u64 {
+        roles.iter().filter(|role| role.with_number(1) == self.role).count() as u64
+    }
 }
 
 const BUDGETS: [Budget; 8] = [
@@ -98,14 +106,14 @@ impl Settings {
         }
         let (Some(total), roles) = (self.host_memory(), self.roles()) else { return Ok(()) };
         let shared_mib = (total.get().saturating_sub(ROLE_OVERHEAD.get() * roles.len() as u64) / 2) >> 20;
-        let weights: u64 = BUDGETS.iter().filter(|budget| roles.contains(&budget.role)).map(|own| own.weight).sum();
+        let weights: u64 = BUDGETS.iter().filter(|budget| budget.processes(&roles) > 0).map(|own| own.weight).sum();
         for budget in BUDGETS.iter().filter(|budget| !origins.is_set(budget.name)) {
             // A role that is started although it is not one of the host's gets the share that it would have had.
             let own: u64 = BUDGETS.iter().filter(|other| other.role == budget.role).map(|other| other.weight).sum();
-            let weights = if roles.contains(&budget.role) { weights } else { weights + own };
+            let weights = if budget.processes(&roles) > 0 { weights } else { weights + own };
             let (min, max) = budget.range_mib;
             let share_mib = if budget.weight == 0 { shared_mib / 16 } else { shared_mib * budget.weight / weights };
-            *(budget.field)(self) = ByteSize::mib(share_mib.clamp(min, max));
+            *(budget.field)(self) = ByteSize::mib((share_mib / budget.processes(&roles).max(1)).clamp(min, max));
         }
         Ok(())
     }
@@ -126,9 +134,11 @@ impl Settings {
     /// Returns a warning if the budgets and the overhead of `roles` exceed the host's memory.
     pub(crate) fn memory_warning(&self, roles: &[Role]) -> Option<String> {
         let (total, mut settings) = (self.host_memory()?.get(), self.clone());
-        let budgets = BUDGETS.iter().filter(|budget| roles.contains(&budget.role));
         let in_overhead = |budget: &Budget| if budget.weight == 0 { budget.range_mib.0 << 20 } else { 0 };
-        let sizes = budgets.map(|budget| (budget.field)(&mut settings).get().saturating_sub(in_overhead(budget)));
+        let sizes = BUDGETS.iter().map(|budget| {
+            let size = (budget.field)(&mut settings).get().saturating_sub(in_overhead(budget));
+            size.saturating_mul(budget.processes(roles))
+        });
         let needed = sizes.fold(ROLE_OVERHEAD.get() * roles.len() as u64, u64::saturating_add);
         (needed > total).then(|| {
             format!(

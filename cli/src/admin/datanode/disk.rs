@@ -12,7 +12,7 @@ use ozone_common::id::DiskVolumeId;
 use serde::Serialize;
 
 use super::wait::Waiter;
-use super::{find_preferring, node_address, wire_id};
+use super::{node_address, own_disk, wire_id};
 use crate::confirm::confirm;
 use crate::connect::Connection;
 use crate::render::{self, Column, Output};
@@ -22,7 +22,7 @@ use crate::render::{self, Column, Output};
 pub enum Command {
     /// List a datanode's disk volumes with their state and contents
     List {
-        /// Datanode, given by ID, by HOST:PORT, or by host if it runs only one datanode
+        /// Datanode, given by ID or by HOST:PORT, or a host for all its datanodes
         #[arg(value_name = "DATANODE")]
         node: String,
     },
@@ -46,7 +46,7 @@ pub enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Stop using a disk, after moving its replicas to the datanode's other disks if it still works
+    /// Stop using a disk, after moving its replicas to other disks if it still works
     Remove {
         #[command(flatten)]
         disk: DiskArgs,
@@ -61,7 +61,7 @@ pub enum Command {
 /// The disk that a command changes.
 #[derive(Args, Debug)]
 pub struct DiskArgs {
-    /// Datanode, given by ID, by HOST:PORT, or by host if it runs only one datanode
+    /// Host, or datanode given by ID or by HOST:PORT
     #[arg(value_name = "DATANODE")]
     node: String,
     /// Absolute path of the disk volume on the datanode's host; the prefix `[SSD]` or `[HDD]` sets the media type
@@ -82,16 +82,15 @@ pub struct Consent {
     yes: bool,
 }
 
-async fn send(connection: &Connection, request: ManageDisk) -> Result<DiskReport> {
+pub(super) async fn send(connection: &Connection, request: ManageDisk) -> Result<DiskReport> {
     Ok(connection.client.scm()?.manage_disk(&connection.context(), request).await?)
 }
 
 impl Command {
     pub(super) async fn run(self, connection: &Connection, output: Output, nodes: &[NodeInfo]) -> Result<()> {
-        let find = |name: &str| find_preferring(nodes, name, |node| node.health == "HEALTHY");
         let (action, disk, force, must_ask, must_wait) = match self {
             Self::List { node } => {
-                let disks = send(connection, list_request(find(&node)?)).await?.disks;
+                let disks = own_disk::list(connection, nodes, &node).await?;
                 return Ok(output.show(&disks.iter().map(DiskJson::from).collect::<Vec<_>>(), || describe(&disks))?);
             }
             Self::Add { disk } => (DiskAction::Add, disk, false, false, false),
@@ -101,21 +100,14 @@ impl Command {
                 (DiskAction::Remove, disk, consent.force, !consent.yes, !no_wait)
             }
         };
-        let (node, DiskArgs { path, dry_run, .. }) = (find(&disk.node)?, disk);
-        let name = format!("`{path}` on {}", node_address(node));
-        let request = ManageDisk { datanode: wire_id(node), action: action.into(), path: path.clone(), force, dry_run };
-        if must_ask && !dry_run {
-            let trial = send(connection, ManageDisk { dry_run: true, ..request.clone() }).await?;
-            confirm(&match describe_loss(&trial) {
-                Some(loss) => format!("This gives up the old disk at {name} for good. {loss}"),
-                None => format!("This moves the replicas of {name} to the other disks, and then stops using it"),
-            })?;
-        }
-        let mut report = send(connection, request).await?;
-        // A disk that is given up has nothing to drain, and may hang.
-        if must_wait && !dry_run && report.degraded.is_none() {
-            report.disks = wait_until_removed(connection, node, &path, report.disks).await?;
-        }
+        let DiskArgs { node, path, dry_run } = disk;
+        let mut request = ManageDisk { action: action.into(), path, force, dry_run, ..ManageDisk::default() };
+        let node = own_disk::find(connection, nodes, &node, &request).await?;
+        request.datanode = wire_id(node);
+        let report = match own_disk::removes_datanode(node, &request) {
+            true => own_disk::remove(connection, node, request, must_ask, must_wait).await?,
+            false => change(connection, node, request, must_ask, must_wait).await?,
+        };
         let text = || {
             let loss = describe_loss(&report).map(|loss| format!("{loss}.\n")).unwrap_or_default();
             let note = if dry_run { "The command would succeed. Nothing was changed.\n" } else { "" };
@@ -131,7 +123,32 @@ impl Command {
     }
 }
 
-fn list_request(node: &NodeInfo) -> ManageDisk {
+/// Changes a disk of a datanode that stays.
+async fn change(
+    connection: &Connection,
+    node: &NodeInfo,
+    request: ManageDisk,
+    must_ask: bool,
+    must_wait: bool,
+) -> Result<DiskReport> {
+    let (path, dry_run) = (request.path.clone(), request.dry_run);
+    let name = format!("`{path}` on {}", node_address(node));
+    if must_ask && !dry_run {
+        let trial = send(connection, ManageDisk { dry_run: true, ..request.clone() }).await?;
+        confirm(&match describe_loss(&trial) {
+            Some(loss) => format!("This gives up the old disk at {name} for good. {loss}"),
+            None => format!("This moves the replicas of {name} to the other disks, and then stops using it"),
+        })?;
+    }
+    let mut report = send(connection, request).await?;
+    // A disk that is given up has nothing to drain, and may hang.
+    if must_wait && !dry_run && report.degraded.is_none() {
+        report.disks = wait_until_removed(connection, node, &path, report.disks).await?;
+    }
+    Ok(report)
+}
+
+pub(super) fn list_request(node: &NodeInfo) -> ManageDisk {
     ManageDisk { datanode: wire_id(node), action: DiskAction::List.into(), ..ManageDisk::default() }
 }
 
@@ -142,9 +159,9 @@ async fn wait_until_removed(
     path: &str,
     mut disks: Vec<DiskInfo>,
 ) -> Result<Vec<DiskInfo>> {
-    let path = path.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(path, |(_, path)| path);
+    let (directory, path) = (own_disk::directory(path), own_disk::directory(path).display());
     let mut waiter = Waiter::new(None);
-    while let Some(disk) = disks.iter().find(|disk| Path::new(&disk.path) == Path::new(path)) {
+    while let Some(disk) = disks.iter().find(|disk| Path::new(&disk.path) == directory) {
         match disk.state() {
             DiskState::Removed => break,
             DiskState::Failed => bail!("`{path}` failed while it was being drained: {}", disk.detail),
@@ -171,7 +188,7 @@ pub(super) fn describe_sample(sample: &ContainerSample) -> String {
 }
 
 /// Describes what giving up a disk means for the containers. Returns `None` if the command gives up no disk.
-fn describe_loss(report: &DiskReport) -> Option<String> {
+pub(super) fn describe_loss(report: &DiskReport) -> Option<String> {
     let mut text = match report.degraded.as_ref()? {
         degraded if degraded.count == 0 => "No container still counts on a replica there".to_owned(),
         degraded => format!("One replica is lost for {}", describe_sample(degraded)),

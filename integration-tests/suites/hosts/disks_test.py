@@ -1,0 +1,213 @@
+"""Hosts with `cluster.disks`, whose disks are tmpfs mounts that fail, return, and are added and removed."""
+
+import json
+import re
+
+import pytest
+
+from harness.objects import Objects
+from harness.package import SETTINGS
+from harness.wait import wait_for
+
+pytestmark = pytest.mark.soak
+
+TIMERS = {
+    "OZONE__SCM__HEARTBEAT": "500ms",
+    "OZONE__SCM__REPLICATION_INTERVAL": "1s",
+    "OZONE__S3__CLIENT__EXCLUDE_FOR": "1s",
+}
+SIZES = [100, 30_000, 2_000_000]
+TIMEOUT = 180
+
+
+def paths(*numbers):
+    return [f"/data{number}/ozone" for number in numbers]
+
+
+def install(site, name, disks):
+    """Returns a host with that many empty disks, on which the package has not created a directory."""
+    host = site.add_host(name, "current.deb", None, TIMERS)
+    host.shell("rmdir /data1/ozone /data2/ozone")
+    for number in range(3, disks + 1):
+        host.insert_disk(f"/data{number}")
+    return host
+
+
+def start(host):
+    host.shell("systemctl start ozone")
+    host.wait_until_ready()
+
+
+def create(site, disks, listed=None):
+    host = install(site, "h1", disks)
+    said = host.attempt(f"init --disks {','.join(listed or paths(*range(1, disks + 1)))}")
+    assert said.returncode == 0, said.stderr
+    start(host)
+    return host, said.stdout + said.stderr
+
+
+def fill(host):
+    objects = Objects.create(host.s3(host.access_key()))
+    write(objects)
+    return objects
+
+
+def write(objects):
+    for size in SIZES:
+        objects.put(size=size)
+    objects.put(size=SIZES[1], ServerSideEncryption="AES256")
+    objects.check()
+
+
+def list_disks(host, listed):
+    host.config.write_text(re.sub(r"(?m)^disks = .*$", f"disks = {json.dumps(listed)}", host.config.read_text()))
+
+
+def disks(host, name="h1"):
+    listed = host.attempt(f"admin datanode disk list {name} --json")
+    return {disk["path"]: disk["state"] for disk in json.loads(listed.stdout)} if listed.returncode == 0 else {}
+
+
+def wait_for_disks(host, expected, name="h1"):
+    wait_for("the disks have their states", lambda: disks(host, name), TIMEOUT, expected)
+
+
+def healthy(*numbers):
+    return dict.fromkeys(paths(*numbers), "HEALTHY")
+
+
+def pull(host, number):
+    """Unmounts a disk, and keeps it at /pulledN."""
+    host.shell(f"mkdir -p /pulled{number} && mount --bind /data{number} /pulled{number} && umount --lazy /data{number}")
+
+
+def replace(host, number):
+    host.insert_disk(f"/data{number}")
+    host.shell(f"install -d -o ozone -g ozone /data{number}/ozone")
+    host.run(f"admin datanode disk replace h1 /data{number}/ozone --yes")
+    host.wait_for_voters(3, TIMEOUT)
+    host.wait_until_ready()
+
+
+def wait_until_repaired(host):
+    wait_for("fsck finds every replica", lambda: host.attempt("admin fsck").returncode, TIMEOUT, 0)
+    wait_for("the status has no problem with data", lambda: problems(host), TIMEOUT, [])
+
+
+def problems(host):
+    found = json.loads(host.attempt("admin status --json").stdout)["problems"]
+    return [problem["code"] for problem in found if problem["code"].startswith(("CONTAINERS", "DISK", "VOLUME"))]
+
+
+@pytest.mark.parametrize("count", [2, 3, 6])
+def test_each_disk_in_turn_fails_and_is_replaced(site, count):
+    host, said = create(site, count)
+    replication = {2: "RATIS/TWO", 3: "RATIS/THREE", 6: "rs-3-2"}[count]
+    assert replication in said and "survive the loss of any one disk" in said
+    objects, numbers = fill(host), range(1, count + 1)
+    for number in sorted({1, 2, count}):
+        pull(host, number)
+        wait_for_disks(host, healthy(*numbers) | {f"/data{number}/ozone": "FAILED"})
+        write(objects)
+        assert f"its disk `/data{number}/ozone` has failed" in host.run("health --wait 1min")
+        assert not host.shell(f"ls -A /data{number}")
+        replace(host, number)
+        wait_until_repaired(host)
+    write(objects)
+
+
+def test_a_restart_with_a_reordered_list_and_without_the_first_disk_changes_nothing(site):
+    host, _ = create(site, 4)
+    objects, before = fill(host), host.json("admin datanode list")
+    host.shell("systemctl stop ozone")
+    pull(host, 1)
+    list_disks(host, paths(4, 3, 2, 1))
+    start(host)
+    wait_for_disks(host, healthy(2, 3, 4) | {"/data1/ozone": "FAILED"})
+    write(objects)
+    assert "has failed or is not mounted" in host.attempt("config check").stderr
+    assert not host.shell("ls -A /data1")
+    # Another machine knows only the host's name.
+    assert "kept" in host.run("sh bucket list /s3v --om h1:9862")
+    wait_for("the other disks have all replicas", lambda: "CONTAINERS" not in "".join(problems(host)), TIMEOUT)
+    host.shell("mount --bind /pulled1 /data1")
+    wait_for_disks(host, healthy(1, 2, 3, 4))
+    host.wait_for_voters(3, TIMEOUT)
+    identities = [sorted(node["uuid"] for node in nodes) for nodes in (before, host.json("admin datanode list"))]
+    assert identities[0] == identities[1]
+
+
+def test_two_paths_on_one_device_are_one_disk(site):
+    host, said = create(site, 3, [*paths(1, 2, 3), "/data1/second"])
+    assert "`/data1/second` and `/data1/ozone` are on one device" in said and "on 3 disks" in said
+    wait_for_disks(host, healthy(1, 2, 3) | {"/data1/second": "HEALTHY"})
+    usage = host.json("admin datanode usageinfo --all")
+    assert len(usage) == 3 and max(node["capacity"] for node in usage) <= 2 << 30
+
+
+def test_disks_are_added_and_removed_on_any_host(site):
+    host, _ = create(site, 3)
+    objects = fill(host)
+    host.fails("admin datanode disk remove h1 /data3/ozone --yes", "add a host or disks first")
+    host.insert_disk("/data4")
+    host.shell("install -d -o ozone -g ozone /data4/ozone")
+    host.fails("admin datanode disk add h1 /data4/ozone", "add it to `cluster.disks`")
+    list_disks(host, paths(1, 2, 3, 4))
+    host.shell("systemctl reload ozone")
+    wait_for_disks(host, healthy(1, 2, 3, 4))
+    assert "REMOVED" in host.run("admin datanode disk remove h1 /data1/ozone --yes")
+    host.shell("umount /data1; test -d /data4/ozone/manager/om")
+    host.wait_for_voters(3, TIMEOUT)
+    assert disks(host) == healthy(2, 3, 4)
+    write(objects)
+
+    other = install(site, "h2", 2)
+    token = re.search(r"o3join-\S+", host.run("admin token create --role host"))[0]
+    other.run(f"join h1 {token} --disks /data1/ozone")
+    start(other)
+    other.shell("install -d -o ozone -g ozone /data2/ozone")
+    list_disks(other, paths(1, 2))
+    other.shell("systemctl reload ozone")
+    wait_for_disks(host, healthy(1, 2), "h2")
+    (added,) = [it["id"] for it in host.json("admin cert list") if ".disk-" in it["id"]]
+    host.run(f"admin cert revoke {added.split('.disk-')[0]}")
+    assert {it["status"] for it in host.json("admin cert list") if it["id"] == added} == {"REVOKED"}
+
+
+def test_the_system_disk_is_lost_and_the_admin_forgets_a_disk(site):
+    host, _ = create(site, 4)
+    objects = fill(host)
+    host.shell(f"systemctl stop ozone; rm -r /var/lib/ozone/*; sed -i '/^disks\\|^managers/d' {SETTINGS}")
+    pull(host, 4)
+    assert "certificates and datanodes back" in host.run(f"init --disks {','.join(paths(3, 1))}")
+    start(host)
+    wait_for_disks(host, healthy(1, 2, 3) | {"/data4/ozone": "FAILED"})
+    write(objects)
+    assert not host.shell("ls -A /data4")
+
+
+def test_a_standalone_server_gets_disks_later(site):
+    host = install(site, "h1", 2)
+    host.start("server --standalone")
+    host.wait_until_ready()
+    objects = fill(host)
+    host.stop("server")
+    host.start(f"server --standalone --disks {','.join(paths(1, 2))}")
+    host.wait_until_ready()
+    host.wait_for_voters(3, TIMEOUT)
+    assert len(host.json("admin datanode list")) == 3
+    write(objects)
+    host.stop("server")
+
+
+def test_twelve_disks_idle_in_400_mib(site):
+    host, _ = create(site, 12)
+    fill(host)
+    host.shell("systemctl restart ozone")
+    host.wait_until_ready()
+    # The program's code is left out, because a test's build is several times as large as a release.
+    rollups = host.shell("for pid in $(ps -C ozone -o pid=); do cat /proc/$pid/smaps_rollup; done")
+    used = sum(int(size) for size in re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", rollups)) >> 10
+    total = sum(int(size) for size in re.findall(r"Pss: +(\d+) kB", rollups)) >> 10
+    print(f"{used} MiB of data, and {total} MiB with the program")
+    assert used < 350

@@ -1,0 +1,271 @@
+//! Tests of the layout on real directories, each of which counts as its own device.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ozone_common::checksum::crc32c;
+use ozone_common::config::Sources;
+use ozone_common::env::{Device, DirectoryLock, Disk, DiskFile, Env, RealDisk, Space};
+use tempfile::TempDir;
+
+use super::layout::FILE;
+use super::{DiskChange, DiskLayout};
+use crate::{Error, Founding, HostCertificates, Role, Settings};
+
+/// A file system in which each subdirectory of the root is a device. Those named `ssd*` are SSDs. It does not sync.
+struct Devices(PathBuf);
+
+impl Devices {
+    fn mount<'a>(&self, path: &'a Path) -> Option<&'a str> {
+        path.strip_prefix(&self.0).ok()?.iter().next()?.to_str().filter(|_| path.exists())
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "syncing would make the tests slow")]
+impl Disk for Devices {
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(path)
+    }
+    fn write_atomic(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        std::fs::write(path, bytes)
+    }
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(path)
+    }
+    fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        RealDisk.open(path, create)
+    }
+    fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        RealDisk.open_direct(path)
+    }
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        RealDisk.read(path)
+    }
+    fn exists(&self, path: &Path) -> bool {
+        RealDisk.exists(path)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealDisk.rename(from, to)
+    }
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealDisk.link(from, to)
+    }
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        RealDisk.remove_file(path)
+    }
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        RealDisk.remove_dir_all(path)
+    }
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        RealDisk.space(path)
+    }
+    fn is_rotational(&self, path: &Path) -> Option<bool> {
+        Some(!self.mount(path)?.starts_with("ssd"))
+    }
+    fn device(&self, path: &Path) -> Option<Device> {
+        let id = u64::from(crc32c(self.mount(path)?.as_bytes()));
+        Some(Device { physical: id, file_system: id })
+    }
+    fn lock(&self, directory: &Path) -> io::Result<DirectoryLock> {
+        RealDisk.lock(directory)
+    }
+}
+
+struct Host {
+    root: TempDir,
+    env: Env,
+    flags: &'static str,
+}
+
+impl Host {
+    fn new(flags: &'static str) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let env = Env { disk: Arc::new(Devices(root.path().to_owned())), ..Env::system() };
+        let host = Self { root, env, flags };
+        for mount in ["system/o3", "a", "b", "c", "d", "ssd"] {
+            host.env.disk.create_dir_all(&host.path(mount)).unwrap();
+        }
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    /// Loads the settings with a list of disks such as `a/o3 b/o3`.
+    fn try_load(&self, disks: &str) -> Result<Settings, Error> {
+        let flags = format!("cluster.managers=192.0.2.1 cluster.host=192.0.2.1 cluster.memory=8GiB {}", self.flags);
+        let flags = flags.split_whitespace().map(|flag| flag.split_once('=').unwrap());
+        let mut flags: Vec<_> = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let disks: Vec<PathBuf> = disks.split_whitespace().map(|disk| self.path(disk)).collect();
+        flags.push(("cluster.disks".to_owned(), serde_json::to_string(&disks).unwrap()));
+        flags.push(("cluster.data".to_owned(), self.path("system/o3").display().to_string()));
+        Settings::load_with(&Sources { flags, ..Sources::default() }, &self.env)
+    }
+
+    fn load(&self, disks: &str) -> Settings {
+        self.try_load(disks).unwrap()
+    }
+
+    fn found(&self, disks: &str) -> Settings {
+        Founding { settings: &self.load(disks), admin: None, env: &self.env }.create().unwrap();
+        self.start(disks)
+    }
+
+    /// Does what `ozone server` does to the layout and its copies.
+    fn start(&self, disks: &str) -> Settings {
+        let (settings, errors) = self.load(disks).set_up_disks(&self.env).unwrap();
+        assert_eq!(errors, Vec::<String>::new());
+        settings.roles().into_iter().for_each(|role| settings.copy_layout(role, &self.env).unwrap());
+        self.load(disks)
+    }
+
+    /// Describes the instances of a role as `NUMBER@DEVICE`.
+    fn places(&self, settings: &Settings, kind: &str) -> String {
+        let place = |role: Role| {
+            let path = settings.disk_for(role).map_or(settings.data_directory(), |(path, _)| path);
+            format!(
+                "{}@{}",
+                role.number(),
+                path.strip_prefix(self.root.path()).unwrap().iter().next().unwrap().display()
+            )
+        };
+        settings.roles().into_iter().filter(|role| role.command() == kind).map(place).collect::<Vec<_>>().join(" ")
+    }
+
+    fn unmount(&self, name: &str) {
+        RealDisk.rename(&self.path(name), &self.path(&format!("{name}-unmounted"))).unwrap();
+        self.env.disk.create_dir_all(&self.path(name)).unwrap();
+    }
+}
+
+#[test]
+fn a_sole_manager_puts_three_pairs_on_three_devices_if_it_has_them() {
+    for (flags, disks, datanodes, pairs, replication) in [
+        ("", "", "1@system", "1@system", Some("RATIS/ONE")),
+        ("", "a/o3", "1@a", "1@a", Some("RATIS/ONE")),
+        ("", "a/o3 a/two", "1@a", "1@a", Some("RATIS/ONE")),
+        ("", "a/o3 system/v", "1@a 2@system", "1@a", Some("RATIS/TWO")),
+        ("", "a/o3 b/o3", "1@a 2@b", "1@a 2@b 3@system", Some("RATIS/TWO")),
+        ("", "a/o3 b/o3 c/o3 ssd/o3", "1@a 2@b 3@c 4@ssd", "1@ssd 2@a 3@b", Some("RATIS/THREE")),
+        ("om.replication=RATIS/ONE", "a/o3 b/o3 c/o3", "1@a 2@b 3@c", "1@a 2@b 3@c", Some("RATIS/ONE")),
+        ("cluster.managers=192.0.2.1,192.0.2.2", "a/o3 b/o3 c/o3", "1@a 2@b 3@c", "1@system", None),
+        ("cluster.host=192.0.2.2", "a/o3 b/o3 c/o3", "1@a 2@b 3@c", "", Some("RATIS/THREE")),
+    ] {
+        let host = Host::new(flags);
+        let settings = host.load(disks);
+        assert_eq!([host.places(&settings, "datanode"), host.places(&settings, "om")], [datanodes, pairs], "{disks}");
+        assert_eq!(settings.initial_replication(), replication, "{flags} {disks}");
+        let warnings = settings.disk_warnings(&host.env).join("\n");
+        assert_eq!(warnings.contains("does not survive"), pairs == "1@a", "{disks}: {warnings}");
+        assert_eq!(warnings.contains("count as one disk"), disks.contains("two"), "{disks}: {warnings}");
+    }
+}
+
+#[test]
+fn every_process_has_its_own_ports_directories_and_share_of_the_memory() {
+    let host = Host::new("");
+    let settings = host.load("a/o3 b/o3 c/o3");
+    assert_eq!(settings.s3.om_addresses, ["192.0.2.1:9862", "192.0.2.1:21092", "192.0.2.1:21093"]);
+    assert_eq!(settings.datanode.scm_addresses, ["192.0.2.1:9860", "192.0.2.1:21082", "192.0.2.1:21083"]);
+    let (pair, datanode) = (settings.for_role(Role::Om(2)), settings.for_role(Role::Datanode(3)).datanode);
+    assert_eq!([pair.om.advertised_address(), pair.scm.http_bind], ["192.0.2.1:21092", "0.0.0.0:21182"]);
+    assert_eq!([datanode.data_bind, datanode.http_bind], ["0.0.0.0:21003", "0.0.0.0:21103"]);
+    assert_eq!(
+        [pair.scm.data, settings.certificate_directory(Role::Scm(2)).unwrap(), datanode.data],
+        ["b/o3/manager/scm", "b/o3/manager/certificates/scm", "system/o3/datanode3"].map(|name| host.path(name))
+    );
+    assert!(settings.om.store_memory.get() * 3 <= host.load("").om.store_memory.get());
+}
+
+#[test]
+fn the_stored_layout_outlasts_the_list_the_mounts_and_the_system_disk() {
+    let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3");
+    let founded = host.found(all);
+    host.unmount("b");
+    for disks in ["c/o3 b/o3 a/o3", "c/o3", ""] {
+        assert_eq!(host.start(disks).disk_layout, founded.disk_layout, "{disks}");
+    }
+    assert!(founded.admit(Role::Datanode(2), &host.env).is_ok() && founded.admit(Role::Om(1), &host.env).is_ok());
+    assert!(founded.admit(Role::Om(2), &host.env).unwrap_err().to_string().contains("is not mounted"));
+
+    host.unmount("system");
+    let reinstalled = host.load("c/o3");
+    let founding = Founding { settings: &reinstalled, admin: None, env: &host.env };
+    assert!(reinstalled.has_recovered_disks());
+    assert_eq!(Some(futures::executor::block_on(founding.resume()).unwrap()), founded.disk_layout.cluster());
+    let reinstalled = host.start("c/o3 d/o3");
+    assert_eq!(reinstalled.disk_layout.disks[..3], founded.disk_layout.disks);
+    assert_eq!(host.places(&reinstalled, "datanode"), "1@a 2@b 3@c 4@d");
+    assert_eq!(HostCertificates::new(&reinstalled, &host.env).unwrap().missing(), []);
+    assert_eq!(RealDisk.list(&host.path("b")).unwrap(), Vec::<String>::new());
+
+    host.env.disk.write_atomic(&host.path("system/o3").join(FILE), b"version = 1").unwrap();
+    assert!(host.try_load(all).unwrap_err().to_string().contains("is corrupt"));
+}
+
+#[test]
+fn an_existing_host_keeps_its_datanode_and_its_pair() {
+    let host = Host::new("");
+    let (settings, data) = (host.found(""), host.path("system/o3/datanode"));
+    let owner = ozone_datanode::offline::Owner {
+        cluster: settings.cluster_id(&host.env).unwrap(),
+        datanode: ozone_common::id::DatanodeId::from_bytes([7; 16]),
+    };
+    ozone_datanode::offline::create(&data, &[host.path("c/o3"), host.path("d/o3")], &owner, true, &host.env).unwrap();
+    assert!(host.try_load("a/o3").unwrap_err().to_string().contains("cannot be split"));
+    RealDisk.remove_dir_all(&data).unwrap();
+    ozone_datanode::offline::create(&data, &[data.join("volume")], &owner, true, &host.env).unwrap();
+    let settings = host.start("a/o3");
+    assert_eq!([host.places(&settings, "datanode"), host.places(&settings, "om")], ["1@system 2@a", "1@system"]);
+    assert_eq!(host.places(&host.start("a/o3 b/o3"), "om"), "1@system 2@a 3@b");
+}
+
+#[test]
+fn a_pair_moves_off_a_removed_disk_and_a_retired_one_is_deleted() {
+    let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3 d/o3");
+    let settings = host.found(all);
+    host.env.disk.write_atomic(&host.path("a/o3/DRAINED"), b"").unwrap();
+    let settings = DiskChange::Move(1).apply(&settings, &host.env).unwrap();
+    let settings = DiskChange::Remove(1, host.path("a/o3")).apply(&settings, &host.env).unwrap();
+    assert_eq!(
+        RealDisk.read(&host.path("d/o3/manager/om/OM")).ok(),
+        RealDisk.read(&host.path("a/o3/manager/om/OM")).ok()
+    );
+    assert!(host.path("d/o3/manager/certificates/scm/trust").exists());
+    settings.retire_pair(2, &host.env).unwrap();
+    let change = settings.next_disk_change(&host.env).unwrap().unwrap();
+    assert_eq!(change.roles(&settings), [Role::Om(2), Role::Scm(2)]);
+    assert_eq!(change.apply(&settings, &host.env).unwrap().next_disk_change(&host.env).unwrap(), None);
+    let settings = host.start(all);
+    assert_eq!([host.places(&settings, "datanode"), host.places(&settings, "om")], ["2@b 3@c 4@d", "1@d 3@c"]);
+    assert!(!host.path("b/o3/manager").exists());
+    assert_eq!(DiskLayout::read(&host.path("c/o3"), &host.env).unwrap(), Some(settings.disk_layout));
+}
+
+#[test]
+fn a_directory_that_cannot_be_a_disk_is_named() {
+    let (host, other) = (Host::new(""), Host::new(""));
+    host.env.disk.write_atomic(&host.path("c/holiday.jpg"), b"").unwrap();
+    for (disks, expected) in [
+        ("a/o3 missing/o3", "is the disk mounted?"),
+        ("a/o3 c", "contains `holiday.jpg`"),
+        ("a a/inner", "are nested"),
+        ("a/../b", "without `..`"),
+    ] {
+        let error = host.load(disks).check_disks(&host.env).unwrap_err().to_string();
+        assert!(error.starts_with("cluster.disks: ") && error.contains(expected), "{disks}: {error}");
+    }
+    host.found("a/o3");
+    other.found("a/o3");
+    RealDisk.rename(&other.path("a/o3"), &host.path("b/o3")).unwrap();
+    let (settings, errors) = host.load("a/o3 b/o3 d/o3").set_up_disks(&host.env).unwrap();
+    assert!(errors.concat().contains("belongs to cluster"), "{errors:?}");
+    assert_eq!(host.places(&settings, "datanode"), "1@a 2@d");
+    let error = Host::new("datanode.volumes=/v").try_load("a/o3").unwrap_err().to_string();
+    assert!(error.contains("list them in `cluster.disks`"), "{error}");
+}

@@ -1,0 +1,183 @@
+//! Creates a host's disk volumes, and decides whether a process may use its disk. All functions block on disk I/O.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::PathBuf;
+
+use ozone_common::env::Env;
+use ozone_common::id::{ClusterId, DatanodeId, DiskVolumeId};
+use ozone_common::peer::load_secret;
+use ozone_datanode::offline::{self, Owner};
+
+use super::assign::Assignment;
+use super::layout::{Disk, DiskLayout, FILE, Source};
+use super::{host_error, io_error};
+use crate::{Error, HostCertificates, Role, Settings};
+
+/// If the caller is root, creates the directories of the new disks for the owner of `cluster.data`. Call this before
+/// [`crate::become_owner`].
+///
+/// # Errors
+/// Fails if a directory cannot be created, or its owner cannot be changed.
+pub fn create_disk_directories(settings: &Settings, env: &Env) -> Result<(), Error> {
+    if !settings.has_disks() || !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let Some(owner) = settings.data_directory().ancestors().find_map(|path| path.metadata().ok()) else {
+        return Ok(());
+    };
+    let layout = Assignment::new(settings, env)?.layout;
+    let is_stored = |path: &PathBuf| {
+        let known = &settings.disk_layout;
+        known.source != Source::Planned && known.disks.iter().any(|disk| !disk.is_new && disk.has(path))
+    };
+    let paths = layout.disks.iter().flat_map(|disk| &disk.paths).map(|folder| &folder.path);
+    // Only a directory without data changes its owner.
+    for path in paths.filter(|path| !is_stored(path) && matches!(offline::examine(path, &[], env), Ok(None))) {
+        let created = env.disk.create_dir_all(path).and_then(|()| chown(path, Some(owner.uid()), Some(owner.gid())));
+        created.map_err(io_error(path))?;
+    }
+    Ok(())
+}
+
+impl DiskLayout {
+    /// Checks that the disks belong to no other cluster than `cluster`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Host`] otherwise.
+    pub fn require_cluster(&self, cluster: ClusterId, env: &Env) -> Result<(), Error> {
+        let owners = self.disks.iter().filter(|_| self.source == Source::Planned);
+        let clusters = owners.filter_map(|disk| offline::owner(disk.path(), env)).map(|owner| owner.cluster);
+        match self.cluster().into_iter().chain(clusters).find(|other| *other != cluster) {
+            Some(other) => Err(Error::Host(format!("cluster.disks: the disks belong to cluster {other}, not to {cluster}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Settings {
+    /// Checks that every entry of `cluster.disks` can be used.
+    ///
+    /// # Errors
+    /// Returns [`Error::Host`] with the reason for each one that cannot.
+    pub fn check_disks(&self, env: &Env) -> Result<(), Error> {
+        let errors = self.disk_errors(env);
+        if errors.is_empty() { Ok(()) } else { Err(Error::Host(errors.join("; "))) }
+    }
+
+    pub(crate) fn disk_errors(&self, env: &Env) -> Vec<String> {
+        Assignment::new(self, env).map_or_else(|error| vec![error.to_string()], |assignment| assignment.errors)
+    }
+
+    /// Stores the layout with all of `cluster.disks`, and creates the new datanodes with their disk volumes. The host
+    /// must have its credentials. Returns the settings with that layout, and why a listed directory is not used. An
+    /// interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// Fails if the layout cannot be stored or belongs to another cluster, or if a first layout would lack a disk.
+    pub fn set_up_disks(&self, env: &Env) -> Result<(Self, Vec<String>), Error> {
+        let Assignment { mut layout, mut errors } = Assignment::new(self, env)?;
+        if layout.source == Source::Planned && !errors.is_empty() {
+            return Err(Error::Host(errors.join("; ")));
+        }
+        if !layout.is_in_use() {
+            return Ok((self.clone(), errors));
+        }
+        let cluster = self.cluster_id(env)?;
+        layout.require_cluster(cluster, env)?;
+        (layout.cluster, layout.host) = (cluster.to_string(), self.cluster.host.clone());
+        // ORDER: the datanodes' IDs are stored before their disks have them.
+        let planned = self.store_layout(layout, env)?;
+        let mut layout = planned.disk_layout.clone();
+        for disk in &mut layout.disks {
+            let data = planned.for_role(Role::Datanode(disk.number)).datanode.data;
+            let paths: Vec<PathBuf> = disk.paths.iter().map(|folder| folder.path.clone()).collect();
+            match offline::create(&data, &paths, &Owner { cluster, datanode: disk.datanode }, disk.is_new, env) {
+                Ok(()) => disk.is_new = false,
+                Err(error) => errors.push(format!("cluster.disks: {}", error.message)),
+            }
+        }
+        Ok((planned.store_layout(layout, env)?, errors))
+    }
+
+    /// Returns these settings with the disks and the layout of `other`.
+    pub fn with_disks_of(&self, other: &Self) -> Self {
+        let mut settings = Self { disk_layout: other.disk_layout.clone(), ..self.clone() };
+        settings.cluster.disks.clone_from(&other.cluster.disks);
+        settings
+    }
+
+    /// Stores `layout` unless it is the stored one, and returns the settings with it.
+    pub(super) fn store_layout(&self, mut layout: DiskLayout, env: &Env) -> Result<Self, Error> {
+        if layout != self.disk_layout || layout.source != Source::Stored {
+            (layout.version, layout.source) = (layout.version + 1, Source::Stored);
+            let data = self.data_directory();
+            layout.write(data, env).map_err(io_error(&data.join(FILE)))?;
+        }
+        Ok(Self { disk_layout: layout, ..self.clone() })
+    }
+
+    /// Returns the cluster of this host's credentials.
+    ///
+    /// # Errors
+    /// Fails if the host has none.
+    pub fn cluster_id(&self, env: &Env) -> Result<ClusterId, Error> {
+        match HostCertificates::new(self, env) {
+            Some(certificates) => certificates.cluster().map_err(host_error),
+            None => Ok(load_secret(&self.cluster.secret_file).map_err(|error| Error::Host(error.to_string()))?.cluster),
+        }
+    }
+
+    /// Returns the ID of a datanode of `cluster.disks`.
+    pub(crate) fn datanode_id(&self, role: Role) -> Option<DatanodeId> {
+        self.disk_of(role).filter(|_| !role.is_manager()).map(|disk| disk.datanode)
+    }
+
+    pub(super) fn live_volume(&self, disk: &Disk, env: &Env) -> Option<DiskVolumeId> {
+        let data = self.for_role(Role::Datanode(disk.number)).datanode.data;
+        offline::live_volume(&data, disk.path(), disk.datanode, env)
+    }
+
+    /// Returns whether the directories of `role` may be used. They may not if it is an OM or an SCM whose disk is not
+    /// mounted, or was replaced without `disk replace`.
+    pub fn is_on_live_disk(&self, role: Role, env: &Env) -> bool {
+        let disk = self.disk_of(role).filter(|_| role.is_manager());
+        disk.is_none_or(|disk| disk.is_new || self.live_volume(disk, env).is_some())
+    }
+
+    /// Checks that `role` may run. Returns the disk volume that stores an OM or an SCM, which may run for as long as
+    /// the result stays the same.
+    ///
+    /// # Errors
+    /// Returns [`Error::Host`] with what the role waits for.
+    pub fn admit(&self, role: Role, env: &Env) -> Result<Option<DiskVolumeId>, Error> {
+        let Some(disk) = self.disk_of(role) else { return Ok(None) };
+        let refuse = |state: &str| Error::Host(format!("the disk `{}` {state}", disk.path().display()));
+        if disk.is_new {
+            return Err(refuse("is not set up; correct the error in the log of `ozone server`, and reload it"));
+        }
+        let missing = || refuse("has failed or is not mounted; mount it, or run `ozone admin datanode disk replace`");
+        role.is_manager().then(|| self.live_volume(disk, env).ok_or_else(missing)).transpose()
+    }
+
+    /// Returns the environment for `role`. An OM or an SCM on one of `cluster.disks` cannot use it to create a file once
+    /// that disk is gone.
+    ///
+    /// # Errors
+    /// See [`Self::admit`].
+    pub fn env_for(&self, role: Role, env: &Env) -> Result<Env, Error> {
+        Ok(match self.admit(role, env)?.zip(self.disk_of(role)) {
+            Some((volume, disk)) => offline::guarded(disk.path(), volume, env),
+            None => env.clone(),
+        })
+    }
+
+    /// Updates the copy of the layout on the disk of a datanode, if that disk is available.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn copy_layout(&self, role: Role, env: &Env) -> Result<(), Error> {
+        let Some(disk) = self.disk_of(role).filter(|_| !role.is_manager()) else { return Ok(()) };
+        let Some(volume) = self.live_volume(disk, env) else { return Ok(()) };
+        self.disk_layout.write(disk.path(), &offline::guarded(disk.path(), volume, env)).map_err(io_error(disk.path()))
+    }
+}
