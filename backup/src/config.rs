@@ -26,6 +26,8 @@ pub struct Config {
     pub retention: TimeSpan,
     /// Whether a backup pins its blocks for `retention`. Keys that it contains then keep their space for that time.
     pub pin: bool,
+    /// Whether the status warns if a single host has all metadata and there is no backup. `ozone dev` turns it off.
+    pub warn_if_missing: bool,
     /// Maximum number of bytes per second that a backup copies. 0 means no limit.
     pub bandwidth: ByteSize,
     /// URL of the S3 service of an `s3://` target, such as `https://s3.eu-west-1.amazonaws.com`.
@@ -47,6 +49,7 @@ impl Default for Config {
             interval: TimeSpan::hours(6),
             retention: TimeSpan::hours(7 * 24),
             pin: true,
+            warn_if_missing: true,
             bandwidth: ByteSize::mib(48),
             s3_endpoint: String::new(),
             s3_region: "us-east-1".into(),

@@ -120,9 +120,26 @@ fn without_details(mut body: Bytes) -> Bytes {
     body
 }
 
+/// Replaces the XML document at the end of an S3 error's text by its code and message.
+pub(crate) fn without_xml(text: String) -> String {
+    let Some((before, document)) = text.split_once("<?xml").or_else(|| text.split_once("<Error")) else { return text };
+    let element = |name: &str| Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let parts: Vec<&str> = [element("Code"), element("Message")].into_iter().flatten().collect();
+    format!("{before}{}", parts.join(": ").trim_end_matches('.'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_shown_without_markup() {
+        let error = "<Error><Code>NoSuchBucket</Code><Message>No bucket.</Message><RequestId>1</RequestId></Error>";
+        for text in [format!("404: {error}"), format!("404: <?xml version=\"1.0\"?>\n{error}")] {
+            assert_eq!(without_xml(text), "404: NoSuchBucket: No bucket");
+        }
+        assert_eq!(without_xml("502: Bad Gateway".into()), "502: Bad Gateway");
+    }
 
     #[test]
     fn an_error_keeps_only_its_code_and_message() {

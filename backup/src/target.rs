@@ -97,6 +97,7 @@ impl Target {
     fn error(&self, attempted: &str, name: &str, cause: impl fmt::Display) -> Error {
         // A misspelled credential may be the cause.
         let warning = self.warning().map(|warning| format!("; {warning}")).unwrap_or_default();
+        let cause = s3::without_xml(cause.to_string());
         Error::invalid(format!("failed to {attempted} `{self}/{name}`: {cause}{warning}"))
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ozone_common::Result;
 use ozone_common::env::Env;
+use ozone_proto::scm::v1::{BackupSchedule, StoredBackup};
 use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
 
@@ -37,9 +38,14 @@ impl BackupHost {
         self.0.now_ms()
     }
 
-    /// Sets the time of the last backup, in UTC milliseconds, for the list of events.
-    pub fn set_last_backup(&self, time_ms: Option<u64>) {
-        *self.0.observations.last_backup_ms.lock() = time_ms;
+    /// Sets the state of the schedule, for the status and the list of events.
+    pub fn set_schedule(&self, schedule: BackupSchedule) {
+        self.0.observations.backups.lock().schedule = Some(schedule);
+    }
+
+    /// Sets the backups in the target, newest first.
+    pub fn set_backups(&self, backups: Vec<StoredBackup>) {
+        self.0.observations.backups.lock().backups = backups;
     }
 
     /// Sets or clears the warning about backups in `/health/ready`.

@@ -76,7 +76,9 @@ fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Facts {
         (report.count(ContainerHealth::UnderReplicated), unavailable)
     };
     let if_absent = Some(health(now.saturating_sub(scm.started), &timeouts)).filter(|h| *h != NodeHealth::Healthy);
-    let (om_leader, last_backup_ms) = (*scm.observations.om_leader.lock(), *scm.observations.last_backup_ms.lock());
+    let om_leader = *scm.observations.om_leader.lock();
+    let last_backup_ms = scm.observations.backups.lock().schedule.as_ref().map(|schedule| schedule.last_success_ms);
+    let last_backup_ms = last_backup_ms.filter(|ms| *ms != 0);
     let backup_warning = scm.backup_warning.lock().clone();
     let observed = scm.observed.lock();
     let nodes = knowledge.nodes.iter().map(|(node, operation)| {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metrics::{counter, gauge};
-use ozone_backup::{BackupId, Cluster, Config, Entry, Key, Request, Target};
+use ozone_backup::{BackupId, Cluster, Config, Entry, Key, Request, State, Target};
+use ozone_client::proto::scm::v1::{BackupSchedule, StoredBackup};
 use ozone_client::{Authentication, Client, Identity};
 use ozone_common::env::Env;
 use ozone_common::time::Utc;
@@ -29,6 +30,8 @@ const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 const LIST_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 /// The timeout of each call to a manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// LIMIT: maximum number of backups that the SCM lists.
+const LISTED_MAX: usize = 1000;
 
 /// What this process knows about the backups.
 #[derive(Clone, Default)]
@@ -52,11 +55,30 @@ impl Progress {
     }
 }
 
+/// Lists the target, and passes the result on to the SCM.
+async fn list_backups(target: &Target, key: &Key, host: &BackupHost) -> Result<Vec<Entry>> {
+    let entries = target.list(Some(key)).await?;
+    host.set_backups(entries.iter().rev().take(LISTED_MAX).map(describe).collect());
+    Ok(entries)
+}
+
+fn describe(entry: &Entry) -> StoredBackup {
+    let (state, bytes, expires_ms, warnings) = match &entry.state {
+        State::Complete(manifest) => ("COMPLETE", manifest.bytes(), manifest.expires_ms, manifest.warnings.clone()),
+        State::Incomplete => ("INCOMPLETE", 0, 0, Vec::new()),
+        State::Unreadable(error) => ("UNREADABLE", 0, 0, vec![error.message.clone()]),
+    };
+    let (id, created_ms) = (entry.id.to_string(), entry.id.created_ms);
+    StoredBackup { id, created_ms, state: state.to_owned(), bytes, expires_ms, warnings }
+}
+
 /// The backup schedule of one SCM.
 pub(crate) struct Schedule {
     config: Config,
     kms: String,
-    cluster: Cluster,
+    client: Client,
+    /// The settings at startup, and through them those of later reloads.
+    settings: Settings,
     credentials: Credentials,
     env: Env,
     progress: watch::Sender<Progress>,
@@ -72,19 +94,38 @@ impl Schedule {
         let config = ozone_client::Config::new(oms.clone(), Identity::User(String::new()));
         let config = ozone_client::Config { scm_addresses: settings.scm_addresses(Role::Scm(1)), ..config };
         let client = Client::connect_with(config, Authentication::Role(credentials.clone()), env.clone())?;
-        // The secret does not identify an SCM, so its holder acts as an admin.
-        let user = |admins: &[String]| -> Option<Arc<str>> {
-            admins.first().filter(|_| credentials.secret().is_some()).map(|admin| admin.as_str().into())
-        };
-        let (om_user, scm_user) = (user(&settings.om.admins), user(&settings.scm.admins));
         Ok(Some(Self {
             config: settings.backup.clone(),
             kms: settings.s3.kms.clone(),
-            cluster: Cluster { client, om_user, scm_user, timeout: CALL_TIMEOUT },
+            client,
+            settings: settings.clone(),
             credentials: credentials.clone(),
             env: env.clone(),
             progress: watch::Sender::new(Progress::default()),
         }))
+    }
+
+    fn cluster(&self) -> Cluster {
+        let reloaded = self.settings.updates.latest();
+        let Settings { om, scm, .. } = reloaded.as_deref().unwrap_or(&self.settings);
+        // The secret does not identify an SCM, so its holder acts as an admin.
+        let user = |admins: &[String]| -> Option<Arc<str>> {
+            admins.first().filter(|_| self.credentials.secret().is_some()).map(|admin| admin.as_str().into())
+        };
+        let client = self.client.clone();
+        Cluster { client, om_user: user(&om.admins), scm_user: user(&scm.admins), timeout: CALL_TIMEOUT }
+    }
+
+    /// Starts an SCM that has no schedule. The returned future completes when it has stopped.
+    pub async fn start_scm_alone(
+        settings: Settings,
+        credentials: Credentials,
+        env: Env,
+        stop: CancellationToken,
+    ) -> Result<BoxFuture<'static, Result<()>>> {
+        let (scm, host) = BackupHost::start(settings.scm, credentials, env, stop).await?;
+        host.set_schedule(BackupSchedule { warn_if_missing: settings.backup.warn_if_missing, ..Default::default() });
+        Ok(Box::pin(scm.join()))
     }
 
     /// Starts the SCM and the schedule. The returned future completes when both have stopped.
@@ -117,7 +158,14 @@ impl Schedule {
             last_success.set((progress.last_success_ms.unwrap_or(0) / 1000) as f64);
             overdue.set(f64::from(u8::from(warning.is_some())));
             host.set_warning(warning);
-            host.set_last_backup(progress.last_success_ms);
+            host.set_schedule(BackupSchedule {
+                target: self.config.target.clone(),
+                interval_ms: self.config.interval.as_millis(),
+                retention_ms: self.config.retention.as_millis(),
+                warn_if_missing: self.config.warn_if_missing,
+                last_success_ms: progress.last_success_ms.unwrap_or(0),
+                failure: progress.failure.unwrap_or_default(),
+            });
             sleep(TICK).await;
         }
     }
@@ -131,7 +179,7 @@ impl Schedule {
                 sleep(TICK).await;
                 continue;
             }
-            let outcome = self.step(host.now_ms()).await;
+            let outcome = self.step(host).await;
             let failure = outcome.as_ref().err().map(|error| error.message.clone());
             self.progress.send_modify(|progress| progress.failure = failure);
             let pause = match outcome {
@@ -158,13 +206,13 @@ impl Schedule {
     }
 
     /// Makes a backup if one is due, and then deletes the expired ones. Returns the pause until the next step.
-    async fn step(&self, now_ms: u64) -> Result<Duration> {
-        let (config, cluster) = (self.config.clone(), self.credentials.cluster);
+    async fn step(&self, host: &BackupHost) -> Result<Duration> {
+        let (config, cluster, now_ms) = (self.config.clone(), self.credentials.cluster, host.now_ms());
         // The files are read for each backup, so that they can be replaced without a restart.
         let open = move || Ok::<_, Error>((Key::load(&config.key_file)?, Target::open(&config.target, &config)?));
         let opened = tokio::task::spawn_blocking(open).await;
         let (key, target) = opened.map_err(|panic| Error::internal(panic.to_string()))??;
-        let entries = target.list(Some(&key)).await?;
+        let entries = list_backups(&target, &key, host).await?;
         let last_success_ms = ozone_backup::last_success_ms(&entries, cluster, now_ms);
         self.progress.send_modify(|progress| progress.last_success_ms = last_success_ms);
         let due_ms = last_success_ms.map_or(0, |last_ms| last_ms.saturating_add(self.config.interval.as_millis()));
@@ -181,7 +229,7 @@ impl Schedule {
             retention: Some(retention),
             bandwidth: self.config.bandwidth.get(),
         };
-        let created = self.cluster.create(&request, &self.env).await;
+        let created = self.cluster().create(&request, &self.env).await;
         // A manager whose own disk is full returns the same code.
         let is_target_full =
             |error: &Error| error.code == ErrorCode::DiskFull && error.message.contains(&format!("`{target}/"));
@@ -198,13 +246,14 @@ impl Schedule {
         }
         self.progress.send_modify(|progress| progress.last_success_ms = Some(manifest.id.created_ms));
         self.delete_expired(&target, &entries, manifest.id).await?;
+        list_backups(&target, &key, host).await?;
         // A pause of its own keeps the backups apart even if the OM's time, which dates them, differs from the SCM's.
         Ok(self.config.interval.duration())
     }
 
     /// Deletes the expired backups among `entries`, except `latest`.
     async fn delete_expired(&self, target: &Target, entries: &[Entry], latest: BackupId) -> Result<()> {
-        let holds = self.cluster.holds().await?;
+        let holds = self.cluster().holds().await?;
         // Until a restore is released, the admin may still need another backup.
         if holds.holds.iter().any(|hold| hold.name == ozone_om::tables::restore::HOLD) {
             tracing::info!("keeping the expired backups until `ozone admin restore release`");
@@ -215,7 +264,7 @@ impl Schedule {
                 // ORDER: the pin goes last, so that a backup that looks complete has it.
                 let deleted = async {
                     target.delete(id).await?;
-                    self.cluster.unpin(id).await
+                    self.cluster().unpin(id).await
                 };
                 match deleted.await {
                     Ok(()) => tracing::info!(backup = %id, "deleted an expired backup"),
