@@ -39,8 +39,8 @@ def tool(name: str, package: str | None = None) -> Path:
     return Path(install(name, f"{lock} && require {name} {package} && command -v {name}"))
 
 
-def self_signed_certificate(stem: Path, *addresses: str) -> None:
-    """Writes STEM.pem and STEM.key, for IP addresses. The certificate is valid for 90 days."""
+def self_signed_certificate(stem: Path, *addresses: str, days: int = 90) -> None:
+    """Writes STEM.pem and STEM.key, for IP addresses."""
     names = ",".join(f"IP:{address}" for address in addresses)
-    request = f"req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=test -addext subjectAltName={names}"
+    request = f"req -x509 -newkey rsa:2048 -nodes -days {days} -subj /CN=test -addext subjectAltName={names}"
     run(["openssl", *request.split(), "-keyout", f"{stem}.key", "-out", f"{stem}.pem"])

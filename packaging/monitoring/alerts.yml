@@ -69,6 +69,20 @@ groups:
         annotations:
           summary: Disk volume {{ $labels.path }} on {{ $labels.instance }} has kept deleted data for too long.
           runbook_url: docs/operations/troubleshooting.md#deleted-data-stays-too-long
+      - alert: OzoneDataBelowReplication
+        expr: max by (cluster) (ozone_om_work_keys{state="below"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Objects have less redundancy than their bucket's replication.
+          runbook_url: docs/operations/troubleshooting.md#data-is-below-its-buckets-replication
+      - alert: OzoneConversionFailing
+        expr: max by (cluster) (ozone_om_work_keys{state="failed"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Objects cannot be converted or moved to another storage class.
+          runbook_url: docs/operations/troubleshooting.md#a-conversion-fails-or-stalls
       - alert: OzoneBackupOverdue
         expr: max by (cluster) (ozone_scm_backup_overdue) == 1
         for: 15m

@@ -133,6 +133,29 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ozone_om_work_keys{cluster="a",instance="h1",state="below"}', values: 6x60}
+      - {series: 'ozone_om_work_keys{cluster="b",instance="h2",state="failed"}', values: 1x60}
+      - {series: 'ozone_om_work_keys{cluster="c",instance="h3",state="left"}', values: 9x60}
+    alert_rule_test:
+      - {alertname: OzoneDataBelowReplication, eval_time: 59m, exp_alerts: []}
+      - alertname: OzoneDataBelowReplication
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: Objects have less redundancy than their bucket's replication.
+              runbook_url: docs/operations/troubleshooting.md#data-is-below-its-buckets-replication
+      - {alertname: OzoneConversionFailing, eval_time: 59m, exp_alerts: []}
+      - alertname: OzoneConversionFailing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: b}
+            exp_annotations:
+              summary: Objects cannot be converted or moved to another storage class.
+              runbook_url: docs/operations/troubleshooting.md#a-conversion-fails-or-stalls
+
+  - interval: 1m
+    input_series:
       - {series: 'ozone_scm_backup_overdue{cluster="a",instance="h1"}', values: 1x20}
       - {series: 'ozone_scm_backup_overdue{cluster="b",instance="h2"}', values: 0x20}
     alert_rule_test:

@@ -8,8 +8,8 @@ use clap::Args;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_console::status::{
-    CapacityStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity, SpaceStatus, Status,
-    assess, count, duration, percent_full,
+    CapacityStatus, ConversionStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity,
+    SpaceStatus, Status, assess, count, duration, percent_full,
 };
 
 use crate::connect::{ClusterArgs, Connection};
@@ -23,6 +23,9 @@ Exit codes, as for a Nagios check:
   1: WARNING: redundancy is reduced, or a component needs attention.
   2: CRITICAL: data or service is unavailable. An invalid command line also exits with 2, but prints no status.
   3: UNKNOWN: the state could not be determined, or the command failed.";
+
+/// The sections in which the problems are listed.
+const HEADINGS: [&str; 3] = ["Needs a person", "Needs no action yet", "For information"];
 
 /// Moves the cursor to the top of the terminal and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -89,6 +92,11 @@ fn describe(status: &Status) -> String {
         let bytes = render::bytes(drain.bytes_left);
         rows.push(("Drain", format!("{} is {operation}: {left} of {peak} left ({bytes})", drain.address)));
     }
+    if let Some(spread) = &status.spreading {
+        let [left, peak] = [spread.bytes_left, spread.bytes_at_peak].map(render::bytes);
+        rows.push(("Spreading", format!("{left} of {peak} left, in {}", count(spread.containers_left, "container"))));
+    }
+    rows.extend(status.conversions.iter().map(|conversion| ("Conversion", describe_conversion(conversion))));
     let unknown = || "unknown".to_owned();
     rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
     rows.extend(status.space.as_ref().and_then(describe_space).map(|text| ("Used for", text)));
@@ -102,6 +110,8 @@ fn describe(status: &Status) -> String {
         format!("{} of {} healthy{}", all.healthy, all.total, nonzero(&others))
     });
     rows.push(("Containers", containers.unwrap_or_else(unknown)));
+    let hosts = status.hosts.map(|all| format!("{} of {} up", all.up, all.total));
+    rows.push(("Hosts", hosts.unwrap_or_else(unknown)));
     let datanodes = status.datanodes.as_ref().map(|all| {
         let others = nonzero(&[(all.stale, "stale"), (all.dead, "dead"), (all.out_of_service, "out of service")]);
         let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed")]));
@@ -111,19 +121,36 @@ fn describe(status: &Status) -> String {
     rows.extend([("OM", describe_group(&status.om)), ("SCM", describe_group(&status.scm))]);
     rows.push(("Gateways", if status.datanodes.is_some() { describe_gateways(status) } else { unknown() }));
     let rows = rows.into_iter().map(|(name, text)| (name, render::name(text.as_bytes())));
-    // A monitoring check shows only the first line, so that must name a critical problem even if the data is safe.
-    let critical = status.problems.iter().find(|problem| problem.severity == Severity::Critical);
-    let cause = critical.filter(|_| status.data.state == DataState::Safe);
-    let cause = cause.map_or_else(String::new, |problem| render::name(problem.message.as_bytes()) + " ");
-    let mut text = format!("{}: {cause}{}\n\n{}", upper(status.level), status.data.summary, render::pairs(rows));
-    for (heading, needs_action) in [("Needs a person", true), ("Needs no action yet", false)] {
-        let problems = status.problems.iter().filter(|problem| problem.needs_action == needs_action);
+    let mut text = format!("{}\n\n{}", render::name(first_line(status).as_bytes()), render::pairs(rows));
+    let heading_of = |problem: &Problem| match problem.needs_action {
+        true => HEADINGS[0],
+        false if problem.severity == Severity::Info => HEADINGS[2],
+        false => HEADINGS[1],
+    };
+    for heading in HEADINGS {
+        let problems = status.problems.iter().filter(|it| it.caused_by.is_none() && heading_of(it) == heading);
         let listed: String = problems.map(describe_problem).collect();
         if !listed.is_empty() {
             text += &format!("\n{heading}:\n{listed}");
         }
     }
     text
+}
+
+/// A monitoring check shows only the first line, so that also names data at risk, or else a critical problem.
+fn first_line(status: &Status) -> String {
+    let critical = status.problems.iter().find(|problem| problem.severity == Severity::Critical);
+    let detail = match status.data.state {
+        DataState::Safe => critical.map(|problem| problem.message.as_str()),
+        _ => Some(status.data.summary.as_str()),
+    };
+    format!("{}: {} {}", upper(status.level), status.survives.summary, detail.unwrap_or_default()).trim_end().to_owned()
+}
+
+fn describe_conversion(conversion: &ConversionStatus) -> String {
+    let ConversionStatus { bucket, replication, objects_done, objects_left, bytes_left, .. } = conversion;
+    let all = count(objects_done.saturating_add(*objects_left), "object");
+    format!("{bucket} to {replication}: {objects_left} of {all} left ({})", render::bytes(*bytes_left))
 }
 
 fn nonzero(counts: &[(u64, &str)]) -> String {
@@ -151,8 +178,14 @@ fn describe_capacity(capacity: &CapacityStatus) -> Vec<(&'static str, String)> {
     let [total, used, available] = [capacity.total, capacity.used, capacity.available].map(render::bytes);
     let percent = percent_full(capacity.total, capacity.available);
     let forecast = capacity.full_in_days.map(|days| format!("; full in {}", count(days, "day"))).unwrap_or_default();
-    let mut rows =
-        vec![("Capacity", format!("{percent} % full: {available} of {total} free, {used} in replicas{forecast}"))];
+    let mut rows = vec![(
+        "Capacity",
+        format!("{percent} % full: {available} of {total} raw space free, {used} in replicas{forecast}"),
+    )];
+    if let Some(usable) = &capacity.usable {
+        let [available, total] = [usable.available, usable.total].map(render::bytes);
+        rows.push(("", format!("usable with {}: {available} of {total} free", usable.replication)));
+    }
     if let Some(node) = &capacity.fullest {
         rows.push((
             "",

@@ -5,19 +5,22 @@ use std::collections::BTreeSet;
 
 use ozone_client::proto::om::v1::StatusReply;
 use ozone_client::proto::scm::v1::{ActiveRole, Activity, Overview, RoleAlert};
+use ozone_common::ErrorCode;
 use ozone_common::time::Utc;
 
 use super::gather::Evidence;
 use super::managers::{self, Assessed, UNREACHABLE};
 use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level, Status};
 use super::problem::{Problem, ProblemCode as Code, Severity};
-use super::space;
 use super::storage::{self, report};
 use super::text::count;
+use super::{hosts, setup, space, survival, work};
 use crate::time::Time;
 
 /// A gateway's requests count as failing from this share of server errors, if there is at least one per second.
 const ERROR_SHARE_MIN: f64 = 0.05;
+/// An HTTPS certificate is reported this long before it expires, as by the alert `OzoneHttpsCertificateExpiring`.
+const HTTPS_NOTICE_MS: u64 = 14 * 86_400_000;
 
 /// Assesses the cluster.
 pub fn assess(evidence: &Evidence) -> Status {
@@ -37,13 +40,27 @@ pub fn assess(evidence: &Evidence) -> Status {
     if let Ok(reply) = &evidence.om {
         check_om(reply, problems);
     }
+    let conversions = evidence.work.as_ref().map(|summary| work::assess(summary, problems)).unwrap_or_default();
+    if let (Ok(_), Err(error)) = (&evidence.om, &evidence.work)
+        && error.code != ErrorCode::NotSupported
+    {
+        problems.push(Code::OmUnknown.with(format!("The OM did not report the state of its buckets: {error}.")));
+    }
     if let Some(overview) = overview {
         check_scm(overview, problems);
+        check_https(overview, problems);
+        setup::check_settings(overview, problems);
+        setup::check_replications(overview, problems);
+        if let Ok(space) = &evidence.space {
+            setup::check_backup(overview, space, &om, problems);
+        }
     }
+    let hosts = overview.and_then(|overview| hosts::assess(overview, [&om, &scm], repair.as_ref(), problems));
     let activity = overview.and_then(|overview| overview.activity.as_ref());
     let gateways = activity.map(|activity| check_activity(activity, problems)).unwrap_or_default();
     check_upgrade([&om, &scm], overview, &gateways, problems);
     let data = verdict(evidence, [&om, &scm], containers.as_ref());
+    let survives = survival::assess(overview, [&om, &scm], data.state, problems);
     found.sort_by_key(|problem| Reverse(problem.severity));
     let level = match found.first().map(|problem| problem.severity) {
         Some(Severity::Critical) => Level::Critical,
@@ -52,14 +69,31 @@ pub fn assess(evidence: &Evidence) -> Status {
         Some(Severity::Warning) => Level::Warning,
         Some(Severity::Info) | None => Level::Ok,
     };
-    let (time, problems, om, scm) = (Time(evidence.time_ms), found, om.status, scm.status);
-    Status { time, level, data, problems, containers, repair, drains, capacity, space, datanodes, om, scm, gateways }
+    Status {
+        time: Time(evidence.time_ms),
+        level,
+        survives,
+        data,
+        problems: found,
+        containers,
+        repair,
+        drains,
+        spreading: current.and_then(storage::spreading),
+        conversions,
+        capacity,
+        space,
+        hosts,
+        datanodes,
+        om: om.status,
+        scm: scm.status,
+        gateways,
+    }
 }
 
-/// Decides whether the data is safe. Bad news counts even from incomplete knowledge, but good news does not.
+/// Decides whether the data has its replicas. Bad news counts even from incomplete knowledge, but good news does not.
 fn verdict(evidence: &Evidence, [om, scm]: [&Assessed; 2], containers: Option<&ContainerTotals>) -> DataVerdict {
     let verdict = |state, summary| DataVerdict { state, summary };
-    let unknown = |reason: &str| verdict(DataState::Unknown, format!("It is unknown whether data is safe: {reason}."));
+    let unknown = |reason: &str| verdict(DataState::Unknown, format!("The state of the data is unknown: {reason}."));
     let (Ok(overview), Some(containers)) = (&evidence.scm, containers) else {
         return unknown(scm.obstacle.as_deref().unwrap_or("the SCM started on older state"));
     };
@@ -91,9 +125,9 @@ fn verdict(evidence: &Evidence, [om, scm]: [&Assessed; 2], containers: Option<&C
     }
     let in_maintenance = overview.nodes.iter().any(|node| node.operation == "IN_MAINTENANCE");
     let text = match containers.total {
-        0 => "Data is safe: there are no containers yet.",
-        _ if in_maintenance => "Data is safe: every container has all its replicas, counting those in maintenance.",
-        _ => "Data is safe: every container has all its replicas.",
+        0 => "There are no containers yet.",
+        _ if in_maintenance => "Every container has all its replicas, counting those in maintenance.",
+        _ => "Every container has all its replicas.",
     };
     verdict(DataState::Safe, text.to_owned())
 }
@@ -130,6 +164,18 @@ fn check_scm(overview: &Overview, problems: &mut Vec<Problem>) {
     }
     let expiring = overview.expiring.iter().map(|c| format!("{} on {}", c.id, Utc::from_ms(c.not_after_ms)));
     report(problems, Code::CertificateExpiring, &expiring.collect::<Vec<_>>(), "certificate", "will expire soon");
+}
+
+fn check_https(overview: &Overview, problems: &mut Vec<Problem>) {
+    let roles = overview.activity.iter().flat_map(|activity| &activity.roles);
+    let expiring = roles.filter(|role| (1..overview.now_ms + HTTPS_NOTICE_MS).contains(&role.https_not_after_ms));
+    let describe = |role: &ActiveRole| {
+        let (name, address) = (hosts::role_name(&role.service).0, role.address.trim_end_matches(":0"));
+        let verb = if role.https_not_after_ms <= overview.now_ms { "expired" } else { "expires" };
+        format!("that of the {name} at {address} {verb} on {}", Utc::from_ms(role.https_not_after_ms))
+    };
+    let listed: Vec<String> = expiring.map(describe).collect();
+    report(problems, Code::HttpsCertificateExpiring, &listed, "HTTPS certificate", "must be renewed");
 }
 
 /// Reports the roles' own alerts and failing requests, and returns the gateways.

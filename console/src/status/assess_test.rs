@@ -2,10 +2,13 @@
 
 use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::consensus::v1::{Group, Member, Time};
-use ozone_client::proto::om::v1::{PinSpace, RestoreInfo, Space, StatusReply};
+use ozone_client::proto::om::v1::{
+    BucketAddress, BucketWork, PinSpace, RestoreInfo, Space, StatusReply, WorkAmount, WorkProgress, WorkSummary,
+};
 use ozone_client::proto::scm::v1::{
-    ActiveRole, Activity, CapacitySample, DiskVolumeReport, ExpiringCertificate, NodeInfo, Overview, RepairProgress,
-    ReplicationReport, RoleAlert, ServiceRates, Wait,
+    ActiveRole, Activity, BackupSchedule, CapacitySample, DifferenceKind, DiskVolumeReport, ExpiringCertificate,
+    HostInfo, HostRole, HostState, NodeInfo, Overview, RefusedDatanode, RepairProgress, ReplicationReport, RoleAlert,
+    ServiceRates, SettingDifference, StoredTolerance, Survival, Tolerance, Wait, WriteTolerance,
 };
 use ozone_common::{Error, ErrorCode};
 
@@ -31,7 +34,7 @@ fn views() -> Views {
     (1..=3).map(|responder| (format!("m{responder}:1"), Ok(Group { responder, ..group.clone() }))).collect()
 }
 
-fn healthy() -> Evidence {
+pub(super) fn healthy() -> Evidence {
     let node = |n: u32| NodeInfo {
         address: Some(NodeAddress { host: format!("h{n}"), ..NodeAddress::default() }),
         health: "HEALTHY".into(),
@@ -42,7 +45,18 @@ fn healthy() -> Evidence {
     };
     let gateway = ActiveRole { service: "s3".into(), address: "g:1".into(), version: "1".into(), ..Default::default() };
     let rates = ServiceRates { service: "s3".into(), latencies: vec![100.0], ..ServiceRates::default() };
+    let role =
+        |service: &str, address| HostRole { service: service.into(), address, is_up: true, ..Default::default() };
+    let host = |n: u32| HostInfo {
+        name: format!("h{n}"),
+        roles: vec![role("datanode", format!("h{n}:0")), role("s3", format!("h{n}:9"))],
+        ..HostInfo::default()
+    };
+    let stored =
+        StoredTolerance { survives: Some(Survival { hosts: 2, disks: 2, ..Default::default() }), ..Default::default() };
     let overview = Overview {
+        hosts: (0..5).map(host).collect(),
+        tolerance: Some(Tolerance { stored: Some(stored), ..Tolerance::default() }),
         containers: Some(ReplicationReport { healthy: 8, open: 2, ..ReplicationReport::default() }),
         is_checked: true,
         nodes: (0..5).map(node).collect(),
@@ -57,19 +71,20 @@ fn healthy() -> Evidence {
         scm_views: views(),
         om: Ok(StatusReply::default()),
         space: Ok(Space::default()),
+        work: Ok(WorkSummary { has_workers: true, ..WorkSummary::default() }),
         scm: Ok(overview),
     }
 }
 
-fn scm(evidence: &mut Evidence) -> &mut Overview {
+pub(super) fn scm(evidence: &mut Evidence) -> &mut Overview {
     evidence.scm.as_mut().unwrap()
 }
 
-fn report(evidence: &mut Evidence) -> &mut ReplicationReport {
+pub(super) fn report(evidence: &mut Evidence) -> &mut ReplicationReport {
     scm(evidence).containers.as_mut().unwrap()
 }
 
-fn node(evidence: &mut Evidence) -> &mut NodeInfo {
+pub(super) fn node(evidence: &mut Evidence) -> &mut NodeInfo {
     &mut scm(evidence).nodes[0]
 }
 
@@ -82,7 +97,7 @@ fn timeout() -> Error {
 }
 
 /// Changes the view of every member that responds.
-fn each(views: &mut Views, change: fn(&mut Group)) {
+pub(super) fn each(views: &mut Views, change: fn(&mut Group)) {
     views.iter_mut().filter_map(|(_, group)| group.as_mut().ok()).for_each(change);
 }
 
@@ -91,7 +106,7 @@ fn stop(views: &mut Views, count: usize) {
     views.iter_mut().rev().take(count).for_each(|(_, group)| *group = Err(timeout()));
 }
 
-fn stop_oms(evidence: &mut Evidence, count: usize) {
+pub(super) fn stop_oms(evidence: &mut Evidence, count: usize) {
     stop(&mut evidence.om_views, count);
     evidence.om = Err(timeout());
 }
@@ -106,11 +121,11 @@ fn refuse(evidence: &mut Evidence) {
     evidence.scm_views[1].1 = Err(Error::new(ErrorCode::Unauthenticated, "wrong secret"));
 }
 
-fn wait(reason: &str, needs_admin: bool) -> Vec<Wait> {
+pub(super) fn wait(reason: &str, needs_admin: bool) -> Vec<Wait> {
     vec![Wait { reason: reason.into(), needs_admin, ..Wait::default() }]
 }
 
-fn degrade(evidence: &mut Evidence, waits: Vec<Wait>) {
+pub(super) fn degrade(evidence: &mut Evidence, waits: Vec<Wait>) {
     report(evidence).under_replicated = 2;
     scm(evidence).repair = Some(RepairProgress { left_ms: Some(1500), ..RepairProgress::default() });
     scm(evidence).repair_waits = waits;
@@ -147,11 +162,58 @@ fn alert(evidence: &mut Evidence, alert: RoleAlert) {
     activity(evidence).roles[0].alerts.push(alert.into());
 }
 
+fn host(evidence: &mut Evidence) -> &mut HostInfo {
+    &mut scm(evidence).hosts[0]
+}
+
+fn tolerance(evidence: &mut Evidence) -> &mut Tolerance {
+    scm(evidence).tolerance.as_mut().unwrap()
+}
+
+fn share_device(evidence: &mut Evidence) {
+    node(evidence).volumes = vec![DiskVolumeReport { device: 1, ..node(evidence).volumes[0].clone() }; 2];
+}
+
+fn differ(evidence: &mut Evidence, kind: DifferenceKind) {
+    scm(evidence).setting_differences.push(SettingDifference { kind: kind.into(), ..Default::default() });
+}
+
+fn unwritable() -> WriteTolerance {
+    WriteTolerance { too_few_datanodes: true, warnings: vec!["x".into()], ..WriteTolerance::default() }
+}
+
+pub(super) fn no_backup(evidence: &mut Evidence) {
+    scm(evidence).backups = Some(BackupSchedule { warn_if_missing: true, ..BackupSchedule::default() });
+}
+
+/// Returns the work of the only bucket that has any.
+pub(super) fn work(evidence: &mut Evidence) -> &mut BucketWork {
+    let bucket = Some(BucketAddress { volume: "s3v".into(), bucket: "data".into() });
+    let buckets = &mut evidence.work.as_mut().unwrap().buckets;
+    buckets.resize(1, BucketWork { bucket, ..BucketWork::default() });
+    &mut buckets[0]
+}
+
+fn progress(evidence: &mut Evidence) -> &mut WorkProgress {
+    work(evidence).progress.get_or_insert_default()
+}
+
+const SOME_KEYS: Option<WorkAmount> = Some(WorkAmount { keys: 6, bytes: 600 });
+
+pub(super) fn below(evidence: &mut Evidence) {
+    progress(evidence).below = SOME_KEYS;
+}
+
+fn lose_workers(evidence: &mut Evidence) {
+    progress(evidence).left = SOME_KEYS;
+    evidence.work.as_mut().unwrap().has_workers = false;
+}
+
 fn bad_clock(group: &mut Group) {
     group.time = Some(Time { problem: "the clock jumped".into(), ..Time::default() });
 }
 
-type Change = fn(&mut Evidence);
+pub(super) type Change = fn(&mut Evidence);
 
 /// Each change, with the verdict and the problems that it causes.
 const CASES: &[(Change, DataState, &str)] = &[
@@ -199,6 +261,11 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| degrade(e, wait("NO_DATANODE", true)), Degraded, "CONTAINERS_UNDER_REPLICATED REPAIR_BLOCKED"),
     (|e| node(e).health = "STALE".into(), Safe, "DATANODE_STALE"),
     (|e| node(e).health = "DEAD".into(), Safe, "DATANODE_DEAD"),
+    (
+        |e| scm(e).refused.push(RefusedDatanode { address: Some(NodeAddress::default()), reason: "x".into() }),
+        Safe,
+        "DATANODE_REFUSED",
+    ),
     (|e| switch_off(e, "DECOMMISSIONED"), Safe, ""),
     (|e| switch_off(e, "IN_MAINTENANCE"), Safe, "DATANODE_IN_MAINTENANCE"),
     (block_drain, Safe, "DRAIN_BLOCKED"),
@@ -221,9 +288,26 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| alert(e, RoleAlert::PlaintextHttp), Safe, "PLAINTEXT_CLIENTS"),
     (|e| alert(e, RoleAlert::NotificationsStuck), Safe, "NOTIFICATIONS_STUCK"),
     (|e| alert(e, RoleAlert::NotificationsDropped), Safe, "NOTIFICATIONS_DROPPED"),
+    (|e| host(e).roles.iter_mut().for_each(|role| role.is_up = false), Safe, "HOST_DOWN"),
+    (|e| host(e).set_state(HostState::Replacing), Safe, "HOST_REPLACING"),
+    (|e| host(e).roles[1].is_up = false, Safe, "GATEWAY_DOWN"),
+    (|e| host(e).roles.push(HostRole { has_never_run: true, ..Default::default() }), Safe, "ROLE_NOT_STARTED"),
+    (share_device, Safe, "DEVICE_SHARED"),
+    (|e| tolerance(e).stored.as_mut().unwrap().survives = Some(Survival::default()), Safe, "NO_REDUNDANCY"),
+    (|e| tolerance(e).unwritable.push(unwritable()), Safe, "REPLICATION_UNWRITABLE"),
+    (|e| tolerance(e).writes = Some(unwritable()), Safe, "REPLICATION_UNWRITABLE"),
+    (|e| differ(e, DifferenceKind::Disagreement), Safe, "SETTINGS_DIFFER"),
+    (|e| differ(e, DifferenceKind::NeedsRestart), Safe, "RESTART_NEEDED"),
+    (no_backup, Safe, "BACKUP_MISSING"),
+    (|e| activity(e).roles[0].https_not_after_ms = 14 * DAY_MS, Safe, ""),
+    (|e| activity(e).roles[0].https_not_after_ms = 14 * DAY_MS - 1, Safe, "HTTPS_CERTIFICATE_EXPIRING"),
+    (below, Safe, "DATA_BELOW_REPLICATION"),
+    (|e| progress(e).failed = SOME_KEYS, Safe, "CONVERSION_FAILING"),
+    (|e| progress(e).left = SOME_KEYS, Safe, ""),
+    (lose_workers, Safe, "CONVERSION_STALLED"),
 ];
 
-fn changed(change: Change) -> Evidence {
+pub(super) fn changed(change: Change) -> Evidence {
     let mut evidence = healthy();
     change(&mut evidence);
     evidence
@@ -263,6 +347,19 @@ fn a_second_fault_never_improves_the_verdict() {
 }
 
 #[test]
+fn only_an_older_om_may_fail_to_report_its_buckets() {
+    for (code, level) in [(ErrorCode::NotSupported, Level::Ok), (ErrorCode::DeadlineExceeded, Level::Unknown)] {
+        assert_eq!(assess(&Evidence { work: Err(Error::new(code, "x")), ..healthy() }).level, level);
+    }
+}
+
+#[test]
+fn a_refused_credential_needs_a_person() {
+    let problem = assess(&changed(refuse)).problems.remove(0);
+    assert!(problem.needs_action && problem.message.ends_with("with an admin's credentials."), "{problem:?}");
+}
+
+#[test]
 fn every_code_is_tested_and_documented() {
     let manual = include_str!("../../../docs/operations/monitoring.md");
     for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
@@ -297,8 +394,8 @@ fn repair_has_an_estimate_only_while_it_runs() {
 #[test]
 fn repair_says_how_long_it_waits_for_an_offline_rack() {
     for (copying, summary) in [
-        (0, "Repair starts in 25 min, unless the offline rack returns."),
-        (2, "Repair is copying 2 replicas. The rest waits for an offline rack, for at most 25 min."),
+        (0, "Repair starts in 25 min, unless the offline host or rack returns."),
+        (2, "Repair is copying 2 replicas. The rest waits for an offline host or rack, for at most 25 min."),
     ] {
         let mut evidence = changed(|e| node(e).health = "STALE".into());
         degrade(&mut evidence, wait("RACK_OFFLINE", false));

@@ -30,6 +30,8 @@ pub struct Evidence {
     pub(super) om: Result<om::StatusReply>,
     /// An OM of release 0.1.1 does not provide this.
     pub(super) space: Result<om::Space>,
+    /// Nor does it provide this.
+    pub(super) work: Result<om::WorkSummary>,
     /// A success proves that the SCM has a quorum.
     pub(super) scm: Result<scm::Overview>,
 }
@@ -56,11 +58,12 @@ impl Gatherer {
             client.rollback_status(&leader, om::RollbackStatus {}).await
         };
         let space = client.get_space(&leader, om::GetSpace {});
+        let work = client.get_work_summary(&leader, om::GetWorkSummary {});
         let scm = async { client.scm()?.get_overview(&leader, scm::GetOverview {}).await };
         let om_views = query_members(client, Manager::Om, &mut self.oms, ctx);
         let scm_views = query_members(client, Manager::Scm, &mut self.scms, ctx);
-        let (om, space, scm, om_views, scm_views) = tokio::join!(om, space, scm, om_views, scm_views);
-        Evidence { time_ms, om_views, scm_views, om, space, scm }
+        let (om, space, work, scm, om_views, scm_views) = tokio::join!(om, space, work, scm, om_views, scm_views);
+        Evidence { time_ms, om_views, scm_views, om, space, work, scm }
     }
 }
 

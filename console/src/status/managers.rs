@@ -51,6 +51,23 @@ pub(super) struct Assessed {
     pub obstacle: Option<String>,
     /// Whether the group supports a later layout version than it uses.
     pub can_finalize: bool,
+    /// Empty if no member responded.
+    pub voters: Vec<Voter>,
+}
+
+/// A voting member.
+pub(super) struct Voter {
+    pub address: String,
+    pub is_up: bool,
+    /// The device that holds its state, or 0 if unknown.
+    pub device: u64,
+}
+
+/// Returns the problem of a group that did not report its state. Waiting does not help if it refused.
+fn unknown(kind: &GroupKind, text: String, error: &Error) -> Problem {
+    let is_denied = matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
+    let hint = if is_denied { " Run the command on a manager, or with an admin's credentials." } else { "" };
+    Problem { needs_action: !is_silence(error), ..kind.unknown.with(text + hint) }
 }
 
 /// Returns whether an error means that nobody answered, as opposed to a refusal.
@@ -94,7 +111,7 @@ pub(super) fn assess(
                 _ if is_silence(error) => "no leader responded in time; an election may be in progress",
                 _ => error.message.as_str(),
             };
-            problems.push(kind.unknown.with(format!("The state of the {name} is unknown: {cause}.")));
+            problems.push(unknown(kind, format!("The state of the {name} is unknown: {cause}."), error));
             obstacle = Some(format!("the {name} did not report its state"));
         }
         if !down.is_empty() {
@@ -111,7 +128,13 @@ pub(super) fn assess(
     };
     problems.extend(views.iter().find_map(time_problem));
     check_disks(name, best.members.iter().zip(&members), &groups, problems);
-    Assessed { status: GroupStatus { has_quorum, members }, obstacle, can_finalize: best.layout < best.layout_known }
+    let locate = |(member, status): (&Member, &ManagerStatus)| Voter {
+        address: status.address.clone(),
+        is_up: status.health != UNREACHABLE,
+        device: groups.iter().find(|group| group.responder == member.id).map_or(0, |group| group.device),
+    };
+    let (voters, can_finalize) = (voters().map(locate).collect(), best.layout < best.layout_known);
+    Assessed { status: GroupStatus { has_quorum, members }, obstacle, can_finalize, voters }
 }
 
 /// Describes a member. With a quorum the group's own view counts, because only this client may be cut off.
@@ -149,7 +172,7 @@ fn without_response(kind: &GroupKind, views: &Views, failure: Option<&Error>, pr
     let addresses: Vec<String> = views.iter().map(|(address, _)| address.clone()).filter(|a| !a.is_empty()).collect();
     let obstacle = match errors().chain(failure).find(|error| !is_silence(error)) {
         Some(refusal) => {
-            problems.push(kind.unknown.with(format!("The {name} could not be queried: {refusal}.")));
+            problems.push(unknown(kind, format!("The {name} could not be queried: {refusal}."), refusal));
             format!("the {name} could not be queried")
         }
         None if failure.is_none() => {
@@ -166,7 +189,7 @@ fn without_response(kind: &GroupKind, views: &Views, failure: Option<&Error>, pr
         |address| ManagerStatus { address, role: "UNKNOWN", health: UNREACHABLE.to_owned(), version: None, disk: None };
     let status =
         GroupStatus { has_quorum: failure.is_none(), members: addresses.into_iter().map(unreachable).collect() };
-    Assessed { status, obstacle: Some(obstacle), can_finalize: false }
+    Assessed { status, obstacle: Some(obstacle), can_finalize: false, voters: Vec::new() }
 }
 
 fn check_disks<'a>(

@@ -1,7 +1,7 @@
 //! The assessment of a cluster's health, which `ozone admin status` and the API share (docs/operations/monitoring.md).
 //!
 //! ```text
-//!  OMs, SCMs ──▶ gather.rs ──Evidence──▶ assess.rs (pure; managers.rs, storage.rs, space.rs) ──▶ Status (model.rs)
+//!  OMs, SCMs ──▶ gather.rs ──Evidence──▶ assess.rs (pure; one module for each subject) ──▶ Status (model.rs)
 //! ```
 //!
 //! `problem.rs` lists the problems. The console caches the status in `monitor.rs`, and the request rates in `series.rs`.
@@ -9,21 +9,28 @@
 mod assess;
 #[cfg(test)]
 mod assess_test;
+#[cfg(test)]
+mod failures_test;
 mod gather;
+mod hosts;
 mod managers;
 mod model;
 mod monitor;
 mod problem;
 pub(crate) mod series;
+mod setup;
 mod space;
 mod storage;
+mod survival;
 mod text;
+mod work;
 
 pub use assess::assess;
 pub use gather::{Evidence, Gatherer};
 pub use model::{
-    CapacityStatus, ContainerTotals, DataState, DataVerdict, DatanodeTotals, DiskSpace, DrainStatus, FullestDatanode,
-    GatewayStatus, GroupStatus, Level, ManagerStatus, RepairState, RepairStatus, SpaceStatus, Status,
+    CapacityStatus, ContainerTotals, ConversionStatus, DataState, DataVerdict, DatanodeTotals, DiskSpace, DrainStatus,
+    FailureDomain, FullestDatanode, GatewayStatus, GroupStatus, HostTotals, Level, ManagerStatus, RepairState,
+    RepairStatus, SpaceStatus, SpreadStatus, Status, Survival, UsableSpace,
 };
 pub(crate) use monitor::Monitor;
 pub use problem::{Problem, ProblemCode, Severity};

@@ -14,7 +14,9 @@ pub struct Status {
     pub time: Time,
     /// The severity of the worst problem.
     pub level: Level,
-    /// Whether the data is safe.
+    /// The failures that the cluster survives now.
+    pub survives: Survival,
+    /// Whether the data is readable and has the redundancy that was requested.
     pub data: DataVerdict,
     /// The problems, worst first.
     pub problems: Vec<Problem>,
@@ -26,12 +28,20 @@ pub struct Status {
     pub repair: Option<RepairStatus>,
     /// The datanodes that are being decommissioned or are entering maintenance.
     pub drains: Vec<DrainStatus>,
-    /// The raw space of the datanodes.
+    /// The moves that spread data over more disks, hosts or racks. Null if there are none.
+    #[schema(required = true)]
+    pub spreading: Option<SpreadStatus>,
+    /// The buckets that are being converted to another replication, at most 100.
+    pub conversions: Vec<ConversionStatus>,
+    /// The space of the datanodes.
     #[schema(required = true)]
     pub capacity: Option<CapacityStatus>,
     /// What the used space is used for.
     #[schema(required = true)]
     pub space: Option<SpaceStatus>,
+    /// The hosts by state.
+    #[schema(required = true)]
+    pub hosts: Option<HostTotals>,
     /// The datanodes by health.
     #[schema(required = true)]
     pub datanodes: Option<DatanodeTotals>,
@@ -58,7 +68,41 @@ pub enum Level {
     Unknown,
 }
 
-/// Whether the data is safe.
+/// The widest failure after which all data stays readable and both groups of managers keep a quorum. A value that
+/// could not be determined is null.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Survival {
+    /// The lower of the next two.
+    #[schema(required = true)]
+    pub overall: Option<FailureDomain>,
+    /// For the stored data, or for new data if none is stored.
+    #[schema(required = true)]
+    pub data: Option<FailureDomain>,
+    /// For the OM and the SCM.
+    #[schema(required = true)]
+    pub metadata: Option<FailureDomain>,
+    /// How many domains of the kind `overall` may fail at once.
+    #[schema(required = true)]
+    pub count: Option<u32>,
+    /// The same for people.
+    pub summary: String,
+}
+
+/// Something that fails as a whole.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum FailureDomain {
+    /// Not even one disk may fail.
+    Nothing,
+    /// Any disk.
+    Disk,
+    /// Any host.
+    Host,
+    /// Any rack.
+    Rack,
+}
+
+/// Whether the data is readable and has the redundancy that was requested.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct DataVerdict {
     /// The verdict.
@@ -162,6 +206,58 @@ pub struct DrainStatus {
     pub bytes_at_peak: u64,
 }
 
+/// The containers that wait for a move to other disks, hosts, racks or media.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SpreadStatus {
+    /// Their number.
+    pub containers_left: u64,
+    /// The size of the replicas that have to move.
+    pub bytes_left: u64,
+    /// The highest value of `bytesLeft`.
+    pub bytes_at_peak: u64,
+}
+
+/// The conversion of a bucket's objects and their versions. Sizes are before replication.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConversionStatus {
+    /// The bucket, as `/VOLUME/BUCKET`.
+    pub bucket: String,
+    /// The new replication.
+    pub replication: String,
+    /// The number of converted objects.
+    pub objects_done: u64,
+    /// The number of objects that are not converted yet.
+    pub objects_left: u64,
+    /// The size of the converted objects.
+    pub bytes_done: u64,
+    /// The size of the others.
+    pub bytes_left: u64,
+}
+
+/// The space for objects that have the default replication.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct UsableSpace {
+    /// That replication.
+    pub replication: String,
+    /// The size of the objects that empty disks would hold.
+    pub total: u64,
+    /// The size of the objects that still fit.
+    pub available: u64,
+}
+
+/// The number of hosts by state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+pub struct HostTotals {
+    /// All hosts, including those that may be off because they are drained, in maintenance or being replaced.
+    pub total: u64,
+    /// Hosts on which a role runs.
+    pub up: u64,
+    /// Hosts that should run, but on which no role does.
+    pub down: u64,
+}
+
 /// The raw space of the datanodes that are in service and not dead.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -172,6 +268,9 @@ pub struct CapacityStatus {
     pub used: u64,
     /// The free space.
     pub available: u64,
+    /// The space before replication.
+    #[schema(required = true)]
+    pub usable: Option<UsableSpace>,
     /// The datanode with the smallest share of free space.
     #[schema(required = true)]
     pub fullest: Option<FullestDatanode>,

@@ -35,6 +35,21 @@ pub struct Problem {
     pub command: &'static str,
     /// Whether the problem lasts until a person acts.
     pub needs_action: bool,
+    /// The code of the problem that explains this one, such as `HOST_DOWN`. If it is set, the severity is `INFO`.
+    #[schema(value_type = Option<String>, required = true)]
+    pub caused_by: Option<&'static str>,
+}
+
+impl Problem {
+    /// Lowers the problem to information that needs no action, if `condition` holds.
+    pub(super) fn informational_if(self, condition: bool) -> Self {
+        if condition { Self { severity: Severity::Info, needs_action: false, ..self } } else { self }
+    }
+
+    /// Marks the problem as a consequence of another. It stays in the list for programs that look for its code.
+    pub(super) const fn attribute_to(&mut self, cause: &'static str) {
+        (self.severity, self.needs_action, self.caused_by) = (Severity::Info, false, Some(cause));
+    }
 }
 
 /// Whether a problem lasts until a person acts.
@@ -53,12 +68,19 @@ macro_rules! codes {
             /// All kinds.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
+            /// Returns the stable code.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$name => $code,)*
+                }
+            }
+
             /// Returns a problem of this kind.
             pub fn with(self, message: impl Into<String>) -> Problem {
-                let (code, severity, needs_action, command) = match self {
-                    $(Self::$name => ($code, Severity::$severity, $needs_action, $command),)*
+                let (severity, needs_action, command) = match self {
+                    $(Self::$name => (Severity::$severity, $needs_action, $command),)*
                 };
-                Problem { code, severity, message: message.into(), command, needs_action }
+                Problem { code: self.name(), severity, message: message.into(), command, needs_action, caused_by: None }
             }
         }
     };
@@ -83,6 +105,16 @@ codes! {
     DatanodeUnconfirmed "DATANODE_UNCONFIRMED" Unknown WAIT "ozone admin datanode list";
     CheckIncomplete "CHECK_INCOMPLETE" Unknown WAIT "ozone admin container report";
 
+    HostDown "HOST_DOWN" Warning ACT "ozone admin host list";
+    HostReplacing "HOST_REPLACING" Warning ACT "ozone admin host list";
+    GatewayDown "GATEWAY_DOWN" Warning ACT "ozone admin host list";
+    RoleNotStarted "ROLE_NOT_STARTED" Warning ACT "ozone admin host list";
+    DeviceShared "DEVICE_SHARED" Warning ACT "ozone admin datanode list --json";
+    DataBelowReplication "DATA_BELOW_REPLICATION" Warning ACT "ozone admin status --json";
+    ConversionFailing "CONVERSION_FAILING" Warning ACT "ozone admin status --json";
+    ConversionStalled "CONVERSION_STALLED" Warning ACT "ozone admin status --json";
+    ReplicationUnwritable "REPLICATION_UNWRITABLE" Warning ACT "ozone admin datanode list";
+    SettingsDiffer "SETTINGS_DIFFER" Warning ACT "ozone admin config list";
     ContainersUnderReplicated "CONTAINERS_UNDER_REPLICATED" Warning WAIT "ozone admin container report";
     ContainersMisReplicated "CONTAINERS_MIS_REPLICATED" Warning WAIT "ozone admin container report";
     RepairStopped "REPAIR_STOPPED" Warning ACT "ozone admin replicationmanager status";
@@ -90,6 +122,7 @@ codes! {
     RepackingBlocked "REPACKING_BLOCKED" Warning ACT "ozone admin datanode usageinfo --most-used";
     DatanodeDead "DATANODE_DEAD" Warning ACT "ozone admin datanode list --node-state DEAD";
     DatanodeStale "DATANODE_STALE" Warning ACT "ozone admin datanode list --node-state STALE";
+    DatanodeRefused "DATANODE_REFUSED" Warning ACT "ozone admin datanode list";
     DatanodeOlderState "DATANODE_OLDER_STATE" Warning ACT "ozone admin rollback status";
     DiskFailed "DISK_FAILED" Warning ACT "ozone admin datanode list --nodes-with-failed-volumes";
     ScanBehind "SCAN_BEHIND" Warning ACT "ozone config show --all";
@@ -108,6 +141,8 @@ codes! {
     ScmTime "SCM_TIME" Warning ACT "ozone admin scm time";
     RestoreHold "RESTORE_HOLD" Warning ACT "ozone admin restore status";
     BackupOverdue "BACKUP_OVERDUE" Warning ACT "ozone admin backup list";
+    BackupMissing "BACKUP_MISSING" Warning ACT "ozone config show --all";
+    HttpsCertificateExpiring "HTTPS_CERTIFICATE_EXPIRING" Warning ACT "ozone config check";
     CertificateExpiring "CERTIFICATE_EXPIRING" Warning ACT "ozone admin cert list";
     GatewayCertificateBroken "GATEWAY_CERTIFICATE_BROKEN" Warning ACT "ozone config check";
     TopologyOutdated "TOPOLOGY_OUTDATED" Warning ACT "ozone admin topology";
@@ -115,6 +150,8 @@ codes! {
     NotificationsStuck "NOTIFICATIONS_STUCK" Warning ACT "ozone config show";
     NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show";
 
+    NoRedundancy "NO_REDUNDANCY" Info WAIT "ozone admin host list";
+    RestartNeeded "RESTART_NEEDED" Info ACT "ozone admin config list";
     DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
     CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";
     PlaintextClients "PLAINTEXT_CLIENTS" Info ACT "ozone config check";

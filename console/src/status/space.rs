@@ -28,7 +28,7 @@ pub(super) fn split(space: &Space, overview: &Overview, problems: &mut Vec<Probl
         shares[index] = std::mem::take(&mut deleting).saturating_add(std::mem::take(&mut other));
     }
     let pins = total(shares.iter().copied());
-    let lacks_space = LACK_OF_SPACE.iter().any(|code| problems.iter().any(|found| found.code == code.with("").code));
+    let lacks_space = LACK_OF_SPACE.iter().any(|code| problems.iter().any(|found| found.code == code.name()));
     if lacks_space && percent(pins, used) >= PINNED_PERCENT_MIN {
         problems.extend(advice(space, &shares, used).map(|text| Code::PinsHoldSpace.with(text)));
     }

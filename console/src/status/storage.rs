@@ -1,11 +1,16 @@
 //! Assesses the datanodes, the containers, their repair and the capacity from the SCM's overview.
 
+use std::collections::BTreeSet;
+
 use ozone_client::proto::common::v1::NodeAddress;
-use ozone_client::proto::scm::v1::{CapacitySample, DiskVolumeReport, NodeInfo, Overview, ReplicationReport, Wait};
+use ozone_client::proto::scm::v1::{
+    CapacitySample, DiskVolumeReport, NodeInfo, Overview, RefusedDatanode, ReplicationReport, Wait,
+};
 use ozone_common::id::DatanodeId;
 
 use super::model::{
     CapacityStatus, ContainerTotals, DatanodeTotals, DrainStatus, FullestDatanode, RepairState, RepairStatus,
+    SpreadStatus, UsableSpace,
 };
 use super::problem::{Problem, ProblemCode as Code};
 use super::text::{count, duration, names, percent_full};
@@ -22,7 +27,7 @@ pub(super) fn host_and_port(address: &NodeAddress) -> String {
     format!("{}:{}", address.host, address.data_port)
 }
 
-fn address(node: &NodeInfo) -> String {
+pub(super) fn address(node: &NodeInfo) -> String {
     node.address.as_ref().map(host_and_port).unwrap_or_default()
 }
 
@@ -41,6 +46,17 @@ pub(super) fn has_capacity(node: &NodeInfo) -> bool {
     node.operation == "IN_SERVICE" && node.health != "DEAD"
 }
 
+/// Returns the number of distinct devices that store data. A disk volume whose device is unknown counts as one.
+pub(super) fn working_devices(overview: &Overview) -> usize {
+    let mut devices = BTreeSet::new();
+    for node in overview.nodes.iter().filter(|node| has_capacity(node)) {
+        let host = node.address.as_ref().map(|address| &address.host);
+        let disks = node.volumes.iter().filter(|disk| !disk.failed);
+        devices.extend(disks.map(|disk| (host, disk.device, (disk.device == 0).then_some(&disk.volume))));
+    }
+    devices.len()
+}
+
 /// Adds a problem that lists `listed`, unless the list is empty.
 pub(super) fn report(problems: &mut Vec<Problem>, code: Code, listed: &[String], noun: &str, predicate: &str) {
     if !listed.is_empty() {
@@ -54,15 +70,9 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     let (stale, dead) = (with_health("STALE"), with_health("DEAD"));
     report(problems, Code::DatanodeDead, &dead, "datanode", "stopped responding long ago");
     report(problems, Code::DatanodeStale, &stale, "datanode", "stopped sending heartbeats");
-    let mut failed = Vec::new();
-    for node in needed() {
-        let with_cause = |disk: &DiskVolumeReport| match disk.failure.as_str() {
-            "" => disk_name(node, disk),
-            cause => format!("{} ({cause})", disk_name(node, disk)),
-        };
-        failed.extend(node.volumes.iter().filter(|disk| disk.failed).map(with_cause));
-    }
-    report(problems, Code::DiskFailed, &failed, "disk", "failed or went missing");
+    let describe = |it: &RefusedDatanode| Some(format!("{} ({})", host_and_port(it.address.as_ref()?), it.reason));
+    let refused: Vec<String> = overview.refused.iter().filter_map(describe).collect();
+    report(problems, Code::DatanodeRefused, &refused, "running datanode", "cannot register with the SCM");
     let mut unscanned = Vec::new();
     for node in needed().filter(|node| node.health == "HEALTHY") {
         unscanned.extend(node.volumes.iter().filter(|disk| disk.scan_behind).map(|disk| disk_name(node, disk)));
@@ -83,7 +93,7 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
         dead: dead.len() as u64,
         out_of_service: (overview.nodes.len() - needed().count()) as u64,
         disks: needed().map(|node| node.volumes.len() as u64).sum(),
-        failed_disks: failed.len() as u64,
+        failed_disks: needed().flat_map(|node| &node.volumes).filter(|disk| disk.failed).count() as u64,
     }
 }
 
@@ -154,15 +164,17 @@ pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option
     let (state, summary) = if report.stopped {
         (RepairState::Stopped, "Repair is stopped by an admin.".to_owned())
     } else if report.copying > 0 {
-        let rest = rack_wait.map(|time| format!(" The rest waits for an offline rack, for at most {time}."));
+        let rest = rack_wait.map(|time| format!(" The rest waits for an offline host or rack, for at most {time}."));
         let copying = count(report.copying.into(), "replica");
         (RepairState::Running, format!("Repair is copying {copying}.{}", rest.unwrap_or_default()))
     } else if !overview.safe_mode.is_empty() {
         (RepairState::Waiting, "Repair starts when the SCM leaves safe mode.".to_owned())
     } else if let Some(text) = blocker {
         (RepairState::Blocked, text)
+    } else if lacks_spare_datanode(overview, report) {
+        (RepairState::Blocked, "No datanode is spare, so nothing is repaired until one returns or is added.".to_owned())
     } else if let Some(time) = rack_wait {
-        (RepairState::Waiting, format!("Repair starts in {time}, unless the offline rack returns."))
+        (RepairState::Waiting, format!("Repair starts in {time}, unless the offline host or rack returns."))
     } else if let Some(ms) = dead_in_ms {
         let text = format!("Repair starts in {}, unless the stale datanode returns.", duration(ms.div_ceil(1000)));
         (RepairState::Waiting, text)
@@ -182,6 +194,21 @@ pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option
         copying: report.copying,
         seconds_left: progress.left_ms.filter(|_| state == RepairState::Running).map(|ms| ms.div_ceil(1000)),
     })
+}
+
+/// Returns whether the least healthy containers already have a replica on every datanode that could take one.
+fn lacks_spare_datanode(overview: &Overview, report: &ReplicationReport) -> bool {
+    let works = |node: &&NodeInfo| node.health == "HEALTHY" && node.volumes.iter().any(|disk| !disk.failed);
+    let working = overview.nodes.iter().filter(works).count();
+    let is_down = |node: &NodeInfo| is_needed(node) && node.health != "HEALTHY";
+    let mut degraded = report.worst.iter().filter(|container| container.health == "UNDER_REPLICATED").peekable();
+    overview.nodes.iter().any(is_down) && degraded.peek().is_some() && degraded.all(|it| it.copies as usize >= working)
+}
+
+pub(super) fn spreading(overview: &Overview) -> Option<SpreadStatus> {
+    let progress = overview.tolerance.as_ref()?.spreading.as_ref()?;
+    let (containers_left, bytes_left) = (progress.containers_left, progress.bytes_left);
+    Some(SpreadStatus { containers_left, bytes_left, bytes_at_peak: progress.bytes_at_peak.max(bytes_left) })
 }
 
 pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Option<CapacityStatus> {
@@ -208,10 +235,17 @@ pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Opti
         }
     }
     let free_share = |node: &FullestDatanode| node.available as f64 / node.total as f64;
+    let writes = overview.tolerance.as_ref().and_then(|tolerance| tolerance.writes.as_ref());
+    let usable = writes.map(|writes| UsableSpace {
+        replication: writes.replication.clone(),
+        total: writes.usable_capacity,
+        available: writes.usable_free,
+    });
     Some(CapacityStatus {
         total: current.capacity,
         used: current.used,
         available: current.available,
+        usable,
         fullest: nodes.into_iter().min_by(|a, b| free_share(a).total_cmp(&free_share(b))),
         full_in_days,
     })

@@ -36,3 +36,18 @@ pub(super) fn names(names: &[String]) -> String {
         _ => names.join(", "),
     }
 }
+
+/// Joins all items, as in `a, b and c`.
+pub(super) fn list(items: &[String]) -> String {
+    match items.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        _ => items.concat(),
+    }
+}
+
+/// Quotes the argument of a suggested command for a POSIX shell, if it needs that.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain =
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._:-".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

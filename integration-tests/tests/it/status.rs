@@ -20,10 +20,12 @@ fn status(cluster: &Cluster) -> Value {
     status
 }
 
-/// Returns the codes of the problems, sorted. The cluster shares the machine's disk, so its fullness is left out.
+/// Returns the codes of the problems, sorted. The cluster shares the machine's only disk and has no backup, so the
+/// problems that follow from that are left out.
 fn codes(status: &Value) -> String {
     let codes = status["problems"].as_array().unwrap().iter().map(|problem| problem["code"].as_str().unwrap());
-    let mut codes: Vec<&str> = codes.filter(|code| !code.ends_with("_FULL")).collect();
+    let is_standing = |code: &str| code.ends_with("_FULL") || ["NO_REDUNDANCY", "BACKUP_MISSING"].contains(&code);
+    let mut codes: Vec<&str> = codes.filter(|code| !is_standing(code)).collect();
     codes.sort_unstable();
     codes.join(" ")
 }
@@ -72,6 +74,8 @@ fn follows_datanode_failures_through_repair_to_missing_data() {
     ok(&cluster, "freon ockg -b data -s 20KiB -n 20 --inline never");
     let healthy = wait_for(&cluster, "SAFE", "", Some("UNAVAILABLE"));
     assert_eq!((&healthy["datanodes"]["healthy"], &healthy["repair"]), (&4.into(), &Value::Null));
+    assert_eq!([&healthy["survives"]["overall"], &healthy["survives"]["metadata"]], ["NOTHING"; 2], "{healthy}");
+    assert!(healthy["capacity"]["usable"]["total"].as_u64() < healthy["capacity"]["total"].as_u64(), "{healthy}");
     assert!(healthy["containers"]["total"].as_u64() > Some(0), "{healthy}");
     assert!(healthy["om"]["members"][0]["disk"]["total"].as_u64() > Some(0), "{healthy}");
 
@@ -150,9 +154,9 @@ fn series_follow_the_load_and_failures_of_the_command_are_unknown() {
         command.args(arguments).env("OZONE_SECRET_FILE", cluster.secret_file());
         command
     };
-    eventually("data is safe", || {
+    eventually("the status is known", || {
         let text = String::from_utf8(with_secret(&[]).output().unwrap().stdout).unwrap();
-        text.contains(": Data is safe").then_some(())
+        (text.contains(" nothing.") && text.contains("NO_REDUNDANCY")).then_some(())
     });
     let curl = r#"curl -fsS --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 -H x-amz-content-sha256:UNSIGNED-PAYLOAD \
         -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY""#;

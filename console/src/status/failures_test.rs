@@ -1,0 +1,201 @@
+//! Assesses what clusters of several shapes survive, and how their failures are reported.
+
+use ozone_client::proto::om::v1::{ConversionState, PinSpace};
+use ozone_client::proto::scm::v1::{ContainerHealth, HostInfo, HostState, Survival};
+
+use super::FailureDomain::{Disk, Host, Nothing, Rack};
+use super::assess_test::{
+    Change, below, changed, degrade, each, healthy, no_backup, node, report, scm, stop_oms, wait, work,
+};
+use super::{Evidence, Level, RepairState, Severity, Status, assess};
+
+/// Moves the three managers to the hosts and devices of `places`, in both groups.
+fn place_managers(evidence: &mut Evidence, places: [(&str, u64); 3]) {
+    let address = |id: u64| format!("{}:{id}", places[id as usize - 1].0);
+    for (_, view) in evidence.om_views.iter_mut().chain(&mut evidence.scm_views) {
+        let group = view.as_mut().unwrap();
+        group.device = places[group.responder as usize - 1].1;
+        group.members.iter_mut().for_each(|member| member.address = address(member.id));
+    }
+}
+
+fn data_survives(evidence: &mut Evidence, racks: u32, hosts: u32, disks: u32) {
+    let stored = scm(evidence).tolerance.as_mut().unwrap().stored.as_mut().unwrap();
+    stored.survives = Some(Survival { racks, hosts, disks, ..Survival::default() });
+}
+
+fn lose_third_managers(evidence: &mut Evidence) {
+    for views in [&mut evidence.om_views, &mut evidence.scm_views] {
+        each(views, |group| group.members[2].health = "UNREACHABLE".into());
+    }
+}
+
+/// Turns the cluster into the host `h0` with five disks, three of which hold managers.
+fn one_machine(evidence: &mut Evidence) {
+    place_managers(evidence, [("h0", 1), ("h0", 2), ("h0", 3)]);
+    data_survives(evidence, 0, 0, 2);
+    let overview = scm(evidence);
+    for (port, node) in (0..).zip(&mut overview.nodes) {
+        let address = node.address.as_mut().unwrap();
+        (address.host, address.data_port) = ("h0".into(), port);
+        (node.volumes[0].device, node.volumes[0].path) = (u64::from(port) + 1, format!("/disk {port}"));
+    }
+    overview.hosts.truncate(1);
+}
+
+fn three_racks(evidence: &mut Evidence) {
+    place_managers(evidence, [("h0", 1), ("h1", 1), ("h2", 1)]);
+    data_survives(evidence, 2, 2, 2);
+    (0..).zip(&mut scm(evidence).nodes).for_each(|(index, node)| node.rack = format!("/r{index}"));
+}
+
+fn stop_host(host: &mut HostInfo) {
+    host.roles.iter_mut().for_each(|role| role.is_up = false);
+    host.set_state(HostState::Down);
+}
+
+/// Returns the messages of the problems that are more than information.
+fn warnings(status: &Status) -> Vec<&str> {
+    status.problems.iter().filter(|it| it.severity != Severity::Info).map(|it| it.message.as_str()).collect()
+}
+
+#[test]
+fn survival_is_the_lower_of_data_and_metadata() {
+    let cases: [(Change, Change, _, &str); 11] = [
+        (
+            |_| {},
+            |_| {},
+            [Some(Host); 3],
+            "The cluster survives the loss of 1 host. The metadata is the limit; the data survives the loss of 2 hosts.",
+        ),
+        (|e| data_survives(e, 0, 1, 3), |_| {}, [Some(Host); 3], "Data and metadata survive the loss of 1 host."),
+        (
+            |e| data_survives(e, 0, 0, 0),
+            |_| {},
+            [Some(Nothing), Some(Nothing), Some(Host)],
+            "survives nothing. The data is the limit",
+        ),
+        (three_racks, |_| {}, [Some(Rack); 3], "survives the loss of 1 rack"),
+        (
+            three_racks,
+            |e| node(e).rack = "/r1".into(),
+            [Some(Host), Some(Rack), Some(Host)],
+            "The metadata is the limit",
+        ),
+        (
+            three_racks,
+            |e| scm(e).nodes.iter_mut().for_each(|it| (it.machine, it.rack) = ("m".into(), "/r".into())),
+            [Some(Nothing), Some(Rack), Some(Nothing)],
+            "nothing",
+        ),
+        (one_machine, |_| {}, [Some(Disk); 3], "survives the loss of 1 disk. The metadata is the limit"),
+        (
+            one_machine,
+            |e| place_managers(e, [("h0", 1), ("h0", 2), ("h0", 0)]),
+            [Some(Nothing), Some(Disk), Some(Nothing)],
+            "nothing",
+        ),
+        (one_machine, lose_third_managers, [Some(Nothing), Some(Disk), Some(Nothing)], "nothing"),
+        (
+            |e| stop_oms(e, 2),
+            |_| {},
+            [Some(Nothing), None, Some(Nothing)],
+            "survives nothing. The metadata is the limit.",
+        ),
+        (|e| scm(e).tolerance = None, |_| {}, [None, None, Some(Host)], "It is unknown"),
+    ];
+    for (index, (shape, fault, domains, text)) in cases.into_iter().enumerate() {
+        let mut evidence = changed(shape);
+        fault(&mut evidence);
+        let survives = assess(&evidence).survives;
+        assert_eq!([survives.overall, survives.data, survives.metadata], domains, "case {index}");
+        assert!(survives.summary.contains(text), "case {index}: {}", survives.summary);
+    }
+}
+
+#[test]
+fn a_dead_host_is_one_warning_that_promises_no_repair_without_a_spare_datanode() {
+    for (datanodes, state, next) in [
+        (3, RepairState::Blocked, "No datanode is spare, so nothing is repaired until one returns or is added."),
+        (4, RepairState::Waiting, "Repair starts in 5 min, unless the stale datanode returns."),
+    ] {
+        let mut evidence = changed(three_racks);
+        lose_third_managers(&mut evidence);
+        degrade(&mut evidence, wait("SILENT_DATANODE", false));
+        report(&mut evidence).worst =
+            vec![ContainerHealth { health: "UNDER_REPLICATED".into(), copies: 2, ..Default::default() }];
+        let overview = scm(&mut evidence);
+        overview.nodes.truncate(datanodes);
+        overview.nodes[2].health = "STALE".into();
+        stop_host(&mut overview.hosts[2]);
+        let status = assess(&evidence);
+        let expected = format!(
+            "h2 is down. It ran a datanode and an S3 gateway. {next} Start it, or if it is lost, run \
+             `ozone admin host replace h2`."
+        );
+        assert_eq!(warnings(&status), [expected]);
+        let caused = status.problems.iter().filter(|it| it.caused_by == Some("HOST_DOWN")).map(|it| it.code);
+        let codes = "OM_MEMBER_UNREACHABLE SCM_MEMBER_UNREACHABLE CONTAINERS_UNDER_REPLICATED DATANODE_STALE";
+        assert_eq!(Vec::from_iter(caused).join(" "), codes);
+        assert_eq!((status.level, status.repair.unwrap().state), (Level::Warning, state));
+        assert_eq!(status.hosts.map(|hosts| [hosts.total, hosts.up, hosts.down]), Some([5, 4, 1]));
+
+        node(&mut evidence).health = "STALE".into();
+        assert_eq!(warnings(&assess(&evidence)).len(), 2, "another host's datanode remains a problem");
+    }
+}
+
+#[test]
+fn a_failed_disk_is_one_warning_with_its_managers() {
+    let mut evidence = changed(one_machine);
+    lose_third_managers(&mut evidence);
+    assert_eq!(warnings(&assess(&evidence)).len(), 2);
+    degrade(&mut evidence, wait("QUEUED", false));
+    scm(&mut evidence).nodes[2].volumes[0].failed = true;
+    scm(&mut evidence).nodes[2].volumes[0].failure = "disk volume `/disk 2`: unmounted".into();
+    let expected = "The disk /disk 2 on h0 has failed or is missing (unmounted). The host has also lost an OM and an \
+                    SCM. Repair is running. To replace it, mount an empty disk there and run \
+                    `ozone admin datanode disk replace h0 '/disk 2'`.";
+    assert_eq!(warnings(&assess(&evidence)), [expected]);
+}
+
+#[test]
+fn a_host_that_may_be_off_is_no_problem() {
+    let mut evidence = healthy();
+    node(&mut evidence).operation = "DECOMMISSIONED".into();
+    let host = &mut scm(&mut evidence).hosts[0];
+    stop_host(host);
+    host.set_state(HostState::Drained);
+    assert_eq!(assess(&evidence).problems, []);
+}
+
+#[test]
+fn a_missing_backup_is_a_warning_only_if_one_host_has_all_keys() {
+    let cases: [(Change, Option<Severity>); 5] = [
+        (|_| {}, Some(Severity::Warning)),
+        (|e| e.space.as_mut().unwrap().live = 0, Some(Severity::Info)),
+        (|e| place_managers(e, [("h0", 1), ("h0", 2), ("h1", 1)]), Some(Severity::Info)),
+        (|e| scm(e).backups.as_mut().unwrap().warn_if_missing = false, Some(Severity::Info)),
+        (|e| e.space.as_mut().unwrap().pins.push(PinSpace::default()), None),
+    ];
+    for (index, (change, severity)) in cases.into_iter().enumerate() {
+        let mut evidence = changed(one_machine);
+        no_backup(&mut evidence);
+        evidence.space.as_mut().unwrap().live = 1;
+        change(&mut evidence);
+        let problem = assess(&evidence).problems.into_iter().find(|problem| problem.code == "BACKUP_MISSING");
+        assert_eq!(problem.map(|problem| problem.severity), severity, "case {index}");
+    }
+}
+
+#[test]
+fn data_below_its_replication_needs_a_person_until_a_conversion_runs() {
+    let mut evidence = changed(below);
+    let status = assess(&evidence);
+    assert!(status.problems[0].needs_action && status.conversions.is_empty());
+    assert!(warnings(&status)[0].ends_with("To add the replicas, run `ozone sh bucket convert /s3v/data`."));
+    work(&mut evidence).set_conversion(ConversionState::Running);
+    let status = assess(&evidence);
+    assert_eq!((status.level, status.problems[0].needs_action), (Level::Warning, false));
+    assert_eq!(status.conversions[0].bucket, "/s3v/data");
+}

@@ -1,0 +1,62 @@
+//! Reports how a cluster is set up wrongly: differing settings, replications that it cannot write, and no backup.
+
+use std::collections::BTreeSet;
+
+use ozone_client::proto::om::v1::Space;
+use ozone_client::proto::scm::v1::{DifferenceKind, Overview, SettingDifference};
+
+use super::hosts::Locator;
+use super::managers::Assessed;
+use super::problem::{Problem, ProblemCode as Code};
+use super::text::{names, quoted};
+
+pub(super) fn check_settings(overview: &Overview, problems: &mut Vec<Problem>) {
+    problems.extend(overview.setting_differences.iter().map(describe_difference));
+}
+
+fn describe_difference(difference: &SettingDifference) -> Problem {
+    let SettingDifference { name, stored, hosts, .. } = difference;
+    let values = names(&hosts.iter().map(|it| format!("{} on {}", it.value, it.host)).collect::<Vec<_>>());
+    let text = match difference.kind() {
+        DifferenceKind::NeedsRestart => {
+            let hosts = names(&hosts.iter().map(|it| it.host.clone()).collect::<Vec<_>>());
+            return Code::RestartNeeded.with(format!("The new value of `{name}` needs a restart of {hosts}."));
+        }
+        DifferenceKind::Overridden => {
+            format!("The cluster's `{name}` is {stored}, and overrides {values}. Remove it from the hosts' settings.")
+        }
+        DifferenceKind::Rejected => format!("Hosts ignore the cluster's `{name}`, which is {stored}: {values}."),
+        DifferenceKind::Disagreement | DifferenceKind::Unspecified => format!(
+            "The hosts disagree on `{name}`: {values}. Choose one value with `ozone admin config set {} VALUE`.",
+            quoted(name)
+        ),
+    };
+    Code::SettingsDiffer.with(text)
+}
+
+/// Reports the default replication, and those that writers have requested, if there are too few datanodes for them.
+pub(super) fn check_replications(overview: &Overview, problems: &mut Vec<Problem>) {
+    let Some(tolerance) = &overview.tolerance else { return };
+    // `WRITES_REFUSED` describes the default replication once a write has failed.
+    let is_reported = !overview.allocation_error.is_empty() || !overview.safe_mode.is_empty();
+    let default = tolerance.writes.iter().filter(|writes| writes.too_few_datanodes && !is_reported);
+    let causes: BTreeSet<&String> = default.chain(&tolerance.unwritable).filter_map(|it| it.warnings.first()).collect();
+    problems.extend(causes.into_iter().map(|cause| Code::ReplicationUnwritable.with(format!("{cause}."))));
+}
+
+pub(super) fn check_backup(overview: &Overview, space: &Space, om: &Assessed, problems: &mut Vec<Problem>) {
+    // A pin shows that an admin or a script has made a backup within `backup.retention`.
+    let Some(schedule) = overview.backups.as_ref().filter(|it| it.target.is_empty() && space.pins.is_empty()) else {
+        return;
+    };
+    let locator = Locator::new(Some(overview));
+    let machines: BTreeSet<&str> =
+        om.voters.iter().map(|voter| locator.machine(locator.host(&voter.address))).collect();
+    let has_keys = [space.live, space.versions, space.snapshots] != [0; 3];
+    let is_exposed = schedule.warn_if_missing && has_keys && machines.len() == 1;
+    let text = match is_exposed {
+        true => "One host has all the metadata, and no backup is scheduled. Set `backup.target` to a place elsewhere.",
+        false => "No backup of the metadata is scheduled. To get one, set `backup.target`.",
+    };
+    problems.push(Code::BackupMissing.with(text).informational_if(!is_exposed));
+}

@@ -1,0 +1,87 @@
+//! Reports the conversions of buckets, and the objects that have less redundancy than their bucket asks for.
+
+use ozone_client::proto::om::v1::{BucketWork, ConversionState, WorkAmount, WorkProgress, WorkReason, WorkSummary};
+
+use super::model::ConversionStatus;
+use super::problem::{Problem, ProblemCode as Code};
+use super::text::{count, names, quoted};
+
+fn name(work: &BucketWork) -> String {
+    work.bucket.as_ref().map(|address| format!("/{}/{}", address.volume, address.bucket)).unwrap_or_default()
+}
+
+fn amount(work: &BucketWork, field: fn(&WorkProgress) -> Option<WorkAmount>) -> WorkAmount {
+    work.progress.as_ref().and_then(field).unwrap_or_default()
+}
+
+fn is_converting(work: &BucketWork) -> bool {
+    matches!(work.conversion(), ConversionState::Running | ConversionState::Waiting)
+}
+
+/// Returns the number of objects in `buckets`, as in `3 objects in /v/a, /v/b`.
+fn objects_in(buckets: &[&BucketWork], field: fn(&WorkProgress) -> Option<WorkAmount>) -> String {
+    let keys = buckets.iter().map(|work| amount(work, field).keys).fold(0, u64::saturating_add);
+    format!("{} in {}", count(keys, "object"), names(&buckets.iter().map(|work| name(work)).collect::<Vec<_>>()))
+}
+
+/// Reports the problems, and returns the conversions.
+pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<ConversionStatus> {
+    let having = |field| summary.buckets.iter().filter(move |work| amount(work, field).keys > 0);
+
+    let (converting, idle): (Vec<_>, Vec<_>) = having(|it| it.below).partition(|work| is_converting(work));
+    let unlisted = (summary.buckets_below as usize).saturating_sub(converting.len() + idle.len());
+    if let Some(first) = idle.first() {
+        let more =
+            if unlisted > 0 { format!(", and others in {}", count(unlisted as u64, "bucket")) } else { String::new() };
+        problems.push(Code::DataBelowReplication.with(format!(
+            "Data has less redundancy than its bucket's replication: {}{more}. To add the replicas, run \
+             `ozone sh bucket convert {}`{}.",
+            objects_in(&idle, |it| it.below),
+            quoted(&name(first)),
+            if idle.len() + unlisted > 1 { ", and the same for the other buckets" } else { "" }
+        )));
+    }
+    if !converting.is_empty() {
+        let text = format!(
+            "Data has less redundancy than its bucket's replication until it is converted: {}.",
+            objects_in(&converting, |it| it.below)
+        );
+        problems.push(Problem { needs_action: false, ..Code::DataBelowReplication.with(text) });
+    }
+
+    let failing: Vec<_> = having(|it| it.failed).collect();
+    let failures = || failing.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts > 0);
+    if !failing.is_empty() {
+        let cause = failures().find_map(|problem| problem.cause.as_ref()).map(|cause| format!(": {}", cause.message));
+        let text = format!("Rewriting {} fails{}.", objects_in(&failing, |it| it.failed), cause.unwrap_or_default());
+        // Blocks that were written as replicas during an outage are fully protected meanwhile.
+        let is_harmless = failures().next().is_some() && failures().all(|it| it.reason() == WorkReason::Fallback);
+        problems.push(Code::ConversionFailing.with(text).informational_if(is_harmless));
+    }
+
+    let waiting: Vec<_> = having(|it| it.left).collect();
+    let skipping: Vec<_> = having(|it| it.skipped).filter(|it| it.conversion() == ConversionState::Waiting).collect();
+    if !summary.has_workers && !waiting.is_empty() {
+        let objects = objects_in(&waiting, |it| it.left);
+        problems.push(Code::ConversionStalled.with(format!("No gateway is rewriting {objects}. Start one.")));
+    } else if !skipping.is_empty() {
+        let text = format!(
+            "The conversion of {} waits until their snapshots are deleted or their files are closed.",
+            objects_in(&skipping, |it| it.skipped)
+        );
+        problems.push(Code::ConversionStalled.with(text).informational_if(true));
+    }
+
+    let describe = |work: &BucketWork| {
+        let (done, left) = (amount(work, |it| it.done), amount(work, |it| it.left));
+        ConversionStatus {
+            bucket: name(work),
+            replication: work.replication.clone(),
+            objects_done: done.keys,
+            objects_left: left.keys,
+            bytes_done: done.bytes,
+            bytes_left: left.bytes,
+        }
+    };
+    summary.buckets.iter().filter(|work| is_converting(work)).map(describe).collect()
+}
