@@ -106,7 +106,8 @@ impl Command {
                 }
                 Self::Revoke { id, role, wait, yes: _ } => {
                     let role = role.map(|role| role.to_string()).unwrap_or_default();
-                    let report = client.revoke_certificate(&context, scm::RevokeCertificate { id: id.clone(), role });
+                    let request = scm::RevokeCertificate { id: id.clone(), role, keeps_keys: false };
+                    let report = client.revoke_certificate(&context, request);
                     let report = wait.finish(&connection, report.await?).await?;
                     let entry = find(&connection, &id).await?;
                     let text = format!("Revoked `{id}` ({}).\n", entry.role);
@@ -165,12 +166,13 @@ async fn issue(
     store(directory, &key, &connection.client.scm()?.issue_certificate(&connection.context(), request).await?)
 }
 
-async fn renew(connection: &Connection, directory: &Path) -> Result<Certificate> {
+/// Replaces the admin's certificate in `directory`.
+pub(super) async fn renew(connection: &Connection, directory: &Path) -> Result<Certificate> {
     if read_directory(directory)?.subject().is_none_or(|subject| subject.role != CertificateRole::Admin) {
         return Err(Usage(format!("`{}` belongs to a node, which renews by itself", directory.display())).into());
     }
     let (client, key) = (connection.client.scm()?, PrivateKey::generate()?);
-    let request = scm::RenewCertificate { signing_request: key.signing_request()?.into() };
+    let request = scm::RenewCertificate { signing_request: key.signing_request()?.into(), sibling: String::new() };
     let issued = client.renew_certificate(&connection.context(), request).await?;
     let certificate = ozone_server::as_owner(directory, || store(directory, &key, &issued))??;
     // The SCM keeps the root of the earlier certificate until it learns that the new one is in use.

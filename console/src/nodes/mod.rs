@@ -1,5 +1,6 @@
 //! Figures and checks of datanodes, which the console and `ozone admin datanode` share.
 
+pub mod hosts;
 mod stop;
 
 use bytes::Bytes;

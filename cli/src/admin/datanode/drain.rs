@@ -1,14 +1,16 @@
 //! `ozone admin datanode status`: shows the progress of datanodes that are being decommissioned or entering
 //! maintenance.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
 use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, Wait};
+use ozone_console::nodes::hosts::check_drain;
 use serde::Serialize;
 
 use super::wait::Waiter;
-use super::{NodeJson, host_and_port, node_address, percent_done, uuid};
+use super::{host_and_port, node_address, percent_done, uuid, wire_id};
 use crate::connect::Connection;
-use crate::render::{self, Column, Output};
+use crate::render::{self, Column};
 
 pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     let columns = [
@@ -38,25 +40,30 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     text
 }
 
-/// Waits until the datanodes with these IDs are DECOMMISSIONED.
-pub(super) async fn wait_until_decommissioned(
+/// Fails if the decommission of `nodes` could not finish, or would leave data with less protection. `action` names the
+/// command's purpose.
+pub async fn refuse_obstacles(connection: &Connection, nodes: &[Bytes], action: &str) -> Result<()> {
+    let obstacles = check_drain(&connection.client, &connection.context(), nodes).await?;
+    let reasons: String = obstacles.iter().map(|it| format!("\n  {}: {}", it.reason, it.text)).collect();
+    ensure!(reasons.is_empty(), "cannot {action}; add a host or disks first, or pass --force:{reasons}");
+    Ok(())
+}
+
+/// Waits until the datanodes with these IDs are DECOMMISSIONED, and returns them.
+pub async fn wait_until_decommissioned(
     connection: &Connection,
-    output: Output,
-    ids: &[String],
+    ids: &[Bytes],
     mut waiter: Waiter,
-) -> Result<()> {
+) -> Result<Vec<NodeInfo>> {
     loop {
         let listed = connection.client.scm()?.list_nodes(&connection.context(), ListNodes { waits: true }).await;
         let Some(mut nodes) = waiter.tolerate(listed).await?.map(|list| list.nodes) else { continue };
-        nodes.retain(|node| ids.contains(&uuid(node)));
+        nodes.retain(|node| ids.contains(&wire_id(node)));
         if let Some(node) = nodes.iter().find(|node| !node.operation.starts_with("DECOMMISSION")) {
             bail!("the decommission of {} was canceled: it is {}", node_address(node), node.operation);
         }
         if nodes.iter().all(|node| node.operation == "DECOMMISSIONED") {
-            let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
-            let line =
-                |node: &NodeInfo| format!("datanode {} ({}) is DECOMMISSIONED\n", uuid(node), node_address(node));
-            return Ok(output.show(&json, || nodes.iter().map(line).collect())?);
+            return Ok(nodes);
         }
         if !waiter.pause(&describe(&nodes)).await {
             bail!("the decommission has not finished in time, and continues; see `ozone admin datanode status`");

@@ -2,6 +2,7 @@
 
 mod disk;
 mod drain;
+mod own_disk;
 mod remove;
 mod stop;
 mod usage;
@@ -17,6 +18,8 @@ use ozone_common::id::DatanodeId;
 use ozone_console::nodes::{host_and_port, node_address, percent_done, uuid, wire_id};
 use serde::Serialize;
 
+pub(super) use self::drain::{refuse_obstacles, wait_until_decommissioned};
+pub(super) use self::wait::{WaitArgs, Waiter};
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Column, Output};
 
@@ -48,17 +51,18 @@ pub enum Command {
     UsageInfo(usage::UsageArgs),
     /// Remove datanodes permanently, after copying their replicas to other datanodes
     ///
-    /// Without `--wait`, the command returns at once. `ozone admin datanode status` shows the progress.
+    /// Without `--wait`, the command returns at once. `ozone admin datanode status` shows the progress. It is refused
+    /// without `--force` if it cannot finish, or would leave data with less protection.
     Decommission {
         #[command(flatten)]
         nodes: NodeArgs,
         #[command(flatten)]
         wait: wait::WaitArgs,
     },
-    /// Remove a dead or decommissioned datanode from the list and the metrics
+    /// Remove dead or decommissioned datanodes from the list and the metrics
     ///
-    /// This destroys no data. A removed datanode that starts again is listed again. Its certificate stays valid until
-    /// you revoke it.
+    /// This destroys no data. A removed datanode that starts again is listed again. `ozone admin host remove` also
+    /// revokes the certificates of its host.
     Remove(remove::RemoveArgs),
     /// Check whether hosts can be stopped together; exit with 0 if they can, and with 1 if not
     ///
@@ -123,12 +127,27 @@ impl NodeFilter {
 /// The datanodes that a command applies to.
 #[derive(Args, Debug)]
 pub struct NodeArgs {
-    /// Datanodes, each given by ID, by HOST:PORT, or by host if it runs only one datanode
+    /// Datanodes, each given by ID, by HOST:PORT, or by host for all datanodes of that host
     #[arg(required = true, value_name = "DATANODE")]
     nodes: Vec<String>,
-    /// Ignored; accepted for compatibility with Apache Ozone
-    #[arg(id = "force", long = "force", hide = true)]
-    _force: bool,
+    /// Skip the check whether the other datanodes can take the data; only `decommission` has that check
+    #[arg(long)]
+    force: bool,
+}
+
+impl NodeArgs {
+    /// Returns the datanodes that the arguments name, each once.
+    fn select<'a>(&self, nodes: &'a [NodeInfo]) -> Result<Vec<&'a NodeInfo>> {
+        let mut selected: Vec<&NodeInfo> = Vec::new();
+        for name in &self.nodes {
+            for node in find_all(nodes, name)? {
+                if !selected.iter().any(|other| std::ptr::eq(*other, node)) {
+                    selected.push(node);
+                }
+            }
+        }
+        Ok(selected)
+    }
 }
 
 /// An operation that takes a datanode out of service.
@@ -190,7 +209,7 @@ impl Command {
             let request = ListNodes { waits: matches!(self, Self::Status { .. }) };
             let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), request).await?.nodes;
             let set_state = async |targets: NodeArgs, operation: &str, until_ms: u64| -> Result<()> {
-                let found = targets.nodes.iter().map(|name| find(&nodes, name)).collect::<Result<Vec<_>>>()?;
+                let found = targets.select(&nodes)?;
                 let ids = found.iter().filter_map(|node| node.address.as_ref()).map(|address| address.datanode.clone());
                 let request = SetNodeOperation { nodes: ids.collect(), operation: operation.to_owned(), until_ms };
                 connection.client.scm()?.set_node_operation(&connection.context(), request).await?;
@@ -219,13 +238,17 @@ impl Command {
                     Ok(output.show(&selected, || usage::describe(&selected))?)
                 }
                 Self::Decommission { nodes: targets, wait } => {
-                    let ids =
-                        targets.nodes.iter().map(|name| find(&nodes, name).map(uuid)).collect::<Result<Vec<_>>>()?;
-                    set_state(targets, "DECOMMISSIONING", 0).await?;
-                    match wait.start() {
-                        Some(waiter) => drain::wait_until_decommissioned(&connection, output, &ids, waiter).await,
-                        None => Ok(()),
+                    let ids: Vec<_> = targets.select(&nodes)?.into_iter().map(wire_id).collect();
+                    if !targets.force {
+                        let action = format!("decommission {}", targets.nodes.join(", "));
+                        refuse_obstacles(&connection, &ids, &action).await?;
                     }
+                    set_state(targets, "DECOMMISSIONING", 0).await?;
+                    let Some(waiter) = wait.start() else { return Ok(()) };
+                    let done = wait_until_decommissioned(&connection, &ids, waiter).await?;
+                    let json: Vec<_> = done.iter().map(NodeJson::from).collect();
+                    let line = |node| format!("datanode {} ({}) is DECOMMISSIONED\n", uuid(node), node_address(node));
+                    Ok(output.show(&json, || done.iter().map(line).collect())?)
                 }
                 Self::Remove(args) => args.run(&connection, output, &nodes).await,
                 Self::OkToStop(args) => args.run(&connection, output).await,
@@ -287,7 +310,7 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
 }
 
 fn is_on_host(node: &NodeInfo, host: &str) -> bool {
-    node.address.as_ref().is_some_and(|address| address.host == host)
+    node.address.as_ref().is_some_and(|address| address.host.eq_ignore_ascii_case(host))
 }
 
 fn has_name(node: &NodeInfo, name: &str) -> bool {
@@ -302,6 +325,12 @@ fn find_preferring<'a>(nodes: &'a [NodeInfo], name: &str, preferred: fn(&NodeInf
         (Some(node), None) => Ok(node),
         _ => find(nodes, name),
     }
+}
+
+/// Returns all datanodes of the host `name`, or else the single one whose ID or address is `name`.
+fn find_all<'a>(nodes: &'a [NodeInfo], name: &str) -> Result<Vec<&'a NodeInfo>> {
+    let on_host: Vec<&NodeInfo> = nodes.iter().filter(|node| is_on_host(node, name)).collect();
+    if on_host.is_empty() { Ok(vec![find(nodes, name)?]) } else { Ok(on_host) }
 }
 
 /// Returns the single datanode whose ID, address or host is `name`.

@@ -1,4 +1,6 @@
-//! `ozone admin datanode remove`: removes a stopped datanode from the list.
+//! `ozone admin datanode remove`: removes stopped datanodes from the list.
+
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use clap::Args;
@@ -6,7 +8,7 @@ use ozone_client::proto::scm::v1::{NodeInfo, RemoveNode};
 use serde::Serialize;
 
 use super::disk::{SampleJson, describe_sample};
-use super::{find_preferring, node_address, uuid, wire_id};
+use super::{find_all, has_name, node_address, uuid, wire_id};
 use crate::confirm::confirm;
 use crate::connect::Connection;
 use crate::render::Output;
@@ -14,7 +16,7 @@ use crate::render::Output;
 /// The arguments of `ozone admin datanode remove`.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// Datanode, given by ID, by HOST:PORT, or by host
+    /// Datanode, given by ID, by HOST:PORT, or by host for all its dead, stale and decommissioned datanodes
     #[arg(value_name = "DATANODE")]
     node: String,
     /// Remove the datanode even if containers still need it
@@ -39,25 +41,54 @@ struct RemovedJson {
 
 impl RemoveArgs {
     pub(super) async fn run(self, connection: &Connection, output: Output, nodes: &[NodeInfo]) -> Result<()> {
-        let node = find_preferring(nodes, &self.node, |node| node.health != "HEALTHY")?;
-        let name = format!("datanode {} ({})", uuid(node), node_address(node));
-        let send = async |dry_run: bool| -> Result<_> {
+        // A reinstalled host has running datanodes beside the dead ones, even at the same address.
+        let is_stopped = |node: &&NodeInfo| node.health != "HEALTHY" || node.operation == "DECOMMISSIONED";
+        let mut selected: Vec<&NodeInfo> =
+            nodes.iter().filter(|node| has_name(node, &self.node)).filter(is_stopped).collect();
+        if selected.is_empty() {
+            selected = find_all(nodes, &self.node)?;
+        }
+        let name = |node: &NodeInfo| format!("datanode {} ({})", uuid(node), node_address(node));
+        let send = async |node: &NodeInfo, dry_run: bool| -> Result<_> {
             let request = RemoveNode { datanode: wire_id(node), force: self.force, dry_run };
             Ok(connection.client.scm()?.remove_node(&connection.context(), request).await?)
         };
-        if self.force && !self.yes && !self.dry_run {
-            let needed_by = send(true).await?.needed_by.unwrap_or_default();
-            if needed_by.count > 0 {
-                confirm(&format!("This removes {name}, which is still a member of {}", describe_sample(&needed_by)))?;
+        // A refusal of one datanode leaves all of them listed.
+        let mut effects = Vec::new();
+        for node in selected.iter().filter(|_| !self.dry_run && (selected.len() > 1 || self.force && !self.yes)) {
+            let needed_by = send(node, true).await?.needed_by.filter(|needed_by| needed_by.count > 0);
+            effects.extend(
+                needed_by.map(|it| format!("{}, which is still a member of {}", name(node), describe_sample(&it))),
+            );
+        }
+        if !effects.is_empty() && !self.yes {
+            confirm(&format!("This removes {}", effects.join(", and ")))?;
+        }
+        let (mut text, mut json, mut valid, mut host) = (String::new(), Vec::new(), BTreeSet::new(), None);
+        for node in selected {
+            let response = send(node, self.dry_run).await?;
+            text.push_str(&format!("{} {}\n", name(node), if self.dry_run { "can be removed" } else { "was removed" }));
+            let certificate_id = Some(response.certificate_id).filter(|id| !id.is_empty());
+            host = Some((response.host, !response.host_certificates.is_empty())).filter(|(name, _)| !name.is_empty());
+            valid.extend(certificate_id.iter().cloned().chain(response.host_certificates));
+            let needed_by = response.needed_by.into();
+            json.push(RemovedJson { id: uuid(node), removed: !self.dry_run, certificate_id, needed_by });
+        }
+        if !valid.is_empty() {
+            text.push_str(match host {
+                Some((_, true)) => "The host's certificates stay valid. To keep it out, run:\n",
+                _ => "The certificates of removed datanodes stay valid. To keep those datanodes out, run:\n",
+            });
+            text.extend(valid.iter().map(|id| format!("  ozone admin cert revoke {id}\n")));
+            if let Some((name, false)) = host {
+                text.push_str(&format!(
+                    "The host has other roles. To remove all, run: ozone admin host remove {name}\n"
+                ));
             }
         }
-        let response = send(self.dry_run).await?;
-        let mut text = format!("{name} {}\n", if self.dry_run { "can be removed" } else { "was removed" });
-        let certificate_id = Some(response.certificate_id).filter(|id| !id.is_empty());
-        if let Some(id) = &certificate_id {
-            text.push_str(&format!("Its certificate stays valid. To revoke it, run: ozone admin cert revoke {id}\n"));
-        }
-        let needed_by = response.needed_by.into();
-        Ok(output.show(&RemovedJson { id: uuid(node), removed: !self.dry_run, certificate_id, needed_by }, || text)?)
+        Ok(match &json[..] {
+            [one] => output.show(one, || text),
+            _ => output.show(&json, || text),
+        }?)
     }
 }

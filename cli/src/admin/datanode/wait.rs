@@ -24,13 +24,13 @@ pub struct WaitArgs {
 
 impl WaitArgs {
     /// Returns a waiter if the option was given.
-    pub(super) fn start(&self) -> Option<Waiter> {
+    pub fn start(&self) -> Option<Waiter> {
         self.wait.map(Waiter::new)
     }
 }
 
 /// Paces the checks of one wait.
-pub(super) struct Waiter {
+pub struct Waiter {
     deadline: Option<Instant>,
     pause: Duration,
     /// The last progress message, and when it was printed.
@@ -38,13 +38,14 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(limit: Option<TimeSpan>) -> Self {
+    /// Returns a waiter for at most `limit`.
+    pub fn new(limit: Option<TimeSpan>) -> Self {
         let deadline = limit.and_then(|limit| Instant::now().checked_add(limit.duration()));
         Self { deadline, pause: PAUSES[0], printed: None }
     }
 
     /// Prints `progress` if it has changed, and sleeps until the next check. Returns false once the time is up.
-    pub(super) async fn pause(&mut self, progress: &str) -> bool {
+    pub async fn pause(&mut self, progress: &str) -> bool {
         let now = Instant::now();
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             return false;
