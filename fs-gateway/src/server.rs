@@ -144,6 +144,9 @@ async fn start_services(
     let limited = gateway.clone();
     let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
+    let (updates, initial) = (gateway.config.updates.clone(), gateway.config.limits.rewrite_bandwidth);
+    let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
+    tasks.spawn(ozone_client::worker::run(gateway.fs.client().clone(), bandwidth, shutdown.clone()));
     let (hdfs_closing, expired) = (CancellationToken::new(), CancellationToken::new());
     let (web_context, context) = ((&gateway, &drain.closing, &expired), (&gateway, &hdfs_closing, &expired));
     let router = webhdfs::router(gateway.clone());

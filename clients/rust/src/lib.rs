@@ -65,7 +65,7 @@
 //! | Administer datanodes and containers | [`Client::scm`] |
 //!
 //! Gateways also use [`memory`] to limit their buffers, [`flow`] to match buffers to the speed of each transfer, and
-//! [`health`] to report readiness. Writers use [`lease`] and [`exclude`] internally.
+//! [`health`] to report readiness. They run the [`worker`]. Writers use [`lease`] and [`exclude`] internally.
 //!
 //! # Errors
 //! Operations fail with an [`ozone_common::Error`]. Match on its `code`, because messages can change. The client
@@ -90,6 +90,7 @@ pub mod read;
 pub mod scm;
 pub mod snapshot_diff;
 pub mod upload;
+pub mod worker;
 pub mod write;
 
 /// The request and response messages of the OM and the SCM.

@@ -47,6 +47,8 @@ pub struct KeyWriter {
     inline_max: usize,
     /// Whether the data extends or replaces stored data. Refusing such a write under overload would fail a whole file.
     is_continuation: bool,
+    /// Whether a block is written as replicas if too few datanodes are available for its shards.
+    pub(super) allows_fallback: bool,
     cipher: Cipher,
     /// The number of bytes to store, after encryption.
     length: u64,
@@ -125,7 +127,12 @@ impl Client {
     }
 
     /// Creates a writer that stores its bytes unchanged, and always in blocks.
-    fn continuing_writer(&self, ctx: &CallContext, replication: Replication, durability: Durability) -> KeyWriter {
+    pub(super) fn continuing_writer(
+        &self,
+        ctx: &CallContext,
+        replication: Replication,
+        durability: Durability,
+    ) -> KeyWriter {
         KeyWriter {
             client: self.clone(),
             ctx: ctx.clone(),
@@ -133,6 +140,7 @@ impl Client {
             durability,
             inline_max: 0,
             is_continuation: true,
+            allows_fallback: true,
             cipher: Cipher::Off(Content::Opaque),
             length: 0,
             initial_buffer: Payload::default(),
@@ -475,7 +483,9 @@ impl KeyWriter {
                 Some(block) => block,
                 None => {
                     self.block_length = 0;
-                    LargeBlock::open(&self.client, &self.step_context(), self.replication, self.durability).await?
+                    let ctx = self.step_context();
+                    LargeBlock::open(&self.client, &ctx, self.replication, self.durability, self.allows_fallback)
+                        .await?
                 }
             };
             if self.is_narrow {
@@ -511,7 +521,8 @@ impl KeyWriter {
             () = follow => {}
         }
         let mover = self.moves_left.checked_sub(1).map(|moves_left| {
-            Box::new(Self { moves_left, ..self.client.continuing_writer(&self.ctx, self.replication, self.durability) })
+            let writer = self.client.continuing_writer(&self.ctx, self.replication, self.durability);
+            Box::new(Self { moves_left, allows_fallback: self.allows_fallback, ..writer })
         });
         self.finishing = Some(block.finish(mover));
         Ok(())

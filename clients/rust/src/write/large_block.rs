@@ -47,9 +47,12 @@ impl LargeBlock {
         ctx: &CallContext,
         replication: Replication,
         durability: Durability,
+        allows_fallback: bool,
     ) -> Result<Self, Error> {
         Ok(match replication.scheme() {
-            Some(scheme) => Self::ErasureCoded(ShardWriter::open(client, ctx, replication, scheme, durability).await?),
+            Some(scheme) => Self::ErasureCoded(
+                ShardWriter::open(client, ctx, replication, scheme, durability, allows_fallback).await?,
+            ),
             None => Self::Replicated(BlockWriter::open(client, ctx, replication, durability).await?),
         })
     }

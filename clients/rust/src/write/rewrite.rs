@@ -6,12 +6,18 @@ use bytes::Bytes;
 use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::common::v1::Durability;
 use ozone_proto::om::v1 as om;
+use tokio::time::Instant;
 
-use super::{Written, with_replication};
+use super::{Hold, Written};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::read::{KeyReader, as_stored};
+use crate::worker::Pacer;
+
+/// LIMIT: the number of bytes that a background copy reads ahead.
+const PACED_WINDOW: u64 = 2 << 20;
 
 impl Client {
     /// Changes the replication of a key's current version. Returns `false` if the key already has this replication.
@@ -43,10 +49,8 @@ impl Client {
         key: Bytes,
         replication: Replication,
     ) -> Result<bool, Error> {
-        let bucket = Some(address.clone());
-        let bucket_info = self.info_bucket(ctx, om::InfoBucket { address: bucket.clone() }).await?;
         let lookup = om::LookupKey {
-            bucket: bucket.clone(),
+            bucket: Some(address.clone()),
             key: key.clone(),
             want_data: true,
             omit_keys: true,
@@ -66,38 +70,69 @@ impl Client {
             return Err(rejected(ErrorCode::LeaseHeld, "it is open for writing"));
         }
 
+        let (request, _holds) = self.copy_stored(ctx, address, &found, replication, None).await?;
+        let request = om::RewriteKey { key: key.clone(), ..request };
+        self.commit_rewrite(&ctx.renewed(self.inner.tuning.step_timeout.duration()), request).await?;
+        Ok(true)
+    }
+
+    /// Copies the stored bytes of a version to new blocks, and verifies them. Returns the request that commits the copy,
+    /// and the holds to keep until that commit returns.
+    ///
+    /// A copy with a `pacer` is background work. It fails if it cannot write shards, because replicas would only be
+    /// queued for another rewrite.
+    pub(crate) async fn copy_stored(
+        &self,
+        ctx: &CallContext,
+        address: &om::BucketAddress,
+        found: &om::KeyFound,
+        replication: Replication,
+        pacer: Option<&Pacer>,
+    ) -> Result<(om::RewriteKey, Vec<Hold>), Error> {
+        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         let step_context = || ctx.renewed(self.inner.tuning.step_timeout.duration());
-        let mut source = Source { reader: self.reader(ctx, address, &found, 0..info.length)?, unread: Bytes::new() };
-        let bucket_info = with_replication(bucket_info, Some(replication));
+        let mut reader = self.reader(ctx, address, found, 0..info.length)?;
+        if pacer.is_some() {
+            reader.set_window(PACED_WINDOW);
+        }
+        let mut source = Source { reader, unread: Bytes::new() };
         // Each part gets its own blocks.
         let mut copies: Vec<Written> = Vec::new();
         for length in stored_part_lengths(info) {
-            let mut writer = self.stored_writer(&step_context(), &bucket_info, Some(length))?;
-            writer.use_blocks();
+            // The old blocks have reached the disks even if the bucket acknowledges writes from memory.
+            let mut writer = self.continuing_writer(&step_context(), replication, Durability::Disk);
+            writer.allows_fallback = pacer.is_none();
             while writer.length() < length {
+                let started = Instant::now();
                 let bytes = source.next(length - writer.length()).await?;
+                let count = bytes.len();
                 writer.write(bytes).await?;
+                if let Some(pacer) = pacer {
+                    pacer.after_step(count, started.elapsed()).await;
+                }
             }
             writer.renew(&step_context());
             copies.push(writer.finish().await?);
         }
         // The old blocks may be the only copy, so verify the new ones from end to end before they replace them.
-        if copies.iter().fold(0, |sum, copy| crc32c_combine(sum, copy.crc32c, copy.length)) != stored_crc32c(&found) {
-            return Err(rejected(ErrorCode::ChecksumMismatch, "the copy does not have the key's checksum"));
+        if copies.iter().fold(0, |sum, copy| crc32c_combine(sum, copy.crc32c, copy.length)) != stored_crc32c(found) {
+            return Err(Error::new(
+                ErrorCode::ChecksumMismatch,
+                "rewrite failed: the copy does not have the key's checksum",
+            ));
         }
 
         let grants: BTreeSet<u64> = copies.iter().flat_map(|copy| copy.grants.iter().copied()).collect();
         let request = om::RewriteKey {
-            bucket,
-            key: key.clone(),
+            bucket: Some(address.clone()),
+            key: info.key.clone(),
             generation: info.generation,
             replication: replication.to_string(),
             blocks: copies.iter().flat_map(|copy| copy.blocks.iter().copied()).collect(),
             grants: grants.into_iter().collect(),
+            work: None,
         };
-        // `copies` keeps the grants alive until the commit returns.
-        self.commit_rewrite(&step_context(), request).await?;
-        Ok(true)
+        Ok((request, copies.into_iter().map(|copy| copy.hold).collect()))
     }
 }
 

@@ -62,9 +62,10 @@ impl ShardWriter {
         replication: Replication,
         scheme: Scheme,
         durability: Durability,
+        allows_fallback: bool,
     ) -> Result<Self, Error> {
         let (mut pipeline, is_replicated) = match Pipeline::open(client, ctx, replication, durability).await {
-            Err(error) if is_outage(&error) => {
+            Err(error) if allows_fallback && is_outage(&error) => {
                 let opened = Pipeline::open(client, ctx, replication.small(), durability).await?;
                 static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
                 if let Some(suppressed) = WARNINGS.pass() {

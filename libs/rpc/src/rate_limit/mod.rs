@@ -93,7 +93,20 @@ struct Rates {
 #[derive(Default)]
 struct Usage {
     requests: Duration,
-    bytes: Duration,
+    bytes: Allowance,
+}
+
+/// A token bucket for bytes, stored as the time since boot at which it is full again.
+#[derive(Default)]
+pub struct Allowance(Duration);
+
+impl Allowance {
+    /// Counts `bytes` at the time `now`, and returns the pause that keeps transfers within `rate` bytes per second.
+    /// `rate` must not be 0.
+    pub fn charge(&mut self, now: Duration, bytes: usize, rate: u64) -> Duration {
+        self.0 = self.0.max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        self.0.saturating_sub(now + BURST)
+    }
 }
 
 impl Scope {
@@ -242,9 +255,7 @@ struct Meter {
 impl Meter {
     fn charge(&self, bytes: usize) -> Duration {
         let now = self.clock.boot();
-        let mut usage = self.usage.lock();
-        usage.bytes = usage.bytes.max(now) + Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-        usage.bytes.saturating_sub(now + BURST)
+        self.usage.lock().bytes.charge(now, bytes, self.rate)
     }
 }
 

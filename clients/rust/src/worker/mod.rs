@@ -1,0 +1,87 @@
+//! The worker that rewrites stored objects in the background, for conversions, lifecycle transitions and the
+//! re-encoding of blocks that were written as replicas. Every gateway runs one.
+//!
+//! The OM decides what to rewrite, and validates each commit against the object's current state. The worker therefore
+//! has no durable state and may stop at any point: its leases expire, and its uncommitted blocks are freed with their
+//! grants. See `docs/internals/work.md`.
+
+mod batch;
+mod pace;
+
+use std::time::Duration;
+
+use ozone_common::backoff::{Backoff, BackoffPolicy};
+use ozone_common::config::ByteSize;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_proto::om::v1 as om;
+use tokio_util::sync::CancellationToken;
+
+use self::batch::Batch;
+pub(crate) use self::pace::Pacer;
+use crate::client::Client;
+use crate::context::CallContext;
+
+/// LIMIT: a batch ends at this many objects, or once it has this many bytes. It thus has at most one larger object.
+const BATCH_ITEMS: u32 = 32;
+const BATCH_BYTES: u64 = 8 << 20;
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The bounds of the pause after a request that returned no work.
+const IDLE_MIN: Duration = Duration::from_millis(20);
+const IDLE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { initial: Duration::from_secs(1), max: IDLE_MAX, growth_divisor: 1, jitter_divisor: 2 };
+
+/// Rewrites the objects that the OM leases to `client`, until `shutdown` is cancelled. The client must have a gateway's
+/// identity.
+///
+/// `bandwidth` returns the current limit of the bytes that are copied per second, or 0 for no limit.
+///
+/// # Examples
+/// ```no_run
+/// # use ozone_common::config::ByteSize;
+/// # fn example(client: ozone_client::Client, shutdown: tokio_util::sync::CancellationToken) {
+/// tokio::spawn(ozone_client::worker::run(client, || ByteSize::mib(32), shutdown));
+/// # }
+/// ```
+pub async fn run(
+    client: Client,
+    bandwidth: impl Fn() -> ByteSize + Send + Sync + 'static,
+    shutdown: CancellationToken,
+) {
+    let pacer = Pacer::new(Box::new(bandwidth));
+    let mut backoff = Backoff::new(BACKOFF);
+    let request = om::LeaseWork { limit: BATCH_ITEMS, bytes_max: BATCH_BYTES };
+    while let Some(leased) = shutdown.run_until_cancelled(client.lease_work(&context(), request)).await {
+        let pause = match leased {
+            Ok(leased) if leased.items.is_empty() => {
+                backoff = Backoff::new(BACKOFF);
+                Duration::from_millis(leased.retry_after_ms).clamp(IDLE_MIN, IDLE_MAX)
+            }
+            Ok(leased) => {
+                // Boxed, so that an idle worker does not hold the state of a batch.
+                Box::pin(Batch::new(&client, &pacer, leased).run(&shutdown)).await;
+                continue;
+            }
+            Err(error) => {
+                log_call_failure("lease background work", &error);
+                backoff.next_pause(error.retry_after_ms, &*client.inner.env.rng)
+            }
+        };
+        shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+    }
+}
+
+fn context() -> CallContext {
+    CallContext::new("worker", None, CALL_TIMEOUT)
+}
+
+/// Warns only of errors that need an admin. An OM of 0.1 has no work, and the health probe reports an unreachable OM.
+fn log_call_failure(operation: &str, error: &Error) {
+    static WARNINGS: RateLimit = RateLimit::every_ms(600_000);
+    if error.code == ErrorCode::NotSupported || error.retry != RetryClass::Never {
+        tracing::debug!(%error, "failed to {operation}");
+    } else if let Some(suppressed) = WARNINGS.pass() {
+        tracing::warn!(%error, suppressed, "failed to {operation}; conversions and transitions may not progress");
+    }
+}
