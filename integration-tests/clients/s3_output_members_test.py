@@ -22,7 +22,6 @@ NOT_APPLICABLE = {
     "O3 has no billing": ["*.RequestCharged"],
     "only directory buckets have it": ["*.BucketArn", "HeadBucket.BucketLocation*"],
     "O3 does not archive objects": ["*.Restore", "*.RestoreStatus.*", "*.ArchiveStatus"],
-    "transitions return 501": ["*.Transitions.*", "*.NoncurrentVersionTransitions.*"],
     "bucket replication returns 501": ["GetBucketReplication.*", "*.ReplicationStatus"],
     "acceleration returns 501": ["GetBucketAccelerateConfiguration.Status"],
     "these algorithms return 501": ["*.ChecksumMD5", "*.ChecksumSHA512", "*.ChecksumXXHASH*"],
@@ -122,6 +121,10 @@ def lifecycle_rules() -> list[dict[str, Any]]:
         {"Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2}},
         {"Filter": {}, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}},
     ]
+    archive = {"StorageClass": "DEEP_ARCHIVE"}
+    rules += [{"Filter": {}, "Transitions": [time | archive]} for time in ({"Days": 0}, {"Date": FUTURE})]
+    noncurrent = {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2}
+    rules.append({"Filter": {}, "NoncurrentVersionTransitions": [noncurrent | archive]})
     return [{"ID": str(number), "Status": "Enabled", **rule} for number, rule in enumerate(rules)]
 
 

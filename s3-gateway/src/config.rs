@@ -116,7 +116,7 @@ pub struct Config {
     /// could read the keys. This is not needed behind a trusted proxy that reports the client's use of TLS.
     pub plain_customer_keys: bool,
     /// Replication for each storage class, such as `STANDARD_IA = "EC/rs-6-3-1024k@HDD"`. `STANDARD` and unlisted
-    /// classes use the bucket's replication.
+    /// classes use the bucket's replication. A lifecycle rule can move objects only to a listed class.
     pub storage_classes: BTreeMap<String, String>,
     /// How long the gateway keeps accepting requests after SIGTERM while it reports that it is not ready, so that load
     /// balancers can react. With `cluster.managers`, the default is 2s.
@@ -217,7 +217,9 @@ impl Config {
     /// `InvalidArgument` if the configured value is not a valid replication. [`Config::validate`] detects this at
     /// startup.
     pub(crate) fn storage_class(&self, class: &str) -> Result<Option<Replication>, Error> {
-        self.storage_classes.get(class).map(|text| Replication::parse_requested(text)).transpose()
+        let reloaded = self.updates.latest();
+        let classes = &reloaded.as_deref().unwrap_or(self).storage_classes;
+        classes.get(class).map(|text| Replication::parse_requested(text)).transpose()
     }
 
     /// Returns the settings of the KMS, which the gateway shares with the OM.
@@ -268,13 +270,14 @@ impl Config {
                 )));
             }
         }
-        for class in self.storage_classes.keys() {
+        for (class, replication) in &self.storage_classes {
             if class == STANDARD || !STORAGE_CLASSES.contains(&class.as_str()) {
                 let classes =
                     STORAGE_CLASSES.into_iter().filter(|class| *class != STANDARD).collect::<Vec<_>>().join(", ");
                 return Err(Error::invalid(format!("s3.storage_classes: `{class}` must be one of {classes}")));
             }
-            self.storage_class(class).map_err(|error| error.context(format!("s3.storage_classes.{class}")))?;
+            Replication::parse_requested(replication)
+                .map_err(|error| error.context(format!("s3.storage_classes.{class}")))?;
         }
         if self.tls_certificate.is_some() != self.tls_key.is_some() {
             return Err(Error::invalid("s3.tls_certificate and s3.tls_key must be set together"));
@@ -328,7 +331,7 @@ mod tests {
             |config| config.proxy_protocol = true,
             |config| config.storage_classes = [("STANDARD".to_owned(), "ONE".to_owned())].into(),
             |config| config.storage_classes = [("TAPE".to_owned(), "ONE".to_owned())].into(),
-            |config| config.storage_classes = [("GLACIER".to_owned(), "TWO".to_owned())].into(),
+            |config| config.storage_classes = [("GLACIER".to_owned(), "FOUR".to_owned())].into(),
             |config| config.om_addresses.clear(),
             |config| config.region = "us east".into(),
             |config| config.region.clear(),

@@ -43,6 +43,7 @@ fn responses_match_the_api_reference() {
         format!("om.webhooks.hook=http://{}/", webhook.local_addr().unwrap()),
         // GetBucketLocation reports no region for the default one.
         "s3.region=eu-central-1".into(),
+        "s3.storage_classes.DEEP_ARCHIVE=THREE".into(),
     ];
     let cluster = Cluster::start(Options { set, ..Options::default() });
     cluster.give_to_servers(temp_dir.path());

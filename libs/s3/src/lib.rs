@@ -6,4 +6,5 @@ pub mod etag;
 pub mod lifecycle;
 pub mod range;
 pub mod signature;
+pub mod transition;
 pub mod upload;

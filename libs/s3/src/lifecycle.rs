@@ -1,7 +1,8 @@
 //! Validates lifecycle rules (S3 User Guide, "Lifecycle configuration elements").
 //!
 //! A stored rule uses 0 for an absent number, so a parser checks each number as it reads it. It then calls
-//! [`check_rule`] for each rule, and [`configuration`] for all of them.
+//! [`check_rule`] for each rule, and [`configuration`] for all of them. Rules with transitions also need
+//! [`map_classes`](crate::transition::map_classes).
 
 use std::collections::BTreeSet;
 
@@ -81,7 +82,7 @@ pub fn check_rule(rule: &Rule) -> Result<(), Invalid> {
     tag::check(rule.tags.iter().map(|tag| (&*tag.name, &*tag.value)), OBJECT_TAGS_MAX)
         .map_err(|error| Invalid::Request(error.message))?;
     let expires = rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker;
-    if !expires && !rule.keep_marker && rule.noncurrent_days == 0 && rule.abort_days == 0 {
+    if !expires && !rule.keep_marker && rule.noncurrent_days == 0 && rule.abort_days == 0 && !rule.has_transitions() {
         return reject("at least one action needs to be specified in a rule");
     }
     if rule.expire_marker && !rule.tags.is_empty() {
@@ -91,7 +92,7 @@ pub fn check_rule(rule: &Rule) -> Result<(), Invalid> {
     if rule.abort_days != 0 && (by_size || !rule.tags.is_empty()) {
         return reject("AbortIncompleteMultipartUpload cannot be specified with tags or object sizes");
     }
-    Ok(())
+    crate::transition::check(rule)
 }
 
 /// Combines valid rules into a configuration, and gives a random ID to each rule that has none.

@@ -119,6 +119,7 @@ backend! {
     delete_bucket(DeleteBucket) -> om::Empty;
     put_setting(PutSetting) -> om::Empty;
     get_setting(GetSetting) -> om::Setting;
+    get_bucket_work(GetBucketWork) -> om::BucketWork;
     lookup_bucket(LookupBucket) -> om::BucketFound;
     commit_key(CommitKey) -> om::KeyCommitted;
     lookup_key(LookupKey) -> om::KeyFound;

@@ -310,6 +310,12 @@ impl Backend for FakeBackend {
         Ok(om::Empty {})
     }
 
+    async fn get_bucket_work(&self, ctx: &CallContext, request: om::GetBucketWork) -> Result<om::BucketWork, Error> {
+        let mut state = self.state.lock();
+        state.check_call(ctx, "get_bucket_work")?;
+        state.bucket(request.bucket).map(|_| om::BucketWork::default())
+    }
+
     async fn list_buckets(&self, ctx: &CallContext, request: om::ListBuckets) -> Result<om::BucketList, Error> {
         let mut state = self.state.lock();
         state.check_call(ctx, "list_buckets")?;

@@ -1,5 +1,5 @@
-//! Lifecycle configuration, which expires objects and aborts incomplete uploads. This module parses and stores the
-//! rules, and the OM leader enforces them.
+//! Lifecycle configuration, which expires objects, moves them to other storage classes and aborts incomplete uploads.
+//! This module parses and stores the rules, and the OM leader enforces them.
 //!
 //! See S3 API, "PutBucketLifecycleConfiguration", "GetBucketLifecycleConfiguration", "DeleteBucketLifecycle", and S3
 //! User Guide, "Lifecycle configuration elements".
@@ -7,9 +7,12 @@
 use std::collections::HashMap;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use ozone_client::proto::om::v1::{self as om, SettingKind, lifecycle::Rule, lifecycle::Tag};
+use ozone_client::proto::om::v1::lifecycle::{Rule, Tag, Transition};
+use ozone_client::proto::om::v1::{self as om, SettingKind};
+use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_s3::lifecycle::{self as rules, Invalid};
+use ozone_s3::transition;
 
 use super::Request;
 use super::backend::Backend;
@@ -23,7 +26,7 @@ use crate::time::{http_date, iso_8601, parse_iso_8601};
 use crate::xml::{Element, Writer, document, parse};
 
 /// LIMIT: maximum size of a lifecycle configuration in bytes, enough for 1,000 mostly short rules.
-const CONFIGURATION_MAX: usize = 512 << 10;
+pub(super) const CONFIGURATION_MAX: usize = 512 << 10;
 const ROOT: &str = "LifecycleConfiguration";
 static EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
 const MINIMUM_SIZE: &str = "x-amz-transition-default-minimum-object-size";
@@ -44,7 +47,7 @@ impl From<Invalid> for S3Error {
     }
 }
 
-fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
+pub(super) fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
     let root = parse(bytes, ROOT)?;
     root.allow_only(&["Rule"])?;
     Ok(rules::configuration(root.all("Rule").map(parse_rule).collect::<S3Result<_>>()?, rng)?)
@@ -52,7 +55,7 @@ fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
 
 fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
     let (expire, noncurrent, abort) = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload");
-    let transitions = ["Transition", "NoncurrentVersionTransition"];
+    let (transition, noncurrent_transition) = ("Transition", "NoncurrentVersionTransition");
     element.allow_only(&[
         "ID",
         "Status",
@@ -61,8 +64,8 @@ fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
         expire,
         noncurrent,
         abort,
-        transitions[0],
-        transitions[1],
+        transition,
+        noncurrent_transition,
     ])?;
     let disabled = match element.require("Status")? {
         "Enabled" => false,
@@ -88,16 +91,9 @@ fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
         action.allow_only(&["DaysAfterInitiation"])?;
         rule.abort_days = parse_days(action, "DaysAfterInitiation")?;
     }
-    let mut has_transition = false;
-    for action in transitions.iter().flat_map(|name| element.all(name)) {
-        action.allow_only(&["Days", "Date", "StorageClass", "NoncurrentDays", "NewerNoncurrentVersions"])?;
-        parse_date(action)?;
-        has_transition = true;
-    }
-    if has_transition {
-        // Reject transitions instead of ignoring them, because the client would assume that they take effect.
-        return Err(S3Error::not_implemented("transitioning objects to another storage class"));
-    }
+    rule.transitions = element.all(transition).map(parse_transition).collect::<S3Result<_>>()?;
+    rule.noncurrent_transitions =
+        element.all(noncurrent_transition).map(parse_noncurrent_transition).collect::<S3Result<_>>()?;
     rules::check_rule(&rule)?;
     Ok(rule)
 }
@@ -140,6 +136,27 @@ fn parse_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     Ok(())
 }
 
+fn parse_transition(action: &Element<'_>) -> S3Result<Transition> {
+    action.allow_only(&["Days", "Date", "StorageClass"])?;
+    let (days, date_ms) = match (action.number("Days")?, parse_date(action)?) {
+        (Some(days), None) => (transition::days("Days", days)?, None),
+        (None, Some(ms)) => (0, Some(ms)),
+        _ => return malformed("a Transition must contain exactly one of Days and Date"),
+    };
+    Ok(Transition { days, date_ms, storage_class: action.require("StorageClass")?.to_owned(), ..Transition::default() })
+}
+
+fn parse_noncurrent_transition(action: &Element<'_>) -> S3Result<Transition> {
+    action.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"])?;
+    let Some(days) = action.number("NoncurrentDays")? else { return malformed("NoncurrentDays is required") };
+    Ok(Transition {
+        days: transition::days("NoncurrentDays", days)?,
+        keep: action.number("NewerNoncurrentVersions")?.map_or(Ok(0), rules::noncurrent_versions)?,
+        storage_class: action.require("StorageClass")?.to_owned(),
+        ..Transition::default()
+    })
+}
+
 fn parse_days(action: &Element<'_>, name: &str) -> S3Result<u32> {
     let days: i64 =
         action.number(name)?.ok_or_else(|| S3Error::new(S3Code::MalformedXML, format!("{name} is required")))?;
@@ -162,11 +179,29 @@ fn write_rule(out: &mut Writer, rule: &Rule) {
         out.element("Filter", |out| write_filter(out, rule));
     }
     out.text("Status", if rule.disabled { "Disabled" } else { "Enabled" });
+    for transition in &rule.transitions {
+        out.element("Transition", |out| {
+            match transition.date_ms {
+                Some(ms) => out.value("Date", iso_8601(ms)),
+                None => out.value("Days", transition.days),
+            }
+            out.text("StorageClass", &transition.storage_class);
+        });
+    }
     if rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker || rule.keep_marker {
         out.element("Expiration", |out| match rule.expire_ms {
             Some(ms) => out.value("Date", iso_8601(ms)),
             None if rule.expire_days == 0 => out.value("ExpiredObjectDeleteMarker", rule.expire_marker),
             None => out.value("Days", rule.expire_days),
+        });
+    }
+    for transition in &rule.noncurrent_transitions {
+        out.element("NoncurrentVersionTransition", |out| {
+            out.value("NoncurrentDays", transition.days);
+            if transition.keep != 0 {
+                out.value("NewerNoncurrentVersions", transition.keep);
+            }
+            out.text("StorageClass", &transition.storage_class);
         });
     }
     if rule.noncurrent_days != 0 {
@@ -206,7 +241,7 @@ fn write_filter(out: &mut Writer, rule: &Rule) {
 }
 
 /// Returns the name of a default minimum object size for transitions.
-const fn minimum_size_name(varies: bool) -> &'static str {
+pub(super) const fn minimum_size_name(varies: bool) -> &'static str {
     if varies { "varies_by_storage_class" } else { "all_storage_classes_128K" }
 }
 
@@ -281,8 +316,26 @@ impl<B: Backend> Gateway<B> {
         let mut lifecycle = parse_configuration(&bytes, &*self.env.rng)?;
         let varies = parse_minimum_size(&request.headers)?;
         lifecycle.rules.iter_mut().for_each(|rule| rule.minimum_size_varies = varies);
+        if lifecycle.rules.iter().any(Rule::has_transitions) {
+            let reloaded = self.config.updates.latest();
+            transition::map_classes(&mut lifecycle, &reloaded.as_deref().unwrap_or(&self.config).storage_classes)?;
+            self.require_transition_support(&request).await?;
+        }
         self.put_setting(&request, SettingKind::Lifecycle, &lifecycle).await?;
         Ok(with_minimum_size(Response::ok(), &lifecycle))
+    }
+
+    /// Fails if the OM is of 0.1, which would store transitions and ignore them.
+    async fn require_transition_support(&self, request: &Request) -> S3Result<()> {
+        let probe = om::GetBucketWork { bucket: Some(request.bucket_address()?) };
+        match self.client.get_bucket_work(&self.ctx(request), probe).await {
+            Err(error) if error.code == ErrorCode::NotSupported => {
+                Err(S3Error::new(S3Code::NotImplemented, "transitions require that the cluster's upgrade is finalized"))
+            }
+            // Only an OM that knows the operation can deny it.
+            Err(error) if error.code != ErrorCode::PermissionDenied => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -330,6 +383,56 @@ mod tests {
         fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[unnamed; 2]))).await.ok();
         let names = fixture.send(call("GET", "/bucket?lifecycle")).await.ok().texts(ROOT, "ID");
         assert!(names.len() == 2 && names[0] != names[1] && names.iter().all(|name| !name.is_empty()));
+    }
+
+    #[tokio::test]
+    async fn transitions_round_trip_or_are_refused_with_their_cause() {
+        let fixture = Fixture::with_config(|config| {
+            let classes = [("STANDARD_IA", "THREE@HDD"), ("GLACIER", "rs-6-3-1024k"), ("ONEZONE_IA", "ONE")];
+            config.storage_classes = classes.map(|(class, replication)| (class.into(), replication.into())).into();
+        })
+        .await;
+        let action = |name: &str, time: &str, class: &str| {
+            format!("<{name}>{time}<StorageClass>{class}</StorageClass></{name}>")
+        };
+        let at = |time: &str, class: &str| action("Transition", time, class);
+        let after = |days: i64, class: &str| at(&format!("<Days>{days}</Days>"), class);
+        let noncurrent = |days: i64, more: &str, class: &str| {
+            action("NoncurrentVersionTransition", &format!("<NoncurrentDays>{days}</NoncurrentDays>{more}"), class)
+        };
+        let (date, expire) = ("<Date>2030-01-01T00:00:00.000Z</Date>", "<Expiration><Days>90</Days></Expiration>");
+        let expire_old =
+            "<NoncurrentVersionExpiration><NoncurrentDays>9</NoncurrentDays></NoncurrentVersionExpiration>";
+        let keep = "<NewerNoncurrentVersions>3</NewerNoncurrentVersions>";
+        let (ia, glacier) = ("STANDARD_IA", "GLACIER");
+        for (actions, code, cause) in [
+            (after(89, glacier) + &after(0, ia) + expire + &noncurrent(8, keep, glacier) + expire_old, "", ""),
+            (at(date, ia) + &noncurrent(0, "", ia), "", ""),
+            (at("", ia), "MalformedXML", "exactly one"),
+            (at(&format!("{date}<Days>1</Days>"), ia), "MalformedXML", "exactly one"),
+            (after(1, "STANDARD"), "MalformedXML", "STANDARD_IA, INTELLIGENT_TIERING"),
+            (noncurrent(1, date, ia), "MalformedXML", "Date"),
+            (after(-1, ia), "InvalidArgument", "nonnegative"),
+            (after(1, ia) + &after(2, ia), "InvalidRequest", "must be different"),
+            (after(1, ia) + &at(date, glacier), "InvalidRequest", "mixed"),
+            (at(date, ia) + expire, "InvalidRequest", "mixed"),
+            (after(2, ia) + &after(2, glacier), "InvalidArgument", "later than"),
+            (after(90, ia) + expire, "InvalidArgument", "later than"),
+            (noncurrent(9, "", ia) + expire_old, "InvalidArgument", "later than"),
+            (after(1, "GLACIER_IR") + &noncurrent(1, "", "DEEP_ARCHIVE"), "InvalidRequest", "DEEP_ARCHIVE, GLACIER_IR"),
+            (after(1, "ONEZONE_IA"), "InvalidRequest", "survives no failure"),
+        ] {
+            let rule = format!("<ID>a</ID><Filter></Filter><Status>Enabled</Status>{actions}");
+            let response = fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[&rule]))).await;
+            if code.is_empty() {
+                response.ok();
+                let stored = fixture.send(call("GET", "/bucket?lifecycle")).await.ok();
+                assert!(String::from_utf8_lossy(&stored.body).contains(&format!("{actions}</Rule>")), "{actions}");
+            } else {
+                assert!(response.text("Error", "Message").contains(cause), "{actions}");
+                response.assert_status(400, code);
+            }
+        }
     }
 
     #[test]
@@ -404,11 +507,6 @@ mod tests {
             (filter(tag, abort), 400, "InvalidRequest"),
             (filter("<ObjectSizeLessThan>5</ObjectSizeLessThan>", abort), 400, "InvalidRequest"),
             (rule(prefix, "<Transition><Date>2022-09-27T01:00:00Z</Date></Transition>"), 400, "InvalidArgument"),
-            (
-                rule(prefix, "<Transition><Days>0</Days><StorageClass>GLACIER</StorageClass></Transition>"),
-                501,
-                "NotImplemented",
-            ),
         ] {
             fixture
                 .send(call("PUT", "/bucket?lifecycle").body(configuration(&[&rule])))

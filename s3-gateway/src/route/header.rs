@@ -42,7 +42,8 @@ const SUPPORTED: &[Row] = &[
     (&["etag", "last-modified", "x-amz-version-id", "x-amz-delete-marker", "x-amz-tagging-count", "x-amz-missing-meta"], "Response headers that describe an object"),
     (&["x-amz-expiration", "x-amz-abort-date", "x-amz-abort-rule-id"], "Response headers for [lifecycle rules](#lifecycle-rules)"),
     (&["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-forwarded-port"], "Only from [trusted proxies](../operations/networking.md)"),
-    (&["x-amz-server-side-encryption-bucket-key-enabled", "x-amz-transition-default-minimum-object-size"], "Stored and returned, but without effect"),
+    (&["x-amz-server-side-encryption-bucket-key-enabled"], "Stored and returned, but without effect"),
+    (&["x-amz-transition-default-minimum-object-size"], "Selects whether small objects move to archive classes"),
     (&["x-amz-error-code", "x-amz-error-message"], "Response headers for the errors of a [website](#websites)"),
     (&["allow", "connection", "location", "retry-after", "server", "x-amz-access-point-alias", "x-amz-bucket-region", "x-amz-request-id", "x-amz-id-2"], "Other response headers"),
 ];

@@ -4,7 +4,7 @@
 //! that was made through S3.
 
 use http::StatusCode;
-use ozone_client::proto::om::v1::lifecycle::{Rule, Tag};
+use ozone_client::proto::om::v1::lifecycle::{Rule, Tag, Transition};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
 use ozone_common::Error;
 use ozone_s3::lifecycle::{self as rules, Invalid};
@@ -39,6 +39,38 @@ struct LifecycleTag {
     key: String,
     #[schema(example = "temporary")]
     value: String,
+}
+
+/// A move of objects to another storage class.
+#[derive(PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct LifecycleTransition {
+    #[schema(example = "GLACIER")]
+    storage_class: String,
+    /// The replication that the class was mapped to when the rule was stored.
+    #[schema(example = "EC/rs-6-3-1024k@HDD")]
+    replication: String,
+    /// Whether the transition moves noncurrent versions instead of current objects.
+    noncurrent: bool,
+    /// The days since an object was written, or since a newer version replaced it. Unused if `on` is set.
+    after_days: u32,
+    /// The midnight UTC from which objects move.
+    on: Option<Time>,
+    /// The number of noncurrent versions that stay in their class regardless of their age.
+    versions_kept: u32,
+}
+
+fn transitions_of(rule: &Rule) -> Vec<LifecycleTransition> {
+    let convert = |stored: &Transition, noncurrent| LifecycleTransition {
+        storage_class: stored.storage_class.clone(),
+        replication: stored.replication.clone(),
+        noncurrent,
+        after_days: stored.days,
+        on: stored.date_ms.map(Time),
+        versions_kept: stored.keep,
+    };
+    let current = rule.transitions.iter().map(|stored| convert(stored, false));
+    current.chain(rule.noncurrent_transitions.iter().map(|stored| convert(stored, true))).collect()
 }
 
 /// A lifecycle rule. It applies to the objects that meet all of its conditions, and needs at least one action.
@@ -77,12 +109,17 @@ struct LifecycleRule {
     /// Action: abort a multipart upload this many days after it started.
     #[schema(minimum = 1)]
     abort_uploads_after_days: Option<u32>,
+    /// Action: move objects to other storage classes. Only S3 can change these. A request may omit or repeat them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(example = json!([]))]
+    transitions: Option<Vec<LifecycleTransition>>,
 }
 
 impl From<Rule> for LifecycleRule {
     fn from(rule: Rule) -> Self {
         let positive = |number: u32| (number != 0).then_some(number);
         Self {
+            transitions: rule.has_transitions().then(|| transitions_of(&rule)),
             id: rule.id,
             enabled: !rule.disabled,
             prefix: rule.prefix,
@@ -100,9 +137,12 @@ impl From<Rule> for LifecycleRule {
 }
 
 impl LifecycleRule {
-    /// Validates the rule and converts it to its stored form.
-    fn into_stored(self) -> Result<Rule, Invalid> {
+    /// Validates the rule and converts it to its stored form, with the transitions of the rule `old` that it replaces.
+    fn into_stored(self, old: &Rule) -> Result<Rule, Invalid> {
         let reject = |message: &str| Err(Invalid::Request(message.to_owned()));
+        if self.transitions.is_some_and(|transitions| transitions != transitions_of(old)) {
+            return reject("the transitions differ from the stored ones; they can be changed only through S3");
+        }
         let expirations =
             [self.expire_after_days.is_some(), self.expire_on.is_some(), self.remove_delete_markers.is_some()];
         if expirations.into_iter().filter(|is_set| *is_set).count() > 1 {
@@ -126,6 +166,8 @@ impl LifecycleRule {
             noncurrent_days: days("noncurrentDays", self.noncurrent_days)?,
             noncurrent_keep: self.noncurrent_versions_kept.map_or(Ok(0), rules::noncurrent_versions)?,
             abort_days: days("abortUploadsAfterDays", self.abort_uploads_after_days)?,
+            transitions: old.transitions.clone(),
+            noncurrent_transitions: old.noncurrent_transitions.clone(),
             ..Rule::default()
         };
         rules::check_rule(&rule)?;
@@ -207,7 +249,7 @@ async fn add_lifecycle_rule(
     Path(path): Path<BucketPath>,
     Json(rule): Json<LifecycleRule>,
 ) -> Result<StatusCode, ApiError> {
-    let rule = rule.into_stored().map_err(Error::from)?;
+    let rule = rule.into_stored(&Rule::default()).map_err(Error::from)?;
     update(&state, &caller, &path, |stored| {
         let minimum_size_varies = stored.iter().any(|other| other.minimum_size_varies);
         stored.push(Rule { minimum_size_varies, ..rule });
@@ -228,9 +270,9 @@ async fn replace_lifecycle_rule(
     Query(query): Query<RuleQuery>,
     Json(rule): Json<LifecycleRule>,
 ) -> Result<StatusCode, ApiError> {
-    let rule = rule.into_stored().map_err(Error::from)?;
     update(&state, &caller, &path, |stored| {
         let position = query.position(stored)?;
+        let rule = rule.into_stored(&stored[position]).map_err(Error::from)?;
         stored[position] = in_form_of(&stored[position], rule);
         Ok(())
     })
@@ -264,14 +306,16 @@ mod tests {
     fn saving_an_unchanged_rule_keeps_every_field() {
         let tags = vec![Tag { name: "a".into(), value: String::new() }];
         let base = Rule { id: "r".into(), minimum_size_varies: true, ..Rule::default() };
+        let moves = vec![Transition { days: 9, storage_class: "GLACIER".into(), ..Transition::default() }];
         for stored in [
+            Rule { transitions: moves.clone(), noncurrent_transitions: moves, ..base.clone() },
             Rule { prefix: "a/".into(), prefix_alone: true, expire_days: 1, abort_days: 2, ..base.clone() },
             Rule { has_prefix: Some(true), has_and: Some(true), keep_marker: true, disabled: true, ..base.clone() },
             Rule { tags, larger_than: Some(0), smaller_than: Some(u64::MAX), expire_ms: Some(0), ..base.clone() },
             Rule { expire_marker: true, noncurrent_days: 3, noncurrent_keep: 100, ..base.clone() },
         ] {
             let json = serde_json::to_string(&LifecycleRule::from(stored.clone())).unwrap();
-            let saved = serde_json::from_str::<LifecycleRule>(&json).unwrap().into_stored().unwrap();
+            let saved = serde_json::from_str::<LifecycleRule>(&json).unwrap().into_stored(&stored).unwrap();
             assert_eq!(in_form_of(&stored, saved), stored);
         }
     }

@@ -1,4 +1,4 @@
-// A bucket's lifecycle rules. The form has a field for every part of a rule, and saves only that rule.
+// A bucket's lifecycle rules. The form saves only one rule, and has a field for every part of it except transitions.
 
 import { CalendarClock, Pencil, Plus, Trash2, X } from "lucide-preact";
 import { useState } from "preact/hooks";
@@ -35,9 +35,17 @@ function describeFilter({ prefix, tags, largerThan, smallerThan }: Rule): string
   return conditions.filter(Boolean).join(", ") || "All objects";
 }
 
+function describeTransition(transition: Schema["LifecycleTransition"]): string {
+  const { noncurrent, storageClass, on, afterDays, versionsKept } = transition;
+  const when = on ? `on ${on.slice(0, 10)}` : `after ${plural(afterDays, "day")}`;
+  const kept = versionsKept ? `, except the newest ${versionsKept}` : "";
+  return `Move ${noncurrent ? "old versions " : ""}to ${storageClass} ${when}${kept}`;
+}
+
 function describeActions(rule: Rule): string {
   const kept = rule.noncurrentVersionsKept ? `, except the newest ${rule.noncurrentVersionsKept}` : "";
   const actions = [
+    ...(rule.transitions ?? []).map(describeTransition),
     rule.expireAfterDays && `Expire after ${plural(rule.expireAfterDays, "day")}`,
     rule.expireOn && `Expire on ${rule.expireOn.slice(0, 10)}`,
     rule.removeDeleteMarkers && "Remove leftover delete markers",
@@ -140,6 +148,11 @@ function RuleDialog({ bucket, existing, onClose }: { bucket: Bucket; existing?: 
       <TextField label="Rule name" required value={rule.id} onChange={(id) => change({ id })} />
       <FilterFields rule={rule} change={change} />
       <ActionFields rule={rule} change={change} />
+      {rule.transitions && (
+        <Notice tone="info">
+          {rule.transitions.map(describeTransition).join("; ")}. Saving keeps these transitions; change them through S3.
+        </Notice>
+      )}
       <Checkbox label="Enabled" value={rule.enabled} onChange={(enabled) => change({ enabled })} />
       {expires && (
         <Notice tone="warning">
@@ -154,7 +167,7 @@ function RuleDialog({ bucket, existing, onClose }: { bucket: Bucket; existing?: 
 function confirmDeleteRule(path: Address, id: string) {
   confirm({
     title: `Delete rule ${id}?`,
-    body: "The rule stops deleting objects. The other rules do not change.",
+    body: "The rule stops deleting and moving objects. The other rules do not change.",
     submit: "Delete rule",
     onSubmit: () => api.delete(RULES, { path, query: { id } }),
   });
