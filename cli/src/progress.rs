@@ -51,6 +51,13 @@ impl Progress {
         }
     }
 
+    /// Sets the count at which the bar is full.
+    pub fn set_total(&self, count: u64) {
+        if let Some(bar) = &self.0 {
+            bar.set_length(count);
+        }
+    }
+
     /// Sets the bar's position to `count`.
     pub fn set(&self, count: u64) {
         if let Some(bar) = &self.0 {

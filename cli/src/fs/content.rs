@@ -60,7 +60,8 @@ pub enum Command {
     },
     /// Change the number of replicas of files, by copying their data as `ozone sh key rewrite` does
     ///
-    /// For a directory, changes all files below it. Erasure-coded files are skipped.
+    /// For a directory, changes all files below it. Erasure-coded files are skipped. To change a whole bucket in the
+    /// background, use `ozone sh bucket convert`.
     Setrep {
         /// Ignored, because the command is always recursive
         #[arg(short = 'R')]
@@ -68,7 +69,7 @@ pub enum Command {
         /// Wait until the replicas exist, which the command always does
         #[arg(short)]
         wait: bool,
-        /// Number of replicas: 1 or 3
+        /// Number of replicas: 1, 2 or 3
         #[arg(value_parser = parse_replicas)]
         replicas: Replication,
         /// Paths or globs, such as /VOLUME/BUCKET/FILE
@@ -100,8 +101,9 @@ pub enum Command {
 fn parse_replicas(text: &str) -> Result<Replication, &'static str> {
     match text {
         "1" => Ok(Replication::ONE),
+        "2" => Ok(Replication::TWO),
         "3" => Ok(Replication::THREE),
-        _ => Err("a file can have 1 or 3 replicas"),
+        _ => Err("a file can have 1, 2 or 3 replicas"),
     }
 }
 
@@ -206,6 +208,16 @@ async fn concat(shell: &FsShell, target: String, sources: &[String]) -> Result<(
 }
 
 async fn set_replicas(shell: &FsShell, item: &Item, redundancy: Redundancy, wait: bool) -> Result<()> {
+    if let ResolvedPath::In(address, path) = &item.location
+        && path.is_empty()
+    {
+        print_stderr(format_args!(
+            "note: to change the bucket itself and all its objects, use `ozone sh bucket convert /{}/{} -r {}`",
+            address.volume,
+            address.bucket,
+            Replication::from(redundancy)
+        ));
+    }
     let (ResolvedPath::In(bucket, key), Some(current)) = (&item.location, item.status.kept) else { return Ok(()) };
     let path = render::name(item.path.as_bytes());
     if current.scheme().is_some() {

@@ -4,14 +4,17 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1::{self as om, InlinePolicy, Versioning};
+use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
+use ozone_common::telemetry::print_stderr;
 
 use super::acl::{self, ObjectKind};
-use super::bucket_output::{BucketJson, describe, name, path, table};
+use super::bucket_output::{BucketJson, describe, describe_with, name, path, table};
+use super::convert::ConvertArgs;
 use super::list::{Filter, Page, Pagination, print_truncation_notice};
 use super::quota::{ClearQuota, NewQuota, SetQuota};
 use super::replication::ReplicationArgs;
-use super::{delete, encryption, with_om};
+use super::{delete, encryption, with_om, work_output};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
@@ -76,8 +79,8 @@ pub enum Command {
     },
     /// Change the replication of a bucket's new keys
     ///
-    /// Existing keys, open files and multipart uploads in progress keep their replication. To convert a key, use
-    /// `ozone sh key rewrite`.
+    /// Existing keys, open files and multipart uploads in progress keep their replication. To convert them too, use
+    /// `ozone sh bucket convert`.
     SetReplicationConfig {
         /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
@@ -85,6 +88,12 @@ pub enum Command {
         #[command(flatten)]
         replication: ReplicationArgs,
     },
+    /// Convert a bucket's existing objects to another replication, in the background
+    ///
+    /// With `--replication`, this first changes the bucket's replication. The gateways then copy all keys and
+    /// noncurrent versions, which keep their ETags, version IDs, times and locks. The command asks for confirmation if
+    /// the objects would survive fewer failures, or if the conversion could not finish.
+    Convert(ConvertArgs),
     /// Set the KMS key with which a bucket's new keys are encrypted
     ///
     /// This sets the bucket's default encryption to SSE-KMS, for every protocol. Existing keys are not changed.
@@ -263,10 +272,12 @@ impl Command {
                 };
                 with_om(cluster, &bucket, async |connection| {
                     let info = connection.client.create_bucket(&connection.context(), request).await?;
+                    super::replication::warn(&connection, &info.replication).await;
                     Ok(output.show(&BucketJson::from(&info), || format!("bucket {} created", path(&info)))?)
                 })
             }
             Self::Link(link) => link.run(cluster, output),
+            Self::Convert(convert) => convert.run(cluster, output),
             Self::Info { bucket } => {
                 let address = bucket.require_bucket()?;
                 with_om(cluster, &bucket, async |connection| show(&connection, output, address).await)
@@ -276,6 +287,11 @@ impl Command {
                 with_om(cluster, &bucket, async |connection| {
                     let request = om::SetBucketReplication { address, replication };
                     let info = connection.client.set_bucket_replication(&connection.context(), request).await?;
+                    print_stderr(format_args!(
+                        "note: existing keys keep their replication until you run `ozone sh bucket convert {}`",
+                        path(&info)
+                    ));
+                    super::replication::warn(&connection, &info.replication).await;
                     Ok(output.show(&BucketJson::from(&info), || describe(&info, None))?)
                 })
             }
@@ -330,8 +346,16 @@ impl Command {
 async fn show(connection: &Connection, output: Output, address: om::BucketAddress) -> Result<()> {
     let info = connection.client.info_bucket(&connection.context(), om::InfoBucket { address: Some(address) }).await?;
     let key = encryption::fetch(connection, &info).await?.map(|default| default.key).filter(|key| !key.is_empty());
-    let json = BucketJson::from(&info).with_encryption_key(key.as_deref());
-    Ok(output.show(&json, || describe(&info, key.as_deref()))?)
+    let request = om::GetBucketWork { bucket: info.address.clone() };
+    let work = match connection.client.get_bucket_work(&connection.context(), request).await {
+        // An OM of 0.1 has no conversions, and the target of a link may be missing or private.
+        Err(error) if error.code == ErrorCode::NotSupported || info.source.is_some() => None,
+        work => Some(work?),
+    };
+    let json = BucketJson::from(&info).with_encryption_key(key.as_deref()).with_conversion(work.as_ref());
+    let conversion = work.iter().filter_map(work_output::describe).map(|state| ("Conversion", state));
+    let obstacles = work.iter().flat_map(work_output::obstacles).map(|obstacle| ("Obstacle", obstacle));
+    Ok(output.show(&json, || describe_with(&info, key.as_deref(), conversion.chain(obstacles)))?)
 }
 
 fn set_quota(cluster: &ClusterArgs, output: Output, bucket: &Address, quota: SetQuota) -> Result<()> {
@@ -386,7 +410,7 @@ async fn list(
     Ok(())
 }
 
-async fn has_snapshot(connection: &Connection, bucket: &om::BucketInfo) -> Result<bool> {
+pub(super) async fn has_snapshot(connection: &Connection, bucket: &om::BucketInfo) -> Result<bool> {
     if bucket.source.is_some() {
         return Ok(false);
     }

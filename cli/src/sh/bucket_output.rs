@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::quota;
 use super::replication::ReplicationConfig;
+use super::work_output::WorkJson;
 use crate::render::{self, Column};
 
 /// Formats a listing of buckets.
@@ -82,6 +83,15 @@ fn versioning(info: &om::BucketInfo) -> &'static str {
 
 /// Formats a bucket's settings and usage.
 pub fn describe(info: &om::BucketInfo, encryption_key: Option<&str>) -> String {
+    describe_with(info, encryption_key, [])
+}
+
+/// Like [`describe`], followed by `more` names and values.
+pub fn describe_with(
+    info: &om::BucketInfo,
+    encryption_key: Option<&str>,
+    more: impl IntoIterator<Item = (&'static str, String)>,
+) -> String {
     let inline_now = match info.inline_max {
         0 => "all data is currently stored on datanodes".to_owned(),
         max => format!("keys up to {} are currently stored in the OM", ByteSize(max.into())),
@@ -110,7 +120,8 @@ pub fn describe(info: &om::BucketInfo, encryption_key: Option<&str>) -> String {
         pairs
             .into_iter()
             .chain(permissions)
-            .chain(encryption_key.map(|key| ("Encryption key", render::name(key.as_bytes())))),
+            .chain(encryption_key.map(|key| ("Encryption key", render::name(key.as_bytes()))))
+            .chain(more),
     )
 }
 
@@ -147,12 +158,20 @@ pub struct BucketJson<'a> {
     /// The KMS key of the bucket's default encryption. Listings omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption_key_name: Option<&'a str>,
+    /// The progress of the bucket's conversion. Listings omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conversion: Option<WorkJson>,
 }
 
 impl<'a> BucketJson<'a> {
     /// Adds the name of the bucket's encryption key.
     pub fn with_encryption_key(self, encryption_key_name: Option<&'a str>) -> Self {
         Self { encryption_key_name, ..self }
+    }
+
+    /// Adds the progress of the bucket's conversion.
+    pub fn with_conversion(self, work: Option<&om::BucketWork>) -> Self {
+        Self { conversion: work.map(WorkJson::from), ..self }
     }
 }
 
@@ -180,6 +199,7 @@ impl<'a> From<&'a om::BucketInfo> for BucketJson<'a> {
             creation_time: render::time(info.created_ms),
             modification_time: render::time(info.modified_ms),
             encryption_key_name: None,
+            conversion: None,
         }
     }
 }

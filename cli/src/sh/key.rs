@@ -86,7 +86,7 @@ pub enum Command {
     ///
     /// Without options, the key gets its bucket's replication. Everything else stays the same, including the key's
     /// metadata, ACLs, ETag, modification time and version ID. If the key is written during the copy, the command fails
-    /// and changes nothing.
+    /// and changes nothing. For a whole bucket, use `ozone sh bucket convert`.
     Rewrite {
         /// Address of the key, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
@@ -268,6 +268,10 @@ fn format_stored(name: &str, stored: &StoredKey) -> String {
 }
 
 fn rewrite(cluster: &ClusterArgs, output: Output, address: &Address, options: ReplicationArgs) -> Result<()> {
+    if address.require_bucket().is_ok() {
+        let text = format!("`{address}` is a bucket; to rewrite all its keys, use `ozone sh bucket convert {address}`");
+        return Err(Usage(text).into());
+    }
     let (bucket, key) = address.require_key()?;
     options.get()?;
     with_om(cluster, address, async |connection| {

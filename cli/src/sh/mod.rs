@@ -5,6 +5,7 @@ mod acl;
 mod bucket;
 mod bucket_output;
 mod checksum;
+mod convert;
 mod delete;
 mod diff_list;
 mod encryption;
@@ -19,6 +20,7 @@ pub mod replication;
 pub mod snapshot;
 mod token;
 pub mod volume;
+mod work_output;
 
 use std::process::ExitCode;
 
