@@ -35,6 +35,12 @@ pub(crate) struct Metrics {
     pub lifecycle_checks: Counter,
     /// Number of buckets that have lifecycle work.
     pub lifecycle_buckets: Gauge,
+    /// Number of objects that workers have copied.
+    pub work_copies: Counter,
+    /// Bytes that workers have copied, before replication.
+    pub work_copied_bytes: Counter,
+    /// Number of failed attempts of workers.
+    pub work_failures: Counter,
     /// Number of commands whose rows were prefetched.
     pub prefetches: Counter,
     /// Space that inline values take in the store, in bytes.
@@ -59,6 +65,9 @@ impl Metrics {
             expired_grants: counter!("ozone_om_expired_grants_total"),
             lifecycle_checks: counter!("ozone_om_lifecycle_checks_total"),
             lifecycle_buckets: gauge!("ozone_om_lifecycle_pending_buckets"),
+            work_copies: counter!("ozone_om_work_copies_total"),
+            work_copied_bytes: counter!("ozone_om_work_copied_bytes_total"),
+            work_failures: counter!("ozone_om_work_failures_total"),
             prefetches: counter!("ozone_om_prefetched_commands_total"),
             inline_bytes: gauge!("ozone_om_inline_bytes"),
         }

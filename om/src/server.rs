@@ -251,6 +251,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(inline_size::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(key_use::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(crate::background::work::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), wakers, shutdown.clone()));
     tasks.spawn(crate::fsck::run_loop(
         om.clone(),

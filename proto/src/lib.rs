@@ -8,7 +8,7 @@
 pub mod convert;
 mod envelope;
 pub mod inode;
-mod lifecycle;
+pub mod lifecycle;
 
 /// The encoded `FileDescriptorSet` of all `.proto` files, with their comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -2,9 +2,23 @@
 //!
 //! The gateway reports expiry dates and the OM enforces them. Both use this code, so that they agree.
 
-use crate::om::v1::lifecycle::Rule;
+use crate::om::v1::lifecycle::{Rule, Transition};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The header in `ObjectMeta` that names an object's storage class. It is absent for `STANDARD`.
+pub const STORAGE_CLASS_HEADER: &str = "x-amz-storage-class";
+/// The classes that a transition can select, from the warmest to the coldest.
+pub const TRANSITION_CLASSES: [&str; 6] =
+    ["STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"];
+/// Smaller objects stay in their class, unless the rule has a size filter of its own.
+pub const TRANSITION_LENGTH_MIN: u64 = 128 << 10;
+
+/// Returns the position of a class in [`TRANSITION_CLASSES`], counted from 1, or 0 for any other class. An object only
+/// moves to a class of a higher rank, so transitions cannot form a loop.
+pub fn transition_rank(class: &str) -> usize {
+    TRANSITION_CLASSES.iter().position(|known| *known == class).map_or(0, |index| index + 1)
+}
 
 /// Returns the time `days` days after `start_ms`, rounded up to the next midnight UTC.
 fn days_after(start_ms: u64, days: u32) -> u64 {
@@ -41,6 +55,20 @@ impl Rule {
         applies.then(|| days_after(noncurrent_ms, self.noncurrent_days))
     }
 
+    /// Returns whether the rule has a transition of current or noncurrent versions.
+    pub const fn has_transitions(&self) -> bool {
+        !self.transitions.is_empty() || !self.noncurrent_transitions.is_empty()
+    }
+
+    /// Returns when one of the rule's transitions moves an object that the rule covers, or `None` if the object is too
+    /// small. `start_ms` is when the object was written, or when it became noncurrent.
+    pub fn transition_ms(&self, transition: &Transition, length: u64, start_ms: u64) -> Option<u64> {
+        let is_archive = transition_rank(&transition.storage_class) >= transition_rank("GLACIER");
+        let has_size_filter = self.larger_than.is_some() || self.smaller_than.is_some();
+        let applies = length >= TRANSITION_LENGTH_MIN || has_size_filter || self.minimum_size_varies && is_archive;
+        applies.then(|| transition.date_ms.unwrap_or_else(|| days_after(start_ms, transition.days)))
+    }
+
     /// Returns when an incomplete multipart upload is aborted. Only the key is matched, because the object's size and
     /// tags are not known yet.
     pub fn abort_ms(&self, key: &[u8], initiated_ms: u64) -> Option<u64> {
@@ -63,6 +91,22 @@ mod tests {
         assert_eq!(days_after(DAY_MS, 1), 2 * DAY_MS);
         assert_eq!(days_after(DAY_MS + 1, 1), 3 * DAY_MS);
         assert_eq!(days_after(u64::MAX - 5, u32::MAX) / DAY_MS, u64::MAX / DAY_MS, "the result should saturate");
+    }
+
+    #[test]
+    fn transitions_skip_small_objects_unless_the_rule_asks_for_them() {
+        let varies = Rule { minimum_size_varies: true, ..Rule::default() };
+        for (rule, class, length, moves) in [
+            (&Rule::default(), "GLACIER", TRANSITION_LENGTH_MIN, true),
+            (&Rule::default(), "GLACIER", TRANSITION_LENGTH_MIN - 1, false),
+            (&Rule { larger_than: Some(0), ..Rule::default() }, "STANDARD_IA", 1, true),
+            (&Rule { smaller_than: Some(9), ..Rule::default() }, "STANDARD_IA", 1, true),
+            (&varies, "GLACIER", 1, true),
+            (&varies, "GLACIER_IR", 1, false),
+        ] {
+            let transition = Transition { storage_class: class.into(), ..Transition::default() };
+            assert_eq!(rule.transition_ms(&transition, length, 1), moves.then_some(DAY_MS), "{rule:?} {class}");
+        }
     }
 
     #[test]

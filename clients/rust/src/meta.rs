@@ -300,6 +300,31 @@ operations! {
     /// # Ok(()) }
     /// ```
     set_bucket_replication: SetBucketReplication => Bucket(om::BucketInfo);
+    /// Starts to rewrite a bucket's existing objects in the background, and optionally changes its replication first.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let (bucket, replication) = (Some(address), "EC/rs-6-3-1024k".into());
+    /// client.start_conversion(ctx, om::StartConversion { bucket, replication, ..Default::default() }).await?;
+    /// # Ok(()) }
+    /// ```
+    start_conversion: StartConversion => BucketWork(om::BucketWork);
+    /// Ends a bucket's conversion. The converted objects keep their new replication.
+    cancel_conversion: CancelConversion => BucketWork(om::BucketWork);
+    /// Returns the progress of a bucket's conversion, transitions and re-encoding.
+    get_bucket_work: GetBucketWork => BucketWork(om::BucketWork);
+    /// Returns that progress for all buckets, and the buckets with data below their replication. For admins and
+    /// consoles only.
+    get_work_summary: GetWorkSummary => WorkSummary(om::WorkSummary);
+    /// Leases objects to rewrite. Only gateways may call this.
+    lease_work: LeaseWork => WorkLeased(om::WorkLeased);
+    /// Returns the blocks of a leased object. Only gateways may call this.
+    lookup_work: LookupWork => KeyFound(om::KeyFound);
+    /// Renews and ends the leases of objects. Only gateways may call this.
+    report_work: ReportWork => WorkReported(om::WorkReported);
     /// Deletes an empty bucket.
     ///
     /// # Examples
@@ -583,6 +608,8 @@ operations! {
     get_caller: GetCaller => Caller(om::CallerInfo);
     /// Returns the groups of a user, and whether the user is an admin. Only gateways may call this.
     describe_user: DescribeUser => Caller(om::CallerInfo);
+    /// Returns what the cluster lacks for a replication. See also [`Client::replication_warnings`].
+    check_replication: CheckReplication => ReplicationWarnings(om::ReplicationWarnings);
     /// Returns the total size of the datanodes' disks.
     get_capacity: GetCapacity => Capacity(om::Capacity);
     /// Returns what the cluster's space is used for. For admins and consoles only.

@@ -15,6 +15,7 @@ pub mod notify;
 pub mod reclaim;
 pub mod reencrypt;
 pub mod time;
+pub mod work;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,6 +44,9 @@ pub struct Wakers {
     lifecycle: Notify,
     /// The buckets of the lifecycle hints that the loop has not taken yet.
     lifecycle_buckets: Mutex<BTreeSet<BucketId>>,
+    work: Notify,
+    /// The buckets of the work hints that the loop has not taken yet.
+    work_buckets: Mutex<BTreeSet<BucketId>>,
     /// Never notified, because housekeeping runs only on a timer.
     housekeeping: Notify,
 }
@@ -60,6 +64,10 @@ impl Wakers {
             Hint::Lifecycle(bucket) => {
                 self.lifecycle_buckets.lock().insert(bucket);
                 self.lifecycle.notify_one();
+            }
+            Hint::Work(bucket) => {
+                self.work_buckets.lock().insert(bucket);
+                self.work.notify_one();
             }
             Hint::EventsDropped { bucket, count, reason } => notify::report_dropped(bucket, None, count, reason),
         }

@@ -22,6 +22,8 @@
 //!   the bucket.
 //! - *Settings*: every setting belongs to a bucket whose row is marked as having settings.
 //! - *Expiry*: every row that a lifecycle rule will expire has one entry or awaits a scan, and every entry has its row.
+//! - *Work*: every row of the work table has its object. Every object with fallback blocks has a row, and so does every
+//!   object of a conversion unless it awaits the scan or a snapshot retains it. The counters match a recount.
 //! - *Events*: a delivery queue exists if it has events, and its length matches a recount.
 //! - *Tokens*: every delegation token is counted and appears exactly once in the expiry index.
 //! - *Users*: the per-user counters of grants and open files match a recount.
@@ -80,6 +82,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_usage(view)?;
     checker.violations.extend(statistics::check(view)?);
     checker.violations.extend(super::lifecycle::invariants::check(view)?);
+    checker.violations.extend(super::work::invariants::check(view)?);
     checker.check_volumes_and_buckets(view)?;
     checker.check_leases(view)?;
     checker.check_user_counters(view)?;

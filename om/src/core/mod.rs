@@ -31,6 +31,7 @@ pub(crate) mod statistics;
 mod transaction;
 pub(crate) mod versions;
 mod view;
+pub(crate) mod work;
 
 #[cfg(test)]
 mod cost_test;
@@ -107,6 +108,8 @@ pub enum Hint {
     Events,
     /// A bucket's lifecycle rules changed, or one of its directories must be scanned for them.
     Lifecycle(BucketId),
+    /// A pass over a bucket was started for the work table.
+    Work(BucketId),
     /// Events were dropped.
     EventsDropped {
         /// The bucket of the events.
@@ -212,7 +215,7 @@ fn execute_until(
     }
 }
 
-/// Checks whether a `CommitKey` or `CommitPart` would succeed once its data exists. The command has only a length.
+/// Checks whether a commit of a key, a part or a worker's copy would succeed once its data exists.
 pub(crate) fn check_commit(
     settings: &Settings,
     view: &NamespaceView<'_>,
@@ -232,6 +235,7 @@ fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Co
 }
 
 fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
+    replication::require_layout(tx, &command)?;
     if command.manages_credentials() {
         identity::user_state::require_caller_keeps_access(tx, "")?;
     }
@@ -261,6 +265,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::ExpireGrants { grants } => grant::expire(tx, &grants),
         Command::CommitKey(commit) => key::commit(tx, commit),
         Command::RewriteKey(request) => rewrite::rewrite(tx, request),
+        Command::Work(command) => work::run(tx, command),
         Command::DeleteKey(delete) => key::delete(tx, &delete),
         Command::DeleteKeys { address, keys, bypass } => key::delete_many(tx, &address, keys, bypass),
         Command::InitiateUpload(initiate) => upload::initiate(tx, initiate),

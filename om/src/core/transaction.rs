@@ -27,6 +27,7 @@ use super::identity::access_rules;
 use super::lifecycle::index::Updates;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
+use super::work::ledger::Ledger;
 use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
@@ -75,6 +76,8 @@ pub(crate) struct Tx<'a> {
     pub(super) is_expiry: bool,
     /// The items whose entries in the expiry index this command updates.
     pub(super) expiry_updates: Updates,
+    /// The buckets whose work this command may change.
+    pub(super) ledgers: BTreeMap<BucketId, Ledger>,
     /// Buckets in which this command changed or removed an existing directory.
     pub(super) changed_directories: BTreeSet<BucketId>,
     /// Directories whose modification time this command changed while a snapshot shows their rows.
@@ -94,6 +97,8 @@ struct BucketState {
     /// The name up to which keys are in the usage statistics, or `None` if all keys are.
     statistics_cursor: Option<Bytes>,
     has_expiry_index: bool,
+    has_work: bool,
+    replication: u32,
 }
 
 impl From<&BucketRow> for BucketState {
@@ -104,6 +109,8 @@ impl From<&BucketRow> for BucketState {
             layout: row.layout(),
             statistics_cursor,
             has_expiry_index: row.lifecycle_revision != 0,
+            has_work: row.has_work,
+            replication: row.replication,
         }
     }
 }
@@ -169,6 +176,7 @@ impl<'a> Tx<'a> {
             queued_events: 0,
             is_expiry: false,
             expiry_updates: Updates::new(),
+            ledgers: BTreeMap::new(),
             changed_directories: BTreeSet::new(),
             touched_directories: BTreeMap::new(),
             preserved_directories: BTreeSet::new(),
@@ -203,6 +211,14 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
+    /// Returns a bucket's row, including this command's changes, or `None` if the bucket was deleted earlier.
+    pub fn latest_bucket(&self, id: BucketId) -> Result<Option<BucketRow>, CoreError> {
+        match self.updated_buckets.get(&id) {
+            Some(row) => Ok(Some(row.clone())),
+            None => Ok(bucket::by_id(self.view, id)?),
+        }
+    }
+
     fn bucket_state(&mut self, bucket: BucketId) -> Result<&BucketState, CoreError> {
         Ok(match self.buckets.entry(bucket) {
             MapEntry::Occupied(state) => state.into_mut(),
@@ -235,6 +251,16 @@ impl<'a> Tx<'a> {
     /// Returns whether a bucket exists and has an expiry index.
     pub fn has_expiry_index(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.has_expiry_index)
+    }
+
+    /// Returns whether a bucket exists and has rows or counters in the work table.
+    pub fn has_work(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
+        Ok(self.bucket_state(bucket)?.has_work)
+    }
+
+    /// Returns the stored number of a bucket's replication.
+    pub fn bucket_replication(&mut self, bucket: BucketId) -> Result<u32, CoreError> {
+        Ok(self.bucket_state(bucket)?.replication)
     }
 
     /// Returns the usage counters of a bucket or one of its directories for updating.
@@ -437,6 +463,7 @@ impl<'a> Tx<'a> {
     /// Writes the accumulated rows, checks quotas and returns the command's effects.
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         self.preserve_touched_directories()?;
+        self.update_work()?;
         self.update_expiry_index()?;
         self.write_freed()?;
         self.record_changed_directories()?;
@@ -469,11 +496,7 @@ impl Tx<'_> {
     /// Invalidates the cached directories of each bucket in which an existing directory changed.
     fn record_changed_directories(&mut self) -> Result<(), CoreError> {
         for id in std::mem::take(&mut self.changed_directories) {
-            let row = match self.updated_buckets.remove(&id) {
-                None => bucket::by_id(self.view, id)?,
-                updated => updated,
-            };
-            if let Some(row) = row {
+            if let Some(row) = self.latest_bucket(id)? {
                 self.put_bucket(&BucketRow { directories_changed: self.stamp.sequence, ..row })?;
             }
         }

@@ -348,6 +348,10 @@ async fn every_other_counter_is_recounted() {
     test.edit(open::HOLDERS, b"nobody", |row: &mut open::HolderRow| row.files = 1);
     test.edit(identity::POLICIES, b"read", |row: &mut identity::PolicyRow| row.attached = 1);
     test.edit(event::QUEUES, &event::queue_key("hook", BucketId(1)), |row: &mut event::QueueRow| row.length = 1);
+    let fixed = BucketId(bucket::get(&*test.om.log.store(), "vol", "fixed").unwrap().unwrap().id);
+    test.edit(tables::work::STATES, &tables::work::prefix(fixed), |row: &mut tables::work::StateRow| {
+        row.ready.keys = 1
+    });
     let status = test.check().await;
     assert_eq!(status.counters.len(), crate::core::fsck::tallies::Tally::ALL.len(), "{:?}", status.counters);
     test.repair(&status).await;

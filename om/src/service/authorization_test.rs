@@ -98,6 +98,8 @@ pub(super) fn all_operations() -> Vec<Op> {
     let command = Some(checkpoint_command::Command::Create(Default::default()));
     operations.push(Op::Checkpoint(ozone_proto::consensus::v1::CheckpointCommand { command }));
     operations.push(Op::ChangeAcl(Default::default()));
+    let work = Some(Default::default());
+    operations.push(Op::RewriteKey(ozone_proto::om::v1::RewriteKey { work, ..Default::default() }));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
     operations.push(Op::Group(GroupCommand { command: Some(group_command::Command::Describe(Default::default())) }));
     operations
@@ -140,7 +142,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "uorcisptSAFKJWw",
         "CreateBucket InfoBucket ListBuckets UpdateBucket DeleteBucket PutSetting GetSetting CommitKey LookupKey \
          StatKeys ListKeys ListVersions RenameKey SetTags SetLock SetS3Acl DeleteKey DeleteKeys InitiateUpload \
-         CommitPart CompleteUpload AbortUpload ListParts ListUploads Authorize",
+         CommitPart CompleteUpload AbortUpload ListParts ListUploads Authorize GetBucketWork",
     ),
     (
         "uorcisptFKWw",
@@ -148,10 +150,10 @@ const ALLOWED: &[(&str, &str)] = &[
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
-         ListEntries",
+         CheckReplication ListEntries StartConversion CancelConversion",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
-    ("rcstKJWwX", "GetSpace"),
+    ("rcstKJWwX", "GetSpace GetWorkSummary"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
     ("uorcistFKWw", "ChangeVolumeAcl"),
     ("uorcisFK", "RenewToken"),
@@ -166,7 +168,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("SAKJ", "LookupSecret"),
     ("WwXKJ", "VerifyLogin"),
     ("FNKJ", "LookupToken SetWriteStream GetWriteStream"),
-    ("SAFNKJ", "LookupBucket DescribeUser"),
+    ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork"),
 ];
 
 #[tokio::test]

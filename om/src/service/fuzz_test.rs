@@ -31,6 +31,7 @@ pub(super) fn samples() -> Vec<Op> {
     };
     let conditions = om::Conditions { if_absent: true, if_match_md5: vec![7; 16].into(), ..Default::default() };
     let block = Block { id: 1 << 24, epoch: 1, length: 9, crc32c: 5 };
+    let work = om::WorkId { row: "\0\0\0\0\0\0\0\x01rkcat.jpg".into(), sequence: 4 };
     let (volume, user) = ("s3v".to_owned(), "alice".to_owned());
     let upload = "0000000000000000000000000000000a".to_owned();
     let acl_object = om::AclObject { volume: volume.clone(), bucket: "photos".into(), key: "a/".into(), prefix: true };
@@ -102,6 +103,18 @@ pub(super) fn samples() -> Vec<Op> {
             replication: "RATIS/THREE".into(),
             blocks: vec![block],
             grants: vec![1],
+            work: None,
+        }),
+        Op::StartConversion(om::StartConversion { bucket: address(), replication: "ONE".into(), copy_retained: true }),
+        Op::CancelConversion(om::CancelConversion { bucket: address() }),
+        Op::GetBucketWork(om::GetBucketWork { bucket: address() }),
+        Op::GetWorkSummary(om::GetWorkSummary {}),
+        Op::LeaseWork(om::LeaseWork { limit: 8, bytes_max: 1 << 20 }),
+        Op::LookupWork(om::LookupWork { id: Some(work.clone()) }),
+        Op::RewriteKey(om::RewriteKey { generation: 3, work: Some(work.clone()), ..Default::default() }),
+        Op::ReportWork(om::ReportWork {
+            running: vec![work.clone()],
+            results: vec![om::WorkResult { id: Some(work), error: Some(Default::default()) }],
         }),
         Op::StatKeys(om::StatKeys { bucket: address(), keys: vec![key.clone(), Bytes::new()] }),
         Op::LookupKey(om::LookupKey { bucket: address(), key: key.clone(), want_data: true, ..Default::default() }),
@@ -183,6 +196,7 @@ pub(super) fn samples() -> Vec<Op> {
         Op::UnpinBlocks(om::UnpinBlocks { backup: "b".into() }),
         Op::ListDeleteHolds(om::ListDeleteHolds {}),
         Op::DescribeUser(om::DescribeUser { user: "alice".into() }),
+        Op::CheckReplication(om::CheckReplication { replication: "RATIS/TWO".into() }),
         Op::GetCapacity(om::GetCapacity {}),
         Op::GetSpace(om::GetSpace {}),
         Op::GetShardMap(om::GetShardMap {}),

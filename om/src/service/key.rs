@@ -106,8 +106,11 @@ impl<L: Log> Om<L> {
         Ok(Command::CommitKey(commit))
     }
 
-    pub(super) async fn rewrite_key(&self, context: &Context<'_>, request: om::RewriteKey) -> Result<Bytes, Error> {
+    pub(super) async fn rewrite_key(&self, context: &Context<'_>, mut request: om::RewriteKey) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        if let Some(id) = request.work.take() {
+            return Box::pin(self.rewrite_work(context, id, request)).await;
+        }
         let rewrite = RewriteKey {
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
@@ -128,6 +131,17 @@ impl<L: Log> Om<L> {
         let (wants_keys, refresh) = (request.want_data && !request.omit_keys, request.refresh);
         self.log.read_barrier().await?;
         let found = self.read_key(context, Lookup { address, key, selector, request }).await?;
+        self.locate_key(context, found, wants_keys, refresh).await
+    }
+
+    /// Returns the response to a lookup, with the locations and read tokens of the blocks.
+    pub(super) async fn locate_key(
+        &self,
+        context: &Context<'_>,
+        found: KeyDetails,
+        wants_keys: bool,
+        refresh: bool,
+    ) -> Result<Bytes, Error> {
         let KeyDetails { settings_revision: settings, info, range, blocks, inline, inline_crc32c, segments } = found;
         let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
         let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };

@@ -49,6 +49,7 @@ mod rate_limit;
 mod read_check;
 mod read_lease;
 mod read_placement;
+mod replication;
 #[cfg(test)]
 mod revocation_test;
 #[cfg(test)]
@@ -75,6 +76,9 @@ mod user;
 mod user_state_test;
 #[cfg(test)]
 mod volume_acl_test;
+mod work;
+#[cfg(test)]
+mod work_test;
 
 use std::sync::Arc;
 
@@ -147,6 +151,7 @@ pub(crate) struct Om<L> {
     write_status: status::WriteStatusCache,
     capacity: status::CapacityCache,
     space: usage::SpaceCache,
+    pub workers: work::Workers,
 }
 
 /// A call and the identity of its caller.
@@ -267,6 +272,7 @@ impl<L: Log> Om<L> {
             write_status: status::WriteStatusCache::default(),
             capacity: status::CapacityCache::default(),
             space: usage::SpaceCache::default(),
+            workers: work::Workers::default(),
             config,
         }
     }
@@ -418,6 +424,13 @@ impl<L: Log> Om<L> {
             Op::ListBuckets(request) => self.list_buckets(context, request).await,
             Op::UpdateBucket(request) => self.update_bucket(context, request).await,
             Op::SetBucketReplication(request) => self.set_bucket_replication(context, request).await,
+            Op::StartConversion(request) => self.start_conversion(context, request).await,
+            Op::CancelConversion(request) => self.cancel_conversion(context, request).await,
+            Op::GetBucketWork(request) => self.get_bucket_work(context, request).await,
+            Op::GetWorkSummary(_) => self.work_summary().await.map(om_response::Op::WorkSummary).map(reply),
+            Op::LeaseWork(request) => Box::pin(self.lease_work(context, request)).await,
+            Op::LookupWork(request) => Box::pin(self.lookup_work(context, request)).await,
+            Op::ReportWork(request) => Box::pin(self.report_work(context, request)).await,
             Op::DeleteBucket(request) => self.delete_bucket(context, request).await,
             Op::PutSetting(request) => self.put_setting(context, request).await,
             Op::GetSetting(request) => self.get_setting(request).await,
@@ -458,6 +471,7 @@ impl<L: Log> Om<L> {
             Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.local_status()?))),
             Op::ReleaseRestore(_) => self.propose_change(context, Command::ReleaseRestore).await,
             Op::GetCaller(_) => Ok(authentication::describe_caller(context)),
+            Op::CheckReplication(request) => self.check_replication(request).await,
             Op::GetCapacity(_) => self.capacity().await,
             Op::GetSpace(_) => self.get_space().await,
             Op::StartFsck(request) => self.start_fsck(request).await.map(om_response::Op::Fsck).map(reply),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{GRANTS_MAX, Policy, acl_from_om};
+use ozone_proto::lifecycle::TRANSITION_CLASSES;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
@@ -95,10 +96,35 @@ fn check_encryption(default: &om::DefaultEncryption) -> Result<(), Error> {
 fn check_lifecycle(document: Bytes) -> Result<(), Error> {
     let lifecycle = om::Lifecycle::decode(document)
         .map_err(|error| Error::invalid(format!("malformed lifecycle configuration: {error}")))?;
+    for rule in &lifecycle.rules {
+        for transitions in [&rule.transitions, &rule.noncurrent_transitions] {
+            check_transitions(transitions)
+                .map_err(|error| error.context(format_args!("lifecycle rule `{}`", rule.id)))?;
+        }
+    }
     match lifecycle.rules.len() {
         ..=LIFECYCLE_RULES_MAX => Ok(()),
         count => Err(Error::invalid(format!("{count} lifecycle rules exceed the maximum of {LIFECYCLE_RULES_MAX}"))),
     }
+}
+
+fn check_transitions(transitions: &[om::lifecycle::Transition]) -> Result<(), Error> {
+    for (index, om::lifecycle::Transition { storage_class: class, replication, .. }) in transitions.iter().enumerate() {
+        if !TRANSITION_CLASSES.contains(&class.as_str()) {
+            let classes = TRANSITION_CLASSES.join(", ");
+            return Err(Error::invalid(format!(
+                "cannot move objects to `{class}`: the class must be one of {classes}"
+            )));
+        }
+        if transitions[..index].iter().any(|earlier| earlier.storage_class == *class) {
+            return Err(Error::invalid(format!("there are several transitions to `{class}`")));
+        }
+        if replication.is_empty() {
+            return Err(Error::invalid(format!("the transition to `{class}` has no replication")));
+        }
+        ozone_common::replication::Replication::parse_requested(replication)?;
+    }
+    Ok(())
 }
 
 /// Validates a setting that is part of a request to create a bucket.

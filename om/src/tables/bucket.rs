@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–39 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–41 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -175,9 +175,20 @@ pub struct BucketRow {
     /// The name quota that an admin has set, if the owner has set another one; 0 = none.
     #[prost(uint64, optional, tag = "39")]
     pub admin_quota_names: Option<u64>,
+    /// Whether the bucket has no keys that predate the [work table](super::work), or they were all examined for it.
+    #[prost(bool, tag = "40")]
+    pub is_surveyed: bool,
+    /// A copy of [`StateRow::has_work`](super::work::StateRow::has_work), which spares other buckets the read.
+    #[prost(bool, tag = "41")]
+    pub has_work: bool,
 }
 
 impl BucketRow {
+    /// Returns whether the bucket may have keys that were not examined for the work table.
+    pub const fn needs_survey(&self) -> bool {
+        self.link.is_none() && !self.is_surveyed
+    }
+
     /// Returns a row that describes the root directory, which is not stored in the table `key`. Its generation is 0.
     pub fn root(&self) -> KeyRow {
         KeyRow {

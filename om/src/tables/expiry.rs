@@ -118,6 +118,15 @@ impl ItemRow {
         }
     }
 
+    /// Encodes the row.
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Self::Key(row) => encode(row),
+            Self::Upload(row) => encode(row),
+            Self::Version(version) => encode(version),
+        }
+    }
+
     /// Encodes the row with another day.
     pub fn encode_with_day(self, expiry_day: u32) -> Bytes {
         match self {

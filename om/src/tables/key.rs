@@ -13,6 +13,7 @@ use ozone_common::name::POSIX_ACL;
 use ozone_common::replication::Replication;
 use ozone_kvstore::{Read, Result, Table};
 use ozone_proto::common::v1 as common;
+use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
@@ -21,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–42 in use.
+/// A key or directory. Tags 1–29, 32 and 40–43 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -126,6 +127,9 @@ pub struct KeyRow {
     /// Number of slices that appends have moved from this row to part rows. See `core::files::spill`.
     #[prost(uint32, tag = "42")]
     pub spilled_slices: u32,
+    /// Whether the key is erasure-coded, but has large blocks that were written as replicas during an outage.
+    #[prost(bool, tag = "43")]
+    pub has_fallback: bool,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–5 in use.
@@ -217,7 +221,7 @@ pub struct LockRow {
     pub legal_hold: Option<bool>,
 }
 
-/// The optional metadata of an object or upload. Tags 1–7 in use.
+/// The optional metadata of an object or upload. Tags 1–8 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaRow {
     /// Standard HTTP headers, sorted by name.
@@ -241,6 +245,17 @@ pub struct MetaRow {
     /// The object lock.
     #[prost(message, optional, tag = "7")]
     pub lock: Option<LockRow>,
+    /// Sequence number of the command in which the writer or the storage class chose the object's replication; 0 = the
+    /// object has a replication of its bucket, or predates the [work table](super::work).
+    #[prost(uint64, tag = "8")]
+    pub replication_chosen: u64,
+}
+
+impl MetaRow {
+    /// Returns the object's storage class, unless it is `STANDARD`.
+    pub fn storage_class(&self) -> Option<&str> {
+        self.headers.iter().find(|header| header.name == STORAGE_CLASS_HEADER).map(|header| &*header.value)
+    }
 }
 
 /// An object's server-side encryption parameters. Tags 1–9 in use, the first eight as on the wire.
@@ -389,6 +404,7 @@ pub fn pack_meta(meta: om::ObjectMeta) -> (u32, Option<MetaRow>) {
         s3_acl: meta.acl,
         owned_by_bucket_owner: meta.is_bucket_owners,
         lock,
+        replication_chosen: 0,
     };
     (content_type, (row != MetaRow::default()).then_some(row))
 }

@@ -34,6 +34,7 @@ pub mod usage;
 pub mod value;
 pub mod version;
 pub mod volume;
+pub mod work;
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table, TableOptions};
@@ -75,6 +76,10 @@ pub const STRICT_ACCESS_LAYOUT: u32 = 3;
 pub const USER_STATE_LAYOUT: u32 = 3;
 /// The first layout version with [`grant::GrantRow::charged_bytes`]. Earlier builds would not refund them.
 pub const GRANTED_BYTES_LAYOUT: u32 = 3;
+/// The first layout version with the [`work`] tables and lifecycle transitions. Earlier builds would not update them.
+pub const WORK_LAYOUT: u32 = 3;
+/// The first layout version with two replicas. Earlier builds would take them for three.
+pub const TWO_REPLICAS_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
@@ -85,6 +90,9 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (bucket::NAMES, TableOptions::Resident),
     (setting::TABLE, TableOptions::Rows),
     (lifecycle::TABLE, TableOptions::Queue),
+    (work::TABLE, TableOptions::Queue),
+    (work::QUEUE, TableOptions::Queue),
+    (work::STATES, TableOptions::Resident),
     (event::TABLE, TableOptions::Queue),
     (event::QUEUES, TableOptions::Queue),
     (event::DELIVERIES, TableOptions::Queue),
@@ -220,6 +228,8 @@ mod tests {
             let _ = decode::<deleted::DeletedPartsRow>(deleted::PARTS, value.clone());
             let _ = decode::<secret::SecretRow>(secret::TABLE, value.clone());
             let _ = decode::<identity::IdentityRow>(identity::TABLE, value.clone());
+            let _ = decode::<work::WorkRow>(work::TABLE, value.clone());
+            let _ = decode::<work::StateRow>(work::STATES, value.clone());
             let _ = decode::<usage::UsageRow>(usage::TABLE, value);
             let _ = bucket::split(&bytes);
             let _ = key::split(&bytes);

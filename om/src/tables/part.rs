@@ -18,7 +18,7 @@ pub const TABLE: Table = Table("part");
 /// The index of the parts of keys, by offset and by number.
 pub const RUNS: Table = Table("part_run");
 
-/// One part of a multipart upload or object. Tags 1–7 in use.
+/// One part of a multipart upload or object. Tags 1–8 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartRow {
     /// Stored length in bytes, including encryption overhead.
@@ -42,6 +42,9 @@ pub struct PartRow {
     /// Number of stored bytes that encryption added.
     #[prost(uint64, tag = "7")]
     pub overhead: u64,
+    /// Whether the part was uploaded with fallback blocks. The completion copies this to the key's row.
+    #[prost(bool, tag = "8")]
+    pub has_fallback: bool,
 }
 
 impl PartRow {

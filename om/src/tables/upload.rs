@@ -31,6 +31,12 @@ impl UploadId {
         id[8..].copy_from_slice(&random.to_be_bytes());
         Self(id)
     }
+    /// Returns the ID to which the command `sequence` moves this upload's parts in a rewrite. It keeps the random half.
+    pub fn moved_by(self, sequence: u64) -> Self {
+        let mut id = self.0;
+        id[..8].copy_from_slice(&sequence.to_be_bytes());
+        Self(id)
+    }
     /// Parses the text form. Returns `None` unless `text` is 32 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.as_bytes();

@@ -5,7 +5,7 @@ use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle, meta, open,
-    part, past, pinned, secret, setting, snapshot, upload, usage, version, volume,
+    part, past, pinned, secret, setting, snapshot, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -25,19 +25,19 @@ rows! {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
-        lifecycle_revision admin_quota_bytes admin_quota_names;
+        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices
+        spilled_slices has_fallback
     }
     key::AttributesRow { mode group accessed_ms extended block_size }
     key::ExtendedRow { name; text value }
     key::LockRow { mode until_ms legal_hold }
-    key::MetaRow { headers user tags encryption s3_acl owned_by_bucket_owner lock }
+    key::MetaRow { headers user tags encryption s3_acl owned_by_bucket_owner lock replication_chosen }
     key::EncryptionRow { kind key context salt overhead bucket_key master_key_id segments, secret wrapped }
     key::SegmentRow { length salt }
     key::Pair { name value }
@@ -49,7 +49,7 @@ rows! {
     past::PastRow { row removed shares_data replaced_slices }
     past::DirectoryRow { removed; text name }
     upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
-    part::PartRow { length modified_ms md5 slices checksum salt overhead }
+    part::PartRow { length modified_ms md5 slices checksum salt overhead has_fallback }
     part::RunRow { first_part count offset stored_offset length stored_length generation }
     snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed }
     snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
@@ -66,6 +66,13 @@ rows! {
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
     expiry::BackfillRow { done; text cursor }
+    work::WorkRow { sequence generation length queued_ms is_conversion cause attempts retry_ms }
+    work::CauseRow { code message }
+    work::Amount { keys bytes }
+    work::StateRow {
+        ready failed skipped done queue_cursor review_cursor count_cursor unconverted below fallback queued_conversions
+        is_converting is_cancelled started started_ms copies_retained is_rescan_due
+    }
     event::EventRow {
         event_type version time_ms length etag_md5 etag_parts user generation source_address request_id gateway
         contents_omitted; text key
@@ -144,6 +151,9 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         }
         lifecycle::TABLE if row_key.get(8) == Some(&expiry::SCAN) => ("bucket", message::<expiry::ScanRow>),
         lifecycle::TABLE => ("bucket", message::<lifecycle::PassRow>),
+        work::TABLE => ("bucket", message::<work::WorkRow>),
+        work::QUEUE => ("bucket", as_text),
+        work::STATES => ("bucket", message::<work::StateRow>),
         event::TABLE => ("bucket sequence", message::<event::EventRow>),
         event::QUEUES => ("", message::<event::QueueRow>),
         event::DELIVERIES => ("", message::<event::DeliveryRow>),

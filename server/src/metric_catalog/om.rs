@@ -14,6 +14,17 @@ pub(super) const OM: &[Metric] = &[
     counter("ozone_om_expired_grants_total", "Grants that expired because their writer did not renew them."),
     counter("ozone_om_lifecycle_checks_total", "Keys, versions and uploads that were checked because they were due."),
     gauge("ozone_om_lifecycle_pending_buckets", "Buckets that have expiries or scans to finish; 0 on a follower."),
+    gauge(
+        "ozone_om_work_keys",
+        "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, or have `fallback` \
+         blocks; 0 on a follower.",
+    )
+    .by(&["state"]),
+    gauge("ozone_om_work_bytes", "Bytes of those objects, before replication; 0 on a follower.").by(&["state"]),
+    gauge("ozone_om_work_oldest_seconds", "Age of the oldest object that is queued for a rewrite; 0 on a follower."),
+    counter("ozone_om_work_copies_total", "Objects that gateways have copied for a conversion, transition or fallback."),
+    counter("ozone_om_work_copied_bytes_total", "Bytes of those objects, before replication."),
+    counter("ozone_om_work_failures_total", "Failed attempts of gateways to copy an object."),
     counter("ozone_om_prefetched_commands_total", "Commands whose rows were read ahead because of cache misses."),
     gauge("ozone_om_inline_bytes", "Disk space of the inline values, which `om.inline_total_max` limits."),
     gauge("ozone_om_locations_known", "Containers whose locations are cached."),

@@ -75,6 +75,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         root_attributes: create.root_mode.map(|mode| AttributesRow { mode: mode + 1, ..AttributesRow::default() }),
         is_indexed: create.layout == Layout::FileSystemOptimized && tx.has_inode_index(),
         has_statistics: tx.keeps_statistics(),
+        is_surveyed: tx.keeps_work(),
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),
@@ -209,6 +210,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
     tx.delete_usage(id, DirectoryId::ROOT);
+    tables::work::delete_all(tx.view, &mut tx.batch, id)?;
     if row.prefix_acl_count != 0 {
         tx.batch.delete_range(
             tables::acl::TABLE,

@@ -1,21 +1,45 @@
-//! Changes of a bucket's replication. A change writes only the bucket's row, and no usage changes with it.
+//! Changes of a bucket's replication. A change moves no data, and no usage changes with it.
 //!
 //! - A key or open file records its own replication.
 //! - An upload records its replication unless that is the bucket's initial one, which never changes.
 //! - A write that began before the change is committed with the replication that it was written with.
 
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::replication::Replication;
+use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
-use crate::core::command::{Address, CommitKey, Data};
+use crate::core::command::{Address, Command, CommitKey, Data};
 use crate::core::grants::grant::get_held;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, find_bucket_or_link};
+use crate::tables::TWO_REPLICAS_LAYOUT;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{replication_number, replication_of};
+
+/// Rejects a command that would store a replication which the rows' layout version does not have.
+pub(crate) fn require_layout(tx: &Tx<'_>, command: &Command) -> Result<(), Error> {
+    let requested = match command {
+        Command::CreateBucket(create) => Some(create.replication),
+        Command::SetBucketReplication { replication, .. } => Some(*replication),
+        Command::AcquireGrant(acquire) => Some(acquire.replication),
+        Command::RewriteKey(rewrite) => Some(rewrite.replication),
+        Command::CommitKey(commit) => commit.metadata.replication,
+        Command::InitiateUpload(upload) => upload.metadata.replication,
+        Command::OpenFile(open) => open.metadata.replication,
+        _ => None,
+    };
+    match requested {
+        Some(replication) if replication.redundancy == Redundancy::TWO && tx.stamp.layout < TWO_REPLICAS_LAYOUT => {
+            let text = format!(
+                "{replication} needs layout version {TWO_REPLICAS_LAYOUT}; run `ozone admin upgrade finalize` first"
+            );
+            Err(Error::new(ErrorCode::NotSupported, text))
+        }
+        _ => Ok(()),
+    }
+}
 
 /// Sets the replication of a bucket's new keys. `members` is the current size of the OM group.
 pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, replication: Replication, members: u32) -> Result<Op, CoreError> {
@@ -33,6 +57,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, replication: Replication, 
         }
         row.modified_after_ms = tx.stamp.now_ms.saturating_sub(row.created_ms);
         tx.put_bucket(&row)?;
+        tx.replication_changed(&row)?;
     }
     let used = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
     let inline_max = read::inline_max(tx.settings.inline_max, &row, members);

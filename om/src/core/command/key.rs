@@ -112,6 +112,23 @@ pub struct RewriteKey {
     pub grants: Vec<GrantId>,
 }
 
+/// Arguments of [`WorkCommand::Rewrite`](super::WorkCommand::Rewrite).
+#[derive(Clone, Debug)]
+pub struct RewriteWork {
+    /// The gateway that holds the grants for the blocks.
+    pub holder: ClientId,
+    /// The leased row of the work table.
+    pub id: ozone_proto::om::v1::WorkId,
+    /// The generation whose data was copied.
+    pub generation: u64,
+    /// The replication of the new blocks.
+    pub replication: Replication,
+    /// The new blocks, in the order of the stored bytes.
+    pub blocks: Vec<Block>,
+    /// The grants that contain the blocks.
+    pub grants: Vec<GrantId>,
+}
+
 /// A key name with an optional version ID.
 pub type KeyAndVersion = (KeyName, Option<VersionId>);
 

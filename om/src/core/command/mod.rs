@@ -24,7 +24,8 @@ pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
 pub use self::identity::{Caller, IdentityChange, Member, Origin, TenantChange};
 pub use self::key::{
-    CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, RewriteKey, SetMeta,
+    CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, RewriteKey,
+    RewriteWork, SetMeta,
 };
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub use self::policies::Policies;
@@ -39,6 +40,7 @@ pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
+pub use super::work::WorkCommand;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
 pub use crate::tables::identity::IdentityKind;
@@ -150,6 +152,8 @@ pub enum Command {
     CommitKey(CommitKey),
     /// Replaces a key's blocks with a copy that has another replication.
     RewriteKey(RewriteKey),
+    /// Converts a bucket, or advances the work that rewrites objects in the background.
+    Work(WorkCommand),
     /// Deletes a key or one of its versions.
     DeleteKey(DeleteKey),
     /// Deletes several keys or versions.

@@ -47,6 +47,7 @@ impl Command {
             | Self::RecordEpoch { .. }
             | Self::CommitKey(_)
             | Self::RewriteKey(_)
+            | Self::Work(_)
             | Self::InitiateUpload(_)
             | Self::CommitPart(_)
             | Self::CompleteUpload(_)

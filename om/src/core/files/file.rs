@@ -90,7 +90,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 generation: tx.stamp.sequence,
                 modified_ms: tx.stamp.now_ms,
                 content_type: metadata.content_type,
-                meta: metadata.meta,
+                meta: tx.with_choice(&bucket, metadata.meta, metadata.replication),
                 owner: tx.owner_for_new_row(&bucket),
                 replication: metadata.replication.map_or(bucket.replication, key::replication_number),
                 lease: tx.stamp.sequence,
@@ -239,7 +239,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             };
             let replication = old_row.replication();
             tx.retire_entry(id, &location, &KeyRow { lease: 0, ..old_row })?;
-            let StoredData { mut slices, inline_copies, inline_crc32c } =
+            let StoredData { mut slices, inline_copies, inline_crc32c, has_fallback } =
                 tx.store_data(&bucket, replication, sync.holder, sync.data, sync.length, sync.members)?;
             if let Some(born) = streamed_from {
                 tx.mark_born(&mut slices, born);
@@ -256,6 +256,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 upload,
                 snapshot_slice_bound: 0,
                 spilled_slices: 0,
+                has_fallback,
                 ..base_row
             };
             encryption::set_segments(&mut row.meta, segments);
@@ -270,9 +271,10 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 let message = format!("the new blocks end before the file's length of {}", old_row.object_length());
                 return Err(Error::invalid(message).into());
             }
-            claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
+            let has_fallback = claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
             let (length, born) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
-            let appended = AppendedBlocks { blocks: &blocks, length, born, checksum: None, replaced_blocks, segments };
+            let (blocks, checksum) = (&blocks[..], None);
+            let appended = AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments, has_fallback };
             row = tx.append(id, &location, &old_row, appended)?;
         }
     }

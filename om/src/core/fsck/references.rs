@@ -16,7 +16,7 @@ use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
     TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, lifecycle, meta, open, part,
-    past, secret, setting, snapshot, split_u64, upload, usage, value, version, volume,
+    past, secret, setting, snapshot, split_u64, upload, usage, value, version, volume, work,
 };
 
 /// How the rows of a table refer to blocks.
@@ -45,6 +45,9 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     // An open file's synced blocks are in `key`, and its other blocks in a grant.
     (open::TABLE, Content::NoBlocks),
     (open::HOLDERS, Content::NoBlocks),
+    (work::TABLE, Content::NoBlocks),
+    (work::QUEUE, Content::NoBlocks),
+    (work::STATES, Content::NoBlocks),
     // The blocks of these are in `part`, `key` or `past`.
     (upload::TABLE, Content::NoBlocks),
     (deleted::PARTS, Content::NoBlocks),

@@ -21,6 +21,7 @@ use crate::tables::identity::{self, IdentityRow, PolicyRow};
 use crate::tables::meta::{self, GlobalCounter, UserCounter};
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
+use crate::tables::work::{self, Amount, StateRow, WorkRow};
 use crate::tables::{self, acl, delegation, encode, snapshot};
 
 /// A kind of counter.
@@ -42,6 +43,8 @@ pub enum Tally {
     PolicyAttachments,
     /// The events in each delivery queue.
     QueuedEvents,
+    /// The keys and bytes in each lane of each bucket's work.
+    QueuedWork,
 }
 
 /// The recorded and the actual value of each counter of one kind, by the name or row key of its owner.
@@ -67,7 +70,7 @@ fn per_row<M: Message + Default>(
 }
 
 impl Tally {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Global(GlobalCounter::Buckets, bucket::TABLE),
         Self::Global(GlobalCounter::Grants, grant::TABLE),
         Self::Global(GlobalCounter::Snapshots, snapshot::NAMES),
@@ -81,6 +84,7 @@ impl Tally {
         Self::HolderFiles,
         Self::PolicyAttachments,
         Self::QueuedEvents,
+        Self::QueuedWork,
     ];
 
     /// Returns the wrong counters of this kind. `view` must be a snapshot.
@@ -100,6 +104,11 @@ impl Tally {
                 Self::QueuedEvents => {
                     let (target, bucket) = event::split_queue(&owner)?;
                     (format!("queue of bucket {bucket} for target {target}"), "events".into())
+                }
+                Self::QueuedWork => {
+                    let (bucket, _) = tables::split_u64(work::STATES, &owner)?;
+                    let (name, _) = work_counter(&owner);
+                    (format!("work of bucket {bucket}"), name.into())
                 }
             };
             Ok(FsckCounter { owner, name, recorded, actual })
@@ -157,6 +166,7 @@ impl Tally {
                 }
                 counts
             }
+            Self::QueuedWork => work_counts(view)?,
         };
         counts.retain(|_, (recorded, actual)| recorded != actual);
         Ok(counts)
@@ -188,9 +198,48 @@ impl Tally {
                     }
                 })?;
             }
+            Self::QueuedWork => {
+                let id = BucketId(tables::split_u64(work::STATES, &owner)?.0);
+                if let Some(bucket) = bucket::by_id(tx.view, id)? {
+                    *work_counter(&owner).1(&mut tx.ledger(&bucket)?.state) = actual;
+                }
+            }
         }
         Ok(())
     }
+}
+
+/// A counter of the rows in the work table: its name, and its place in the state.
+type WorkCounter = (&'static str, fn(&mut StateRow) -> &mut u64);
+
+const WORK_COUNTERS: [WorkCounter; 8] = [
+    ("readyKeys", |state| &mut state.ready.keys),
+    ("readyBytes", |state| &mut state.ready.bytes),
+    ("failedKeys", |state| &mut state.failed.keys),
+    ("failedBytes", |state| &mut state.failed.bytes),
+    ("skippedKeys", |state| &mut state.skipped.keys),
+    ("skippedBytes", |state| &mut state.skipped.bytes),
+    ("conversionKeys", |state| &mut state.queued_conversions.keys),
+    ("conversionBytes", |state| &mut state.queued_conversions.bytes),
+];
+
+/// Returns the counter of an owner, which is the key of a state followed by an index into [`WORK_COUNTERS`].
+fn work_counter(owner: &[u8]) -> WorkCounter {
+    WORK_COUNTERS[owner.last().map_or(0, |index| usize::from(*index))]
+}
+
+fn work_counts(view: &dyn Read) -> Result<Counts, CoreError> {
+    let mut counts = Counts::new();
+    for entry in rows::<StateRow>(view, work::STATES, &[])? {
+        let ((key, mut recorded), mut actual) = (entry?, StateRow::default());
+        for row in rows::<WorkRow>(view, work::TABLE, &key)? {
+            actual.count_row(&row?.1, Amount::plus);
+        }
+        for (index, (_, counter)) in (0u8..).zip(WORK_COUNTERS) {
+            counts.insert([&key[..], &[index]].concat().into(), (*counter(&mut recorded), *counter(&mut actual)));
+        }
+    }
+    Ok(counts)
 }
 
 fn user_counts(view: &dyn Read, counter: UserCounter) -> Result<Counts, CoreError> {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use ozone_common::id::{BlockId, ClientId, GrantId};
+use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Block;
@@ -32,7 +33,9 @@ pub(crate) fn check_unclaimed(tx: &Tx<'_>, holder: ClientId, grant: GrantId, blo
     Err(Error::new(ErrorCode::InvalidBlock, format!("block {block:#x} {reason}")).into())
 }
 
-/// Validates `blocks`, whose lengths must add up to `length`, and marks them as used in their grants.
+/// Validates `blocks`, whose lengths must add up to `length`, and marks them as used in their grants. Returns whether
+/// there is a *fallback block*: a large block that was written as replicas instead of shards. That is not reported
+/// before the layout version can record it.
 ///
 /// # Errors
 /// - `GrantExpired` if one of the grants has ended.
@@ -46,9 +49,9 @@ pub(crate) fn claim(
     grants: &[GrantId],
     blocks: &[Block],
     length: u64,
-) -> Result<(), CoreError> {
+) -> Result<bool, CoreError> {
     if !tx.has_data {
-        return Ok(());
+        return Ok(false);
     }
     if blocks.len() > BLOCKS_PER_COMMIT_MAX || grants.len() > BLOCKS_PER_COMMIT_MAX {
         return Err(Error::new(
@@ -71,7 +74,7 @@ pub(crate) fn claim(
         .collect::<Result<Vec<(GrantId, GrantRow)>, CoreError>>()?;
     let mut used_words: BTreeMap<(GrantId, u8), u64> = BTreeMap::new();
     // Blocks of one grant are usually adjacent, so the search starts at the grant that matched last.
-    let mut last_match = 0;
+    let (mut last_match, mut has_fallback) = (0, false);
     for block in blocks {
         let invalid_block = |reason: String| CoreError::Rejected(Error::new(ErrorCode::InvalidBlock, reason));
         let id = BlockId::new(block.id).ok_or_else(|| invalid_block(format!("invalid block id {:#x}", block.id)))?;
@@ -100,6 +103,7 @@ pub(crate) fn claim(
         if ![replication, replication.small()].map(Replication::number).contains(&row.replication) {
             return Err(invalid_block(format!("block {id} was not granted for replication {replication}")));
         }
+        has_fallback |= row.replication != replication.number() && block.length > SMALL_BLOCK_MAX as u64;
         let word = match used_words.entry((grant, (number / 64) as u8)) {
             std::collections::btree_map::Entry::Occupied(word) => word.into_mut(),
             std::collections::btree_map::Entry::Vacant(entry) => {
@@ -115,5 +119,5 @@ pub(crate) fn claim(
     for ((grant, word), bits) in used_words {
         grant::put_used(&mut tx.batch, grant, word, bits);
     }
-    Ok(())
+    Ok(has_fallback && tx.keeps_work())
 }

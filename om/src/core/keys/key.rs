@@ -84,7 +84,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         Some(requested) => requested,
         None => replication::of_commit(tx, &bucket, &commit)?,
     };
-    let StoredData { slices, inline_copies, inline_crc32c } =
+    let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
         tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
     let owner = tx.stored_owner(&bucket, commit.owner);
     let (owner, attributes) = tx.ownership_of_object(
@@ -102,7 +102,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         etag_parts: commit.metadata.etag_parts,
         slices,
         content_type: commit.metadata.content_type,
-        meta: commit.metadata.meta,
+        meta: tx.with_choice(&bucket, commit.metadata.meta, commit.metadata.replication),
         attributes,
         checksum: commit.metadata.checksum,
         inline_replicas: inline_copies,
@@ -111,6 +111,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         upload: Bytes::new(),
         owner,
         replication: key::replication_number(replication),
+        has_fallback,
         ..KeyRow::default()
     };
     if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
@@ -159,10 +160,11 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
         return Err(Error::invalid(format!("cannot append encrypted data to `{key}`, which is not encrypted")).into());
     }
     let id = BucketId(bucket.id);
-    claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
+    let has_fallback = claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
     let checksum = commit.metadata.checksum.as_ref();
-    let (length, born) = (commit.length, tx.stamp.sequence);
-    let appended = AppendedBlocks { blocks: &blocks, length, born, checksum, replaced_blocks: 0, segments: Vec::new() };
+    let (length, born, segments) = (commit.length, tx.stamp.sequence, Vec::new());
+    let appended =
+        AppendedBlocks { blocks: &blocks, length, born, checksum, replaced_blocks: 0, segments, has_fallback };
     let row = tx.append(id, &location, &row, appended)?;
     let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
     let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
@@ -184,6 +186,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub replaced_blocks: usize,
     /// If the key is encrypted, all of its segments after the append.
     pub segments: Vec<SegmentRow>,
+    /// Whether a new block is a fallback block.
+    pub has_fallback: bool,
 }
 
 /// The fields of a [`KeyRow`] that locate the key's data.
@@ -192,6 +196,7 @@ pub(crate) struct StoredData {
     pub slices: Vec<Slice>,
     pub inline_copies: u32,
     pub inline_crc32c: Option<u32>,
+    pub has_fallback: bool,
 }
 
 impl Tx<'_> {
@@ -207,7 +212,7 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments } = appended;
+        let AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments, has_fallback } = appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
         if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + blocks.len() > BLOCKS_PER_COMMIT_MAX
@@ -224,6 +229,7 @@ impl Tx<'_> {
             modified_ms: self.stamp.now_ms,
             etag_md5: Bytes::new(),
             etag_parts: 0,
+            has_fallback: old_row.has_fallback || has_fallback,
             checksum: checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter())),
             ..self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?
         };
@@ -256,8 +262,8 @@ impl Tx<'_> {
     ) -> Result<StoredData, CoreError> {
         match data {
             Data::Blocks { blocks, grants } => {
-                claim(self, holder, replication, &grants, &blocks, length)?;
-                Ok(StoredData { slices: key::slices(&blocks, length), ..StoredData::default() })
+                let has_fallback = claim(self, holder, replication, &grants, &blocks, length)?;
+                Ok(StoredData { slices: key::slices(&blocks, length), has_fallback, ..StoredData::default() })
             }
             Data::Inline(bytes) => {
                 let inline_max = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
@@ -276,7 +282,7 @@ impl Tx<'_> {
                 let value_key = value::key(BucketId(bucket.id), self.stamp.sequence);
                 let inline_crc32c = Some(crc32c(&bytes));
                 self.batch.put(value::TABLE, value_key.to_vec(), bytes);
-                Ok(StoredData { slices: Vec::new(), inline_copies: members.max(1), inline_crc32c })
+                Ok(StoredData { inline_copies: members.max(1), inline_crc32c, ..StoredData::default() })
             }
         }
     }

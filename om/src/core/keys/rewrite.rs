@@ -1,4 +1,4 @@
-//! Rewrites: a key's data moves to blocks with another replication, and the object stays the same.
+//! Rewrites: an object's data moves to new blocks, and the object stays the same.
 //!
 //! The key keeps its generation, which is also its version ID and identifies its content. Readers that look the key up
 //! again therefore continue in the new blocks. The new data is never inline, because inline values are stored by
@@ -7,7 +7,8 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use ozone_common::id::BucketId;
+use ozone_common::checksum::crc32c_combine;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::common::v1::Block;
@@ -15,26 +16,31 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
 use crate::core::CoreError;
-use crate::core::command::RewriteKey;
+use crate::core::command::{RewriteKey, RewriteWork};
 use crate::core::directories::path::{Entry, find_object};
 use crate::core::grants::claim::claim;
 use crate::core::multipart::index::PartStart;
+use crate::core::queries::contents::all_blocks;
+use crate::core::snapshots::history::Removal;
 use crate::core::snapshots::snapshot::check_writable;
-use crate::core::transaction::Tx;
+use crate::core::transaction::{Tx, bucket_address};
 use crate::core::versions::{object_lock, version};
+use crate::core::work::queue::find_copy;
+use crate::core::work::task::{Object, Task};
+use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode, encode};
 
-/// Replaces the data of a key's current version with a copy.
+/// Replaces the data of a key's current version with a user's copy.
 pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreError> {
     let RewriteKey { holder, address, key: name, generation, replication, blocks, grants } = rewrite;
     let bucket = tx.bucket(&address)?;
     let id = BucketId(bucket.id);
     check_writable(&bucket, name.as_bytes())?;
-    let Entry { location, row: old } =
-        find_object(tx.view, &bucket, name.as_bytes(), None)?.ok_or_else(|| key_not_found(&name))?;
+    let entry = find_object(tx.view, &bucket, name.as_bytes(), None)?.ok_or_else(|| key_not_found(&name))?;
+    let old = &entry.row;
     let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot rewrite `{name}`: {reason}")));
     if old.directory != 0 {
         return Err(rejected(ErrorCode::NotAFile, "it is a directory"));
@@ -45,32 +51,107 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     if old.lease != 0 {
         return Err(rejected(ErrorCode::LeaseHeld, "it is open for writing"));
     }
-    // The OM cannot verify that the new blocks hold the same bytes, so a lock forbids a rewrite as it forbids a delete.
-    object_lock::check_delete(tx, &old, false).map_err(|error| rejected(error.code, &error.message))?;
-    claim(tx, holder, replication, &grants, &blocks, old.length)?;
+    // A user can forge other bytes with the same CRC32C, so a lock forbids a rewrite as it forbids a delete.
+    object_lock::check_delete(tx, old, false).map_err(|error| rejected(error.code, &error.message))?;
+    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.length)?;
+    let row = KeyRow {
+        replication: key::replication_number(replication),
+        meta: tx.with_choice(&bucket, old.meta.clone(), Some(replication)),
+        has_fallback,
+        ..with_blocks(tx, id, old, &blocks)?
+    };
+    let response = response(&bucket, &row);
+    replace_current(tx, id, &entry, row)?;
+    Ok(response)
+}
 
-    // After an append, a key is no longer a multipart object and does not need its parts.
-    let (mut slices, upload) = if old.upload.is_empty() || old.etag_parts == 0 {
-        (key::slices(&blocks, old.length), Bytes::new())
+/// Replaces the data of a queued object with a worker's copy. The object may be a noncurrent or a locked version.
+pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, CoreError> {
+    let RewriteWork { holder, id: work, generation, replication, blocks, grants } = rewrite;
+    let (bucket, object, task) = find_copy(tx.view, &work, tx.expiry_ms)?;
+    let (id, old, view) = (BucketId(bucket.id), &object.row, tx.view);
+    let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot commit the copy: {reason}")));
+    if old.client_generation() != generation || task.replication != replication {
+        return Err(rejected(ErrorCode::KeyChanged, "the object or its target changed while its data was copied"));
+    }
+    // Opening the bucket by its address makes the command subject to the quotas.
+    let address = bucket_address(view, id)?;
+    tx.bucket(&address.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?)?;
+    if claim(tx, holder, replication, &grants, &blocks, old.length)? {
+        return Err(rejected(ErrorCode::InvalidBlock, "a large block was written as replicas instead of shards"));
+    }
+    let row = if tx.has_data {
+        let old_blocks = all_blocks(view, id, old)?;
+        if combined_crc32c(old_blocks.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
+            return Err(rejected(ErrorCode::ChecksumMismatch, "it does not have the object's checksum"));
+        }
+        with_blocks(tx, id, old, &blocks)?
     } else {
-        (Vec::new(), copy_parts(tx, id, &old, &blocks)?)
+        old.clone()
+    };
+    let row = KeyRow { has_fallback: false, ..task.label(row, tx.stamp.sequence) };
+    let response = response(&bucket, &row);
+    tx.ledger(&bucket)?.complete(view, &object)?;
+    if object.removed == 0 {
+        let entry = find_object(view, &bucket, &task.path, None)?;
+        replace_current(tx, id, &entry.ok_or_else(|| corrupt(key::TABLE, "a key is not at its own path"))?, row)?;
+        return Ok(response);
+    }
+    tx.retire(id, &object.name()?, old, Removal { removed: object.removed, not_before_ms: 0 })?;
+    let usage = tx.usage(id, DirectoryId::ROOT)?;
+    usage.subtract_version(old);
+    usage.add_version(&row);
+    put_noncurrent(tx, &object, row);
+    Ok(response)
+}
+
+/// Gives an object the replication and the storage class of a task that needs no copy. Its usage stays the same.
+pub(in crate::core) fn relabel(tx: &mut Tx<'_>, id: BucketId, object: &Object, task: &Task) -> Result<(), CoreError> {
+    let (name, sequence) = (object.name()?, tx.stamp.sequence);
+    let row = if object.removed == 0 { tx.supersede(id, &name, &object.row)? } else { object.row.clone() };
+    let row = KeyRow { has_fallback: false, ..task.label(row, sequence) };
+    if object.removed == 0 {
+        return tx.put_row(id, &name, &row);
+    }
+    put_noncurrent(tx, object, row);
+    Ok(())
+}
+
+fn response(bucket: &BucketRow, row: &KeyRow) -> Op {
+    let (generation, version) = (row.client_generation(), version::id_string(bucket, row));
+    Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.modified_ms, replaced: true, version })
+}
+
+fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
+    blocks.into_iter().fold(0, |sum, block| crc32c_combine(sum, block.crc32c, block.length))
+}
+
+fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) -> Result<(), CoreError> {
+    tx.retire_entry(bucket, &old.location, &old.row)?;
+    tx.put_entry(bucket, &old.location, &KeyRow { since: tx.stamp.sequence, ..row })
+}
+
+fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {
+    tx.batch.put(object.item.kind.table(), object.item.row_key.clone(), object.stored(row).encode());
+}
+
+/// Returns `old` with its data in `blocks`.
+fn with_blocks(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, blocks: &[Block]) -> Result<KeyRow, CoreError> {
+    // After an append, a key is no longer a multipart object and does not need its parts.
+    let (mut slices, upload) = match old.is_multipart() {
+        true => (Vec::new(), copy_parts(tx, bucket, old, blocks)?),
+        false => (key::slices(blocks, old.length), Bytes::new()),
     };
     tx.mark_committed(&mut slices);
-    tx.retire_entry(id, &location, &old)?;
-    let row = KeyRow {
-        since: tx.stamp.sequence,
-        replication: key::replication_number(replication),
+    Ok(KeyRow {
         slices,
         upload,
         inline_replicas: 0,
         inline_crc32c: None,
         snapshot_slice_bound: 0,
         spilled_slices: 0,
-        ..old
-    };
-    tx.put_entry(id, &location, &row)?;
-    let version = version::id_string(&bucket, &row);
-    Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.modified_ms, replaced: true, version }))
+        ..old.clone()
+    })
 }
 
 /// Stores the parts of a multipart object again with new blocks, and returns the upload ID of the new rows. The old
@@ -78,7 +159,7 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
 fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Block]) -> Result<Bytes, CoreError> {
     let from =
         UploadId::from_slice(&old.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
-    let to = UploadId::new(tx.stamp.sequence, 0);
+    let to = from.moved_by(tx.stamp.sequence);
     let (view, mut copied) = (tx.view, Vec::new());
     for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, from), Bound::Unbounded)? {
         let (row_key, value) = entry?;
@@ -93,7 +174,7 @@ fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Blo
         }
         let (own, rest) = blocks.split_at(count);
         blocks = rest;
-        let mut row = PartRow { slices: key::slices(own, length), ..row };
+        let mut row = PartRow { slices: key::slices(own, length), has_fallback: false, ..row };
         tx.mark_committed(&mut row.slices);
         tx.batch.put(part::TABLE, part::key(bucket, to, number).to_vec(), encode(&row));
         copied.push((number, row));

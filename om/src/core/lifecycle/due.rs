@@ -1,18 +1,19 @@
-//! Computes the day on which a key, a version or an upload expires.
+//! Computes the day on which a key, a version or an upload expires, or moves to another storage class.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Direction, Read};
-use ozone_proto::om::v1::lifecycle::Rule;
+use ozone_proto::lifecycle::transition_rank;
+use ozone_proto::om::v1::lifecycle::{Rule, Transition};
 
-use super::{DAY_MS, day_of};
-use crate::core::CoreError;
+use super::{DAY_MS, day_of, rules};
 use crate::core::snapshots::history::directory_path;
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::expiry::{Item, ItemRow};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::{decode, past, split_u64, upload};
 
@@ -33,9 +34,62 @@ impl<'a> Evaluator<'a> {
         Self { view, bucket, rules, directories: BTreeMap::new() }
     }
 
-    /// Returns the first day on which an item may be removed, or `None` if it stays until it or its key changes. The
-    /// day is never 0.
+    /// Returns the first day on which a rule may act on an item, or `None` if none does until the item or its key
+    /// changes. The day is never 0.
     pub fn due_day(&mut self, item: &Item, row: &ItemRow) -> Result<Option<u32>, CoreError> {
+        let transitions = self.transitions(item, row)?.into_iter().map(|(day, _)| day);
+        Ok(transitions.chain(self.expiry_day(item, row)?).min())
+    }
+
+    /// Returns the transition of an item that is due `today`. As in S3, an expiry takes precedence, and then the coldest
+    /// class.
+    pub fn transition(&mut self, item: &Item, row: &ItemRow, today: u32) -> Result<Option<&'a Transition>, CoreError> {
+        let due = self.transitions(item, row)?.into_iter().filter(|(day, _)| *day <= today);
+        let coldest = due.map(|(_, transition)| transition).max_by_key(|due| transition_rank(&due.storage_class));
+        Ok(if coldest.is_some() && self.expiry_day(item, row)?.is_some_and(|day| day <= today) {
+            None
+        } else {
+            coldest
+        })
+    }
+
+    /// Returns the transitions that would move an item to a colder class than its own, each with its day.
+    fn transitions(&mut self, item: &Item, row: &ItemRow) -> Result<Vec<(u32, &'a Transition)>, CoreError> {
+        let (rules, mut found) = (self.rules, Vec::new());
+        if !rules.iter().any(Rule::has_transitions) {
+            return Ok(found);
+        }
+        let (row, path, (start_ms, newer)) = match row {
+            ItemRow::Key(row) if !row.is_directory() && row.lease == 0 => {
+                let Some(path) = self.path(key::split(&item.row_key)?.1)? else { return Ok(found) };
+                (row, path, (row.modified_ms, None))
+            }
+            ItemRow::Version(version @ VersionRow { row: Some(row), .. }) if !version.is_marker() => {
+                let name = past::split(&item.row_key)?.0;
+                let keep = rules.iter().flat_map(rules::kept_versions).max().unwrap_or(0);
+                let Some((start_ms, newer)) = self.noncurrent_age(&item.row_key, &name, keep)? else {
+                    return Ok(found);
+                };
+                (row, name.to_vec(), (start_ms, Some(newer)))
+            }
+            _ => return Ok(found),
+        };
+        let rank = row.meta.as_ref().and_then(MetaRow::storage_class).map_or(0, transition_rank);
+        for rule in rules.iter().filter(|rule| covers(rule, &path, row)) {
+            for transition in if newer.is_some() { &rule.noncurrent_transitions } else { &rule.transitions } {
+                if transition_rank(&transition.storage_class) > rank
+                    && newer.is_none_or(|newer| newer >= transition.keep)
+                    && let Some(due_ms) = rule.transition_ms(transition, row.object_length(), start_ms)
+                {
+                    found.push((first_day_from(due_ms), transition));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the first day on which an item may be removed, or `None` if it stays until it or its key changes.
+    pub fn expiry_day(&mut self, item: &Item, row: &ItemRow) -> Result<Option<u32>, CoreError> {
         let due_ms = match row {
             ItemRow::Key(row) => self.key_due_ms(key::split(&item.row_key)?.1, row)?,
             ItemRow::Version(version) => self.version_due_ms(&item.row_key, version)?,
@@ -44,7 +98,7 @@ impl<'a> Evaluator<'a> {
                 self.rules.iter().filter_map(|rule| rule.abort_ms(&name, row.initiated_ms)).min()
             }
         };
-        Ok(due_ms.map(|ms| day_of(ms.saturating_add(DAY_MS - 1)).max(1)))
+        Ok(due_ms.map(first_day_from))
     }
 
     /// Returns the path of the row of `key` that is stored under `name`, or `None` if an ancestor was deleted.
@@ -90,25 +144,51 @@ impl<'a> Evaluator<'a> {
             return Ok(None);
         }
         let keep = rules.iter().map(|rule| rule.noncurrent_keep as usize).max().unwrap_or(0).min(NEWER_MAX);
-        let first = past::prefix(id, &name);
+        let Some((noncurrent_ms, newer)) = self.noncurrent_age(row_key, &name, keep)? else {
+            if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? {
+                return Ok(None);
+            }
+            return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.modified_ms)).min());
+        };
+        let due_ms = rules.iter().filter_map(|rule| rule.noncurrent_expiry_ms(noncurrent_ms, newer)).min();
+        Ok(due_ms.map(|ms| ms.max(lock.until_ms)))
+    }
+
+    /// Returns when a row of `version` became noncurrent, and the number of newer noncurrent versions, of which at least
+    /// `keep` are counted. Returns `None` if the row is its key's latest version.
+    fn noncurrent_age(&self, row_key: &[u8], name: &[u8], keep: usize) -> Result<Option<(u64, u32)>, CoreError> {
+        let id = BucketId(self.bucket.id);
+        let first = past::prefix(id, name);
         let rows =
             self.view.scan(version::TABLE, Bound::Included(&first), Bound::Excluded(row_key), Direction::Reverse)?;
         let newer = rows.take(keep + 1).collect::<Result<Vec<_>, _>>()?;
-        let current = key::get(self.view, id, &name)?;
+        let current = key::get(self.view, id, name)?;
         // A version became noncurrent when its successor was written.
         let noncurrent_ms = match (newer.first(), &current) {
             (Some((_, value)), _) => decode::<VersionRow>(version::TABLE, value.clone())?.into_row().modified_ms,
             (None, Some(current)) => current.modified_ms,
-            (None, None) if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? => {
-                return Ok(None);
-            }
-            (None, None) => return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.modified_ms)).min()),
+            (None, None) => return Ok(None),
         };
         // Without a current row, the newest row is the latest delete marker, which is not noncurrent.
-        let newer = (newer.len() - usize::from(current.is_none())) as u32;
-        let due_ms = rules.iter().filter_map(|rule| rule.noncurrent_expiry_ms(noncurrent_ms, newer)).min();
-        Ok(due_ms.map(|ms| ms.max(lock.until_ms)))
+        Ok(Some((noncurrent_ms, (newer.len() - usize::from(current.is_none())) as u32)))
     }
+}
+
+/// Returns the first day that starts at or after a time. It is never 0.
+fn first_day_from(ms: u64) -> u32 {
+    day_of(ms.saturating_add(DAY_MS - 1)).max(1)
+}
+
+/// Returns the transition of an item that is due at `now_ms`, in a bucket that has an expiry index.
+pub(crate) fn due_transition(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    item: &Item,
+    row: &ItemRow,
+    now_ms: u64,
+) -> Result<Option<Transition>, CoreError> {
+    let rules = rules::cached(view, bucket)?;
+    Ok(Evaluator::new(view, bucket, &rules).transition(item, row, day_of(now_ms))?.cloned())
 }
 
 /// Returns whether a rule's filter matches a version of the key at `path`.

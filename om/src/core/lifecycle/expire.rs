@@ -16,6 +16,7 @@ use crate::core::command::KeyAndVersion;
 use crate::core::keys::key::delete_many;
 use crate::core::multipart::upload::abort;
 use crate::core::transaction::{Tx, bucket_address, empty_response};
+use crate::core::work::task::Object;
 use crate::tables::expiry::{self, ItemRow};
 use crate::tables::version::VersionId;
 use crate::tables::{key, past, upload};
@@ -24,8 +25,8 @@ use crate::tables::{key, past, upload};
 /// number of blocks that it frees.
 const ROW_BYTES_MAX: usize = 512 << 10;
 
-/// Removes the items of `entries` that are due, and gives each other item an entry for a later day. Entries that do not
-/// fit into this command stay.
+/// Removes the items of `entries` that have expired, queues those whose transition is due, and gives each remaining item
+/// an entry for a later day. Entries that do not fit into this command stay.
 pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -> Result<Op, CoreError> {
     let Some(address) = bucket_address(tx.view, id)? else { return Ok(empty_response()) };
     let bucket = tx.bucket(&address)?;
@@ -49,7 +50,13 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
             tx.batch.delete(expiry::TABLE, entry.clone());
             continue;
         };
-        let is_due = evaluator.due_day(&item, &row)?.is_some_and(|due_day| due_day <= today);
+        let is_due = evaluator.expiry_day(&item, &row)?.is_some_and(|due_day| due_day <= today);
+        if tx.keeps_work()
+            && evaluator.transition(&item, &row, today)?.is_some()
+            && let Some(object) = Object::new(item.clone(), row.clone())
+        {
+            tx.ledger(&bucket)?.enqueue(view, &bucket, &object)?;
+        }
         let is_processed = match row {
             _ if !is_due => true,
             ItemRow::Key(_) => evaluator.path(key::split(&item.row_key)?.1)?.is_none_or(|path| deletes.add(path, None)),
@@ -63,7 +70,7 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
             }
         };
         if is_processed {
-            // If a delete fails, the row remains and is tried again tomorrow.
+            // If a delete fails or a transition is not finished, the row is checked again tomorrow.
             let update = Update::postponed_to(tx.tomorrow());
             tx.update_entry(id, item, update);
         }

@@ -12,7 +12,7 @@ use ozone_consensus::overlay::{Overlay, View};
 use ozone_kvstore::{Op, Read};
 use ozone_proto::om::v1::lifecycle::Rule;
 
-use super::due::{Evaluator, NEWER_MAX};
+use super::due::Evaluator;
 use super::{day_of, rules};
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
@@ -87,7 +87,7 @@ impl Tx<'_> {
     fn update_entries(&mut self, id: BucketId, mut updates: BTreeMap<Item, Update>) -> Result<(), CoreError> {
         let Some(bucket) = bucket::by_id(self.view, id)? else { return Ok(()) };
         let rules = rules::cached(self.view, &bucket)?;
-        if !rules.iter().any(rules::expires_objects) {
+        if !rules.iter().any(rules::acts_on_objects) {
             // The command that stored these rules has removed the entries of all keys and versions.
             updates.retain(|item, _| item.kind == Kind::Upload);
         }
@@ -153,8 +153,8 @@ fn changed_names(updates: &BTreeMap<Item, Update>) -> Result<BTreeSet<Bytes>, Co
 /// Returns the versions that may expire earlier after a change of another version of their key: the latest delete
 /// marker, the newest noncurrent version, and the newest version that each rule does not retain.
 fn affected_versions(view: &dyn Read, bucket: BucketId, name: &[u8], rules: &[Rule]) -> Result<Vec<Item>, CoreError> {
-    let matching = rules.iter().filter(|rule| rules::expires_objects(rule) && name.starts_with(rule.prefix.as_bytes()));
-    let mut positions: BTreeSet<usize> = matching.map(|rule| (rule.noncurrent_keep as usize).min(NEWER_MAX)).collect();
+    let matching = rules.iter().filter(|rule| rules::acts_on_objects(rule) && name.starts_with(rule.prefix.as_bytes()));
+    let mut positions: BTreeSet<usize> = matching.flat_map(rules::kept_versions).collect();
     if positions.is_empty() {
         return Ok(Vec::new());
     }

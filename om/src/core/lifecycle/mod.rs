@@ -1,5 +1,6 @@
 //! Applies S3 lifecycle rules, which expire keys, noncurrent versions, delete markers that hide no version, and
-//! incomplete uploads. Everything expires at a midnight UTC.
+//! incomplete uploads. Everything expires at a midnight UTC. A transition to another storage class becomes due in the
+//! same way, and then gets a row in the [work table](super::work).
 //!
 //! ```text
 //!  a write ───────────────────────────────▶ index ─┐
@@ -32,6 +33,7 @@ pub(crate) mod test_support;
 mod tree_test;
 
 pub(super) use daily_pass::expire as continue_daily_pass;
+pub(super) use due::due_transition;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

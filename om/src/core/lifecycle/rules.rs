@@ -10,6 +10,7 @@ use ozone_proto::om::v1::lifecycle::Rule;
 use ozone_proto::om::v1::{Lifecycle, SettingKind};
 use parking_lot::Mutex;
 
+use super::due::NEWER_MAX;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::{decode, setting};
@@ -17,15 +18,22 @@ use crate::tables::{decode, setting};
 /// LIMIT: maximum total size of the documents whose rules are cached, in bytes.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 
-/// Returns whether a rule can expire a key, a version or a delete marker.
-pub(super) const fn expires_objects(rule: &Rule) -> bool {
-    rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker || rule.noncurrent_days != 0
+/// Returns whether a rule can expire or move a key, a version or a delete marker.
+pub(super) const fn acts_on_objects(rule: &Rule) -> bool {
+    let expires = rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker || rule.noncurrent_days != 0;
+    expires || rule.has_transitions()
+}
+
+/// Returns each number of noncurrent versions that a rule exempts from one of its actions.
+pub(super) fn kept_versions(rule: &Rule) -> impl Iterator<Item = usize> {
+    let transitions = rule.noncurrent_transitions.iter().map(|transition| transition.keep);
+    transitions.chain([rule.noncurrent_keep]).map(|keep| (keep as usize).min(NEWER_MAX))
 }
 
 /// Returns the rules of a document that are enabled and have an action.
 pub(super) fn parse(document: Option<Bytes>) -> Result<Vec<Rule>, CoreError> {
     let mut rules = decode::<Lifecycle>(setting::TABLE, document.unwrap_or_default())?.rules;
-    rules.retain(|rule| !rule.disabled && (expires_objects(rule) || rule.abort_days != 0));
+    rules.retain(|rule| !rule.disabled && (acts_on_objects(rule) || rule.abort_days != 0));
     Ok(rules)
 }
 

@@ -18,7 +18,7 @@ use super::index::Update;
 use super::rules;
 use crate::core::directories::path::{Entry, EntryLocation, child_row_name};
 use crate::core::transaction::{Tx, empty_response};
-use crate::core::{CoreError, Hint};
+use crate::core::{CoreError, Hint, work};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::expiry::{self, Item, ItemRow, Kind, ScanRow};
 use crate::tables::{self, EXPIRY_INDEX_LAYOUT, decode, encode, key, lifecycle, past, upload};
@@ -53,13 +53,19 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         let id = BucketId(row.id);
         self.hints.push(Hint::Lifecycle(id));
+        let rules = rules::parse(document)?;
+        if rules.iter().any(Rule::has_transitions) {
+            work::require_layout(self, "a lifecycle transition")?;
+        }
         if self.stamp.layout < EXPIRY_INDEX_LAYOUT {
             return Ok(());
         }
-        let rules = rules::parse(document)?;
+        if row.has_work {
+            self.ledger(row)?.review();
+        }
         if row.lifecycle_revision == 0 {
             self.batch.delete(lifecycle::TABLE, lifecycle::key(id).to_vec());
-        } else if !rules.iter().any(rules::expires_objects) {
+        } else if !rules.iter().any(rules::acts_on_objects) {
             lifecycle::delete_all(&mut self.batch, id);
         }
         row.lifecycle_revision = if rules.is_empty() { 0 } else { self.stamp.sequence };
@@ -83,7 +89,7 @@ impl Tx<'_> {
         let (old_path, new_path) = (path_at(&source.location), path_at(to));
         let covers_more = |rule: &Rule| {
             let (old, new) = (rules::prefix_within(rule, &old_path), rules::prefix_within(rule, &new_path));
-            rules::expires_objects(rule) && new.is_some_and(|new| old.is_none_or(|old| !new.starts_with(old)))
+            rules::acts_on_objects(rule) && new.is_some_and(|new| old.is_none_or(|old| !new.starts_with(old)))
         };
         let mut needs_scan = rules::cached(self.view, &bucket)?.iter().any(covers_more);
         // The unfinished scan of a former ancestor will no longer reach the directory.
@@ -215,7 +221,7 @@ impl<'a> Scanner<'a> {
         let (id, rules, layout) = (BucketId(self.bucket.id), self.rules, self.bucket.layout());
         let Some(path) = self.evaluator.directory_path(directory)? else { return Ok(Vec::new()) };
         let applies =
-            |rule: &&Rule| if kind == Kind::Upload { rule.abort_days != 0 } else { rules::expires_objects(rule) };
+            |rule: &&Rule| if kind == Kind::Upload { rule.abort_days != 0 } else { rules::acts_on_objects(rule) };
         let row_prefix = |prefix: &[u8]| match (kind, layout) {
             (Kind::Key, Layout::ObjectStore) => key::key(id, prefix).to_vec(),
             (Kind::Key, Layout::FileSystemOptimized) => {

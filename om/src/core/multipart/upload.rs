@@ -58,7 +58,7 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     let row = UploadRow {
         initiated_ms: tx.stamp.now_ms,
         owner: initiate.owner,
-        meta: initiate.metadata.meta,
+        meta: tx.with_choice(&bucket_row, initiate.metadata.meta, initiate.metadata.replication),
         content_type: initiate.metadata.content_type,
         checksum: initiate.metadata.checksum.filter(|sum| sum.algorithm != 0),
         replication: replication.map_or(0, Replication::number),
@@ -101,7 +101,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     check_default(tx.view, &bucket_row, &commit.key, upload.meta.as_ref(), Destination::Upload)?;
     let replication = upload.replication();
     let block_replication = replication.unwrap_or_else(|| bucket_row.initial_replication());
-    claim(tx, commit.holder, block_replication, &commit.grants, &commit.blocks, commit.length)?;
+    let has_fallback = claim(tx, commit.holder, block_replication, &commit.grants, &commit.blocks, commit.length)?;
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
@@ -115,6 +115,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
         checksum: commit.checksum,
         salt: commit.salt,
         overhead: commit.overhead,
+        has_fallback,
     };
     tx.mark_committed(&mut row.slices);
     tx.batch.put(part::TABLE, part::key(bucket, commit.upload, commit.part).to_vec(), encode(&row));
@@ -191,6 +192,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         upload: Bytes::copy_from_slice(&complete.upload.0),
         owner,
         replication: key::replication_number(replication.unwrap_or_else(|| bucket_row.initial_replication())),
+        has_fallback: parts.iter().any(|part| part.has_fallback),
         ..KeyRow::default()
     };
     let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
@@ -212,8 +214,13 @@ fn find_completed(
     name: &[u8],
     upload: UploadId,
 ) -> Result<Option<KeyRow>, CoreError> {
-    // A rewrite stores the parts under another upload ID, but keeps the version ID.
-    let is_its_version = |row: &KeyRow| row.upload == upload.0.as_slice() || row.assigned_id == Some(upload.into());
+    // A rewrite moves the parts to an ID that is newer than the key, and keeps the version ID.
+    let is_moved = |row: &KeyRow| {
+        let sequence = row.upload.first_chunk().map_or(0, |sequence| u64::from_be_bytes(*sequence));
+        row.is_multipart() && sequence > row.generation && row.upload == upload.moved_by(sequence).0.as_slice()
+    };
+    let is_its_version =
+        |row: &KeyRow| row.upload == upload.0.as_slice() || row.assigned_id == Some(upload.into()) || is_moved(row);
     let current = find_object(view, bucket, name, None)?.map(|entry| entry.row).filter(is_its_version);
     if current.is_some() || bucket.versioning() == Versioning::Off {
         return Ok(current);

@@ -97,6 +97,12 @@ pub(super) fn read(
     Ok(Some(contents))
 }
 
+/// Returns all blocks of a key in order.
+pub(crate) fn all_blocks(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Vec<(BlockId, Block)>> {
+    let contents = read(view, bucket, row, &om::LookupKey { want_data: true, ..Default::default() }, usize::MAX)?;
+    Ok(contents.into_iter().flat_map(|contents| contents.blocks).map(|(id, block, _)| (id, block)).collect())
+}
+
 fn requested_range(row: &KeyRow, request: &om::LookupKey) -> Range<u64> {
     match request {
         om::LookupKey { only_range: true, part_count: 1.., .. } => 0..u64::MAX,

@@ -1,6 +1,6 @@
 //! Read-only queries for volumes, buckets, keys and uploads: single lookups and paginated listings.
 
-mod contents;
+pub(super) mod contents;
 pub mod list;
 pub mod read;
 pub(super) mod walk;

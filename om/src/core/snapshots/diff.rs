@@ -15,6 +15,7 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
+use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::{self as om, DiffEntry, DiffKind};
 
 use super::history::{past_row_at, row_at};
@@ -27,7 +28,7 @@ use crate::core::queries::list::page_limit;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::Layout;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
@@ -328,9 +329,20 @@ impl Diff<'_> {
     }
 }
 
-/// Clears the fields whose change is not a modification.
+/// Clears the fields whose change is not a modification. They include the place and the class in which the data is
+/// stored, because every change of the data itself also changes `generation` or `appended`.
 fn normalized(row: &KeyRow) -> KeyRow {
+    let mut meta = MetaRow { replication_chosen: 0, ..row.meta.clone().unwrap_or_default() };
+    meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
+        meta: Some(meta),
+        replication: 0,
+        slices: Vec::new(),
+        spilled_slices: 0,
+        upload: Bytes::new(),
+        inline_replicas: 0,
+        inline_crc32c: None,
+        has_fallback: false,
         since: 0,
         implicit: false,
         lease: 0,

@@ -176,6 +176,7 @@ impl Tx<'_> {
         // Any pointer already in the row was computed for another name or an older snapshot.
         let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
+        self.note_key(bucket, row)?;
         if row.directory != 0 {
             let location = DirectoryRow { name: Bytes::copy_from_slice(name), removed: 0 };
             let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());

@@ -162,6 +162,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     let queued = DeletedSnapshotRow { bucket: row.id, sequence, cursor: Bytes::new(), is_indexed };
     tx.batch.put(snapshot::DELETED, deleted::key(tx.stamp.sequence).to_vec(), encode(&queued));
     tx.hints.push(Hint::DeletedSnapshots);
+    tx.snapshot_deleted(&row, sequence)?;
     if row.last_snapshot == sequence {
         row.last_snapshot = snapshot::latest_before(tx.view, id, sequence)?;
         tx.put_bucket(&row)?;

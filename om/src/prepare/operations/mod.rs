@@ -90,6 +90,7 @@ mod files;
 mod keys;
 mod resource;
 mod users;
+mod work;
 
 /// Defines [`Action`], and the functions that find a request's declaration.
 macro_rules! index {
@@ -157,6 +158,7 @@ index! {
     // The content of these requests selects their action. All others have the action of their own name.
     |r| {
         ChangeAcl if r.object.as_ref().is_none_or(|object| object.bucket.is_empty()) => buckets::ChangeVolumeAcl,
+        RewriteKey if r.work.is_some() => work::RewriteWork,
         PutAccessKey if r.dry_run => users::CheckAccessKey,
         Checkpoint if matches!(r.command, Some(checkpoint_command::Command::Create(_))) => cluster::CreateCheckpoint,
         Checkpoint => cluster::ReadCheckpoint,
@@ -183,10 +185,11 @@ index! {
         CancelUserTokens LookupToken PutPolicy ListPolicies ChangeIdentity ListIdentities ChangeTenantUser ListUsers
         GetUser ExplainAccess DescribeUser GetCaller ChangeUser CreateExpiringKey SetKeyExpiry
     }
+    work { StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork }
     cluster {
         Status RollbackStatus GetCapacity GetSpace GetShardMap AddShard AcceptRollback ReleaseRestore PinBlocks
         NarrowPin UnpinBlocks ListDeleteHolds StartFsck GetFsck CancelFsck RepairFsck ListAffectedKeys GetStrictAccess
-        EnableStrictAccess
+        CheckReplication EnableStrictAccess
     }
 }
 

@@ -30,7 +30,12 @@ const OM_TABLES: &[Table] = &[
     om::deleted::PARTS,
     om::deleted::DIRECTORIES,
     om::pinned::TABLE,
+    om::work::TABLE,
+    om::work::QUEUE,
     om::snapshot::DELETED,
+    om::work::TABLE,
+    om::work::QUEUE,
+    om::work::STATES,
 ];
 /// The tables of the SCM that have rows only for pending deletes and packed blocks.
 const SCM_TABLES: &[Table] = &[deleted_block::DELETED_BLOCKS, packing::PACKINGS];

@@ -1,0 +1,196 @@
+//! Decides what one object needs, from its row, its bucket and the time.
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
+use ozone_proto::om::v1::WorkReason;
+
+use crate::core::directories::path::path_of;
+use crate::core::lifecycle::due_transition;
+use crate::core::snapshots::history::has_snapshot_between;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::BucketRow;
+use crate::tables::expiry::{Item, ItemRow, Kind};
+use crate::tables::key::{self, KeyRow, MetaRow, Pair};
+use crate::tables::past;
+use crate::tables::version::VersionRow;
+use crate::tables::work::{Amount, StateRow};
+
+/// A current key or a noncurrent version. Directories and delete markers are not objects.
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    pub item: Item,
+    pub row: KeyRow,
+    /// Sequence number of the command that made the version noncurrent, or 0 if it is current.
+    pub removed: u64,
+}
+
+impl Object {
+    pub fn new(item: Item, row: ItemRow) -> Option<Self> {
+        match row {
+            ItemRow::Key(row) if !row.is_directory() => Some(Self { item, row, removed: 0 }),
+            ItemRow::Version(VersionRow { row: Some(row), removed }) if removed != 0 => {
+                Some(Self { item, row, removed })
+            }
+            _ => None,
+        }
+    }
+
+    pub fn decode(item: Item, value: Bytes) -> Result<Option<Self>, CoreError> {
+        let row = ItemRow::decode(item.kind, value)?;
+        Ok(Self::new(item, row))
+    }
+
+    pub fn get(view: &dyn Read, item: &Item) -> Result<Option<Self>, CoreError> {
+        Ok(item.get(view)?.and_then(|row| Self::new(item.clone(), row)))
+    }
+
+    /// Returns `row` in the form in which the object's table stores it.
+    pub fn stored(&self, row: KeyRow) -> ItemRow {
+        match self.removed {
+            0 => ItemRow::Key(row),
+            removed => ItemRow::Version(VersionRow { row: Some(row), removed }),
+        }
+    }
+
+    /// Returns the name under which the key is stored.
+    pub fn name(&self) -> Result<Bytes, CoreError> {
+        let row_key = &self.item.row_key;
+        Ok(match self.item.kind {
+            Kind::Version => past::split(row_key)?.0,
+            _ => row_key.slice_ref(key::split(row_key)?.1),
+        })
+    }
+
+    pub const fn has_blocks(&self) -> bool {
+        self.row.length != 0 && self.row.inline_replicas == 0
+    }
+
+    /// Returns whether a conversion would give the object its bucket's replication.
+    pub fn is_unconverted(&self, bucket: &BucketRow, state: &StateRow) -> bool {
+        if self.row.replication == bucket.replication {
+            return false;
+        }
+        let meta = self.row.meta.as_ref();
+        let chosen = meta.map_or(0, |meta| meta.replication_chosen);
+        // Rows of earlier layouts do not record a choice, but only a choice explains a replication that the bucket
+        // never had.
+        let is_from_bucket = chosen == 0 && bucket.former_replications.contains(&self.row.replication);
+        is_from_bucket || meta.and_then(MetaRow::storage_class).is_none() && chosen < state.started
+    }
+
+    /// Returns whether the bucket has a conversion that applies to the object.
+    pub fn is_converting(&self, bucket: &BucketRow, state: &StateRow) -> bool {
+        state.is_converting && self.is_unconverted(bucket, state)
+    }
+
+    /// Returns whether a copy must wait, because a snapshot would keep the old blocks as well.
+    pub fn is_retained(&self, view: &dyn Read, bucket: &BucketRow, state: &StateRow) -> Result<bool, CoreError> {
+        if bucket.last_snapshot < self.row.generation || !self.has_blocks() {
+            return Ok(false);
+        }
+        match self.removed {
+            0 => Ok(!(state.copies_retained && self.is_converting(bucket, state))),
+            removed => has_snapshot_between(view, BucketId(bucket.id), self.row.generation, removed),
+        }
+    }
+
+    /// Applies `change`, which is [`Amount::plus`] or [`Amount::minus`], to the counters that include the object.
+    pub fn count(&self, bucket: &BucketRow, state: &mut StateRow, change: fn(Amount, Amount) -> Amount) {
+        let amount = Amount::of(self.row.length);
+        if self.is_unconverted(bucket, state) {
+            state.unconverted = change(state.unconverted, amount);
+            // An inline value is as safe as the metadata, whatever its replication is called.
+            if self.has_blocks() && tolerance(self.row.replication) < tolerance(bucket.replication) {
+                state.below = change(state.below, amount);
+            }
+        }
+        if self.row.has_fallback {
+            state.fallback = change(state.fallback, amount);
+        }
+    }
+}
+
+/// Returns the number of lost replicas or shards that a stored replication survives.
+fn tolerance(number: u32) -> usize {
+    let replication = key::replication_of(number);
+    replication.replicas() - replication.readable_from()
+}
+
+/// What an object must become.
+#[derive(Clone, Debug)]
+pub(crate) struct Task {
+    pub reason: WorkReason,
+    pub replication: Replication,
+    /// The new storage class of a transition.
+    class: Option<String>,
+    /// The key's current path.
+    pub path: Vec<u8>,
+    pub step: Step,
+}
+
+/// The next step of a [`Task`].
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Step {
+    /// A worker must copy the data.
+    Copy,
+    /// Only the row changes.
+    Relabel,
+    /// The task must wait.
+    Skip(Error),
+}
+
+impl Task {
+    /// Returns the object's task at the confirmed time `now_ms`, if it has one. A transition takes precedence, because
+    /// it also ends the other reasons.
+    pub fn of(
+        view: &NamespaceView<'_>,
+        bucket: &BucketRow,
+        state: &StateRow,
+        object: &Object,
+        now_ms: u64,
+    ) -> Result<Option<Self>, CoreError> {
+        let row = &object.row;
+        let transition = match bucket.lifecycle_revision {
+            0 => None,
+            _ => due_transition(view, bucket, &object.item, &object.stored(row.clone()), now_ms)?,
+        };
+        let (reason, replication, class) = match transition {
+            Some(due) => (WorkReason::Transition, due.replication.parse()?, Some(due.storage_class)),
+            None if object.is_converting(bucket, state) => {
+                (WorkReason::Conversion, key::replication_of(bucket.replication), None)
+            }
+            None if row.has_fallback => (WorkReason::Fallback, row.replication(), None),
+            None => return Ok(None),
+        };
+        let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
+        let step = if row.lease != 0 {
+            Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
+        } else if !object.has_blocks() || replication == row.replication() && !row.has_fallback {
+            Step::Relabel
+        } else if object.is_retained(view, bucket, state)? {
+            Step::Skip(Error::new(ErrorCode::ContainsSnapshot, "a snapshot retains the data"))
+        } else {
+            Step::Copy
+        };
+        Ok(Some(Self { reason, replication, class, path, step }))
+    }
+
+    /// Returns `row` with the task's replication and storage class. `sequence` is that of the current command.
+    pub fn label(&self, row: KeyRow, sequence: u64) -> KeyRow {
+        let mut meta = row.meta.unwrap_or_default();
+        if let Some(class) = &self.class {
+            meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
+            meta.headers.push(Pair { name: STORAGE_CLASS_HEADER.to_owned(), value: class.clone() });
+            meta.headers.sort_unstable();
+            meta.replication_chosen = sequence;
+        } else if self.reason == WorkReason::Conversion {
+            meta.replication_chosen = 0;
+        }
+        let meta = (meta != MetaRow::default()).then_some(meta);
+        KeyRow { replication: key::replication_number(self.replication), meta, ..row }
+    }
+}

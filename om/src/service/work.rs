@@ -1,0 +1,295 @@
+//! The handlers for conversions and for the gateways' workers, and the leases of the workers.
+//!
+//! Leases exist only in the leader's memory. Losing them costs at most a duplicate copy, because the core checks each
+//! commit against the rows.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, ClientId};
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use super::prefetch::dry_run_stamp;
+use super::{Context, Om, reply};
+use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
+use crate::core::identity::acl::is_owner;
+use crate::core::work::progress::{self, Time};
+use crate::core::work::queue::{self, Acknowledgment, Demand};
+use crate::core::{NamespaceView, check_commit, find_bucket};
+use crate::log::Log;
+use crate::prepare::convert;
+use crate::tables::meta::{self, GlobalCounter};
+
+/// LIMIT: items in one response to `LeaseWork`.
+const BATCH_MAX: u32 = 64;
+/// LIMIT: leases of all workers.
+const LEASES_MAX: usize = 4096;
+/// The TTL of a lease.
+const LEASE: Duration = Duration::from_secs(30);
+/// How long a worker waits after it has found no work.
+const POLL: Duration = Duration::from_secs(1);
+/// How long nothing is leased for a replication after a worker has found too few datanodes for it.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(10);
+/// The time without a call of a worker after which the OM reports that there is none.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Lease {
+    holder: ClientId,
+    expires: Duration,
+    /// Unknown if an earlier leader issued the lease.
+    replication: Option<Replication>,
+}
+
+#[derive(Default)]
+struct Leases {
+    /// The leases by the keys of their rows.
+    rows: BTreeMap<Bytes, Lease>,
+    /// The end of the pause of each replication that cannot be written.
+    paused: BTreeMap<Replication, Duration>,
+    next_bucket: u64,
+}
+
+impl Leases {
+    fn expire(&mut self, now: Duration) {
+        self.rows.retain(|_, lease| lease.expires > now);
+        self.paused.retain(|_, until| *until > now);
+    }
+}
+
+/// What the leader knows about the work beyond its rows.
+#[derive(Default)]
+pub(crate) struct Workers {
+    /// The lock is held while rows are chosen, so that concurrent requests get different ones.
+    leases: tokio::sync::Mutex<Leases>,
+    /// A term, and when this member last heard from a worker in it or first noticed the term.
+    last_seen: parking_lot::Mutex<Option<(u64, Duration)>>,
+    /// The last summary, and the time until which it is reused.
+    summary: tokio::sync::Mutex<Option<(Duration, om::WorkSummary)>>,
+    /// Whether the last step of the background loop was refused for the layout version.
+    pub needs_finalization: AtomicBool,
+}
+
+impl<L: Log> Om<L> {
+    fn work_time(&self) -> Time {
+        let time = self.time();
+        Time { now_ms: time.now_ms, expiry_ms: time.expiry_ms }
+    }
+
+    fn note_worker(&self) {
+        *self.workers.last_seen.lock() = Some((self.log.state().term, self.env.clock.boot()));
+    }
+
+    fn has_workers(&self) -> bool {
+        let (term, now, mut last_seen) = (self.log.state().term, self.env.clock.boot(), self.workers.last_seen.lock());
+        last_seen.take_if(|(seen_in, _)| *seen_in != term);
+        now.saturating_sub(last_seen.get_or_insert((term, now)).1) < WORKER_TIMEOUT
+    }
+
+    pub(super) async fn start_conversion(
+        &self,
+        context: &Context<'_>,
+        request: om::StartConversion,
+    ) -> Result<Bytes, Error> {
+        let address = convert::address(request.bucket)?;
+        let replication = match &*request.replication {
+            "" => None,
+            requested => Some(self.bucket_replication(requested).await?),
+        };
+        let start = WorkCommand::StartConversion {
+            address: address.clone(),
+            replication,
+            copy_retained: request.copy_retained,
+        };
+        self.propose_change(context, Command::Work(start)).await?;
+        self.bucket_work(context, address).await
+    }
+
+    pub(super) async fn cancel_conversion(
+        &self,
+        context: &Context<'_>,
+        request: om::CancelConversion,
+    ) -> Result<Bytes, Error> {
+        let address = convert::address(request.bucket)?;
+        self.propose_change(context, Command::Work(WorkCommand::CancelConversion(address.clone()))).await?;
+        self.bucket_work(context, address).await
+    }
+
+    pub(super) async fn get_bucket_work(
+        &self,
+        context: &Context<'_>,
+        request: om::GetBucketWork,
+    ) -> Result<Bytes, Error> {
+        self.bucket_work(context, convert::address(request.bucket)?).await
+    }
+
+    async fn bucket_work(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
+        let (caller, time) = (context.caller(), self.work_time());
+        let read = self.read_blocking(move |view| {
+            let mut work = progress::of_bucket(view, &address, time)?;
+            if !caller.admin && !is_owner(&caller, &find_bucket(view, &address)?.owner) {
+                for problem in &mut work.problems {
+                    (problem.key, problem.version) = Default::default();
+                    problem.cause.iter_mut().for_each(|cause| cause.message.clear());
+                }
+            }
+            Ok(work)
+        });
+        let work = read.await?;
+        Ok(reply(Op::BucketWork(om::BucketWork { has_workers: self.has_workers(), ..work })))
+    }
+
+    /// Returns the progress of all buckets. The figures are reused for a millisecond per bucket, so that polling costs
+    /// the same in a cluster of any size.
+    pub(crate) async fn work_summary(&self) -> Result<om::WorkSummary, Error> {
+        let mut cached = self.workers.summary.lock().await;
+        let mut summary = match cached.as_ref().filter(|(until, _)| self.env.clock.boot() < *until) {
+            Some((_, summary)) => summary.clone(),
+            None => {
+                let time = self.work_time();
+                let read = self.read_blocking(move |view| {
+                    Ok((progress::summary(view, time)?, meta::get(view, GlobalCounter::Buckets)?))
+                });
+                let (summary, buckets) = read.await?;
+                *cached = Some((self.env.clock.boot() + Duration::from_millis(buckets), summary.clone()));
+                summary
+            }
+        };
+        let has_workers = self.has_workers();
+        summary.buckets.iter_mut().for_each(|bucket| bucket.has_workers = has_workers);
+        let needs_finalization = self.workers.needs_finalization.load(Ordering::Relaxed);
+        Ok(om::WorkSummary { has_workers, needs_finalization, ..summary })
+    }
+
+    pub(super) async fn lease_work(&self, context: &Context<'_>, request: om::LeaseWork) -> Result<Bytes, Error> {
+        if !(1..=BATCH_MAX).contains(&request.limit) {
+            let text = format!("cannot lease {} items: the count must be between 1 and {BATCH_MAX}", request.limit);
+            return Err(Error::invalid(text));
+        }
+        // A fenced OM would refuse the commits.
+        self.admit_change().await?;
+        self.note_worker();
+        let mut leases = self.workers.leases.lock().await;
+        leases.expire(self.env.clock.boot());
+        let Time { now_ms, expiry_ms } = self.work_time();
+        let demand = Demand {
+            limit: LEASES_MAX.saturating_sub(leases.rows.len()).min(request.limit as usize),
+            bytes_max: if request.bytes_max == 0 { u64::MAX } else { request.bytes_max },
+            first_bucket: BucketId(leases.next_bucket),
+            leased: leases.rows.keys().cloned().collect(),
+            paused: leases.paused.keys().copied().collect(),
+            now_ms,
+            expiry_ms,
+        };
+        let offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
+        leases.next_bucket = offer.next_bucket;
+        let (holder, expires) = (context.identity.client, self.env.clock.boot() + LEASE);
+        for (id, item) in offer.items.iter().filter_map(|item| Some((item.id.as_ref()?, item))) {
+            leases.rows.insert(id.row.clone(), Lease { holder, expires, replication: Some(item.replication.parse()?) });
+        }
+        drop(leases);
+        let retry_after = if offer.to_settle.is_empty() { POLL } else { Duration::ZERO };
+        self.settle(offer.to_settle).await?;
+        let (lease_ms, retry_after_ms) = (LEASE.as_millis() as u64, retry_after.as_millis() as u64);
+        Ok(reply(Op::WorkLeased(om::WorkLeased { items: offer.items, lease_ms, retry_after_ms })))
+    }
+
+    async fn settle(&self, acknowledgments: Vec<Acknowledgment>) -> Result<(), Error> {
+        if !acknowledgments.is_empty() {
+            self.admit_change().await?;
+            self.log.propose_internal(Command::Work(WorkCommand::Settle(acknowledgments))).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn lookup_work(&self, context: &Context<'_>, request: om::LookupWork) -> Result<Bytes, Error> {
+        let id = request.id.ok_or_else(|| Error::invalid("the request names no work item"))?;
+        let (holder, settings, time) = (context.identity.client, self.config.settings(), self.work_time());
+        let read = self.read_blocking(move |view| {
+            let (details, replication) = queue::lookup(view, &id, time.expiry_ms)?;
+            // A copy that would exceed a quota fails here, before the worker has read anything.
+            let (generation, blocks, grants) = (details.info.generation, Vec::new(), Vec::new());
+            let commit = WorkCommand::Rewrite(RewriteWork { holder, id, generation, replication, blocks, grants });
+            let uncached = NamespaceView::uncached(view);
+            check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), Command::Work(commit).into())?;
+            Ok(details)
+        });
+        let details = read.await?;
+        self.locate_key(context, details, false, false).await
+    }
+
+    pub(super) async fn rewrite_work(
+        &self,
+        context: &Context<'_>,
+        id: om::WorkId,
+        request: om::RewriteKey,
+    ) -> Result<Bytes, Error> {
+        let length = request.blocks.iter().fold(0u64, |sum, block| sum.saturating_add(block.length));
+        let rewrite = RewriteWork {
+            holder: context.identity.client,
+            id,
+            generation: request.generation,
+            replication: Replication::parse_requested(&request.replication)?,
+            blocks: request.blocks,
+            grants: convert::grants(request.grants),
+        };
+        let committed = self.propose_change(context, Command::Work(WorkCommand::Rewrite(rewrite))).await?;
+        self.metrics.work_copies.increment(1);
+        self.metrics.work_copied_bytes.increment(length);
+        Ok(committed)
+    }
+
+    pub(super) async fn report_work(&self, context: &Context<'_>, request: om::ReportWork) -> Result<Bytes, Error> {
+        let om::ReportWork { running, results } = request;
+        let holder = context.identity.client;
+        self.note_worker();
+        let results: Vec<_> = results
+            .into_iter()
+            .filter_map(|result| Some(Acknowledgment { id: result.id?, error: result.error.map(Error::from) }))
+            .collect();
+        let reported = results.clone();
+        let read = self.read_blocking(move |view| {
+            let mut renewals = Vec::new();
+            for id in running {
+                renewals.push((queue::find_row(view, &id)?.is_some(), id));
+            }
+            // A commit has already removed its row, so most results need no command.
+            let mut failures = Vec::new();
+            for result in reported.into_iter().filter(|result| result.error.is_some()) {
+                failures.extend(queue::find_row(view, &result.id)?.map(|_| result));
+            }
+            Ok((renewals, failures))
+        });
+        let (renewals, failures) = read.await?;
+        self.metrics.work_failures.increment(failures.len() as u64);
+        // ORDER: a failed row must be delayed before its lease ends, or another worker would take it at once.
+        self.settle(failures).await?;
+
+        let mut leases = self.workers.leases.lock().await;
+        let now = self.env.clock.boot();
+        leases.expire(now);
+        for Acknowledgment { id, error } in results {
+            if leases.rows.get(&id.row).is_some_and(|lease| lease.holder == holder)
+                && let Some(replication) = leases.rows.remove(&id.row).and_then(|lease| lease.replication)
+                && error.is_some_and(|error| error.code == ErrorCode::InsufficientDatanodes)
+            {
+                leases.paused.insert(replication, now + OUTAGE_PAUSE);
+            }
+        }
+        let mut obsolete = Vec::new();
+        for (exists, id) in renewals {
+            let (expires, has_space) = (now + LEASE, leases.rows.len() < LEASES_MAX);
+            match leases.rows.get_mut(&id.row) {
+                Some(lease) if exists && lease.holder == holder => lease.expires = expires,
+                None if exists && has_space => {
+                    leases.rows.insert(id.row, Lease { holder, expires, replication: None });
+                }
+                _ => obsolete.push(id),
+            }
+        }
+        Ok(reply(Op::WorkReported(om::WorkReported { obsolete })))
+    }
+}
