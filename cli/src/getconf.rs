@@ -58,7 +58,8 @@ impl Getconf {
             Command::Ozonemanagers => hosts(&config.om_addresses),
             Command::Storagecontainermanagers => hosts(&config.scm_addresses),
             Command::ConfKey { key } => {
-                let mut settings = Settings::load(&Sources::of_process(self.cluster.settings_file()))?;
+                let own = Settings::load(&Sources::of_process(self.cluster.settings_file()))?;
+                let mut settings = crate::config::show::with_stored(own).settings;
                 settings.client.om_addresses = config.om_addresses;
                 settings.client.scm_addresses = config.scm_addresses;
                 find(&settings, &key)?

@@ -61,8 +61,8 @@ pub struct Config {
     pub stale_after: TimeSpan,
     /// Time without heartbeats after which a datanode is DEAD and its replicas count as lost.
     pub dead_after: TimeSpan,
-    /// How long repair waits for a rack of which most datanodes are offline. It does not wait with a container that
-    /// could not survive another failure. A time up to `dead_after` turns the wait off.
+    /// How long repair waits for a rack, or a host with several datanodes, of which most datanodes are offline. It does
+    /// not wait with a container that could not survive another failure. A time up to `dead_after` turns the wait off.
     pub rack_dead_after: TimeSpan,
     /// How long placement avoids a datanode after a writer reported a failure on it, if enough others are available.
     pub suspect_for: TimeSpan,
@@ -107,6 +107,9 @@ pub struct Config {
     pub safemode_min_datanodes: usize,
     /// Fraction of the containers (0 to 1) that must have a reported replica for the SCM to leave safe mode.
     pub safemode_container_threshold: f64,
+    /// Validates the changes of the cluster settings.
+    #[serde(skip)]
+    pub settings_check: crate::SettingsCheck,
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
@@ -152,6 +155,7 @@ impl Default for Config {
             rack_replication_tasks_max: 500,
             safemode_min_datanodes: 1,
             safemode_container_threshold: 0.99,
+            settings_check: crate::SettingsCheck::default(),
             updates: Updates::default(),
         }
     }

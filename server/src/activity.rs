@@ -1,4 +1,4 @@
-//! Reports a role's request rates, version, alerts and full disks to the SCM, for the status and the console.
+//! Reports a role's request rates, version, host, alerts and full disks to the SCM, for the status and the console.
 //!
 //! The calls also keep a session with the SCMs open, on which a role without certificates learns their addresses.
 
@@ -16,6 +16,7 @@ use ozone_rpc::address::port_of;
 use tokio::sync::watch;
 
 use crate::full_disks::WrittenPaths;
+use crate::stored::Link;
 use crate::{Role, Settings};
 
 /// Interval and timeout of the reports.
@@ -25,13 +26,14 @@ const REPORTS_PER_ALERT_CHECK: u64 = 15;
 /// How long the queue of notifications may go without shrinking, and how long dropped ones are reported.
 const NOTIFICATION_WINDOW: Duration = Duration::from_secs(5 * 60);
 
-/// Returns a future that reports until it is dropped. A role that counts no requests reports only its problems.
+/// Returns a future that reports until it is dropped.
 ///
 /// # Errors
 /// `InvalidArgument` if an address is malformed.
 pub(crate) fn report_activity(
     role: Role,
     settings: &Settings,
+    link: Link,
     credentials: &Credentials,
     env: &Env,
 ) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
@@ -47,11 +49,8 @@ pub(crate) fn report_activity(
     let plaintext: Vec<RoleAlert> = settings.plaintext(role).into_iter().map(|(alert, _)| alert).collect();
     let addresses = settings.scm_addresses(role);
     let has_scm = !addresses.is_empty();
-    let connect = {
-        let (credentials, env) = (credentials.clone(), env.clone());
-        move || Scm::connect(addresses.clone(), &credentials, env.clone())
-    };
-    let mut scm = (has_scm && meter.is_some()).then(&connect).transpose()?;
+    let scm = has_scm.then(|| Scm::connect(addresses, credentials, env.clone())).transpose()?;
+    let host = crate::host_report::reporter(role, port, settings, credentials);
     let (clock, (found, full_disks)) = (env.clock.clone(), watch::channel(Vec::new()));
     let watching = WrittenPaths::of(role, settings).watch(env.clone(), found);
     let reporting = async move {
@@ -61,17 +60,12 @@ pub(crate) fn report_activity(
         for number in 0_u64.. {
             interval.tick().await;
             let full_disks = full_disks.borrow().clone();
-            if meter.is_none() && full_disks.is_empty() && plaintext.is_empty() {
-                scm = None;
-            } else if scm.is_none() {
-                scm = connect().inspect_err(|error| tracing::debug!(%error, "failed to connect to the SCM")).ok();
-            }
             let Some(scm) = &scm else { continue };
             // Another role in this process may have begun to count earlier, so the first period is never short.
             let now = clock.boot();
             let period = now.saturating_sub(std::mem::replace(&mut since, now)).max(INTERVAL);
             let Counts { latencies, errors, bytes_in, bytes_out } = meter.map(|meter| meter.take()).unwrap_or_default();
-            if number % REPORTS_PER_ALERT_CHECK == 1 && matches!(service, "s3" | "fs" | "om") {
+            if number % REPORTS_PER_ALERT_CHECK == 1 && matches!(service, "s3" | "fs" | "console" | "om") {
                 match tokio::task::spawn_blocking(render_metrics).await {
                     Ok(metrics) => alerts = watcher.check(service, &metrics, now),
                     Err(error) => tracing::warn!(%error, "failed to read the metrics"),
@@ -86,12 +80,16 @@ pub(crate) fn report_activity(
                 errors,
                 bytes_in,
                 bytes_out,
+                https_not_after_ms: watcher.https_not_after_ms,
                 alerts: alerts.iter().chain(&plaintext).map(|alert| i32::from(*alert)).collect(),
                 full_disks,
+                host: Some(host()),
+                settings: Some(link.report()),
             };
             // Only the leader serves this call, so the session does not stay with a member that was removed.
-            if let Err(error) = scm.report_activity(&CallContext::new("activity", None, INTERVAL), report).await {
-                tracing::debug!(%error, "failed to report the activity to the SCM");
+            match scm.report_with_settings(&CallContext::new("activity", None, INTERVAL), report).await {
+                Ok(stored) => stored.into_iter().for_each(|stored| link.receive(stored)),
+                Err(error) => tracing::debug!(%error, "failed to report the activity to the SCM"),
             }
         }
     };
@@ -109,12 +107,17 @@ struct AlertWatcher {
     queued: Option<(f64, Duration)>,
     /// The number of dropped notifications, and when it last rose.
     dropped: (f64, Option<Duration>),
+    /// When the role's HTTPS certificate expires, as Unix time, or 0 if it has none.
+    https_not_after_ms: u64,
 }
 
 impl AlertWatcher {
     fn check(&mut self, service: &str, metrics: &str, now: Duration) -> Vec<RoleAlert> {
         let broken = |name| Vec::from_iter((total(metrics, name) > 0.0).then_some(RoleAlert::CertificateBroken));
+        let expiry = format!("ozone_https_certificate_expiry_timestamp_seconds{{section=\"{service}\"}}");
+        self.https_not_after_ms = (total(metrics, &expiry) * 1000.0) as u64;
         match service {
+            "console" => broken("ozone_console_certificate_broken"),
             "s3" => broken("ozone_s3g_certificate_broken"),
             "fs" => broken("ozone_fs_certificate_broken"),
             _ => self.check_notifications(metrics, now),
@@ -172,5 +175,10 @@ mod tests {
         let metrics = "ozone_s3g_certificate_broken 1\nozone_fs_certificate_broken 0\n";
         assert_eq!(watcher.check("s3", metrics, Duration::ZERO), [CertificateBroken]);
         assert!(watcher.check("fs", metrics, Duration::ZERO).is_empty());
+        for (service, expected) in [("console", 7000), ("s3", 0)] {
+            let metrics = "ozone_https_certificate_expiry_timestamp_seconds{section=\"console\"} 7\n";
+            watcher.check(service, metrics, Duration::ZERO);
+            assert_eq!(watcher.https_not_after_ms, expected);
+        }
     }
 }

@@ -16,12 +16,16 @@ pub enum Origin {
     Default,
     /// Computed from other settings or from the machine.
     Derived,
+    /// The default that was chosen at the creation of the cluster, and that the SCM stores.
+    Init,
     /// The settings file.
     File,
     /// An `OZONE__SECTION__KEY` variable.
     Environment,
     /// A `--set` flag.
     Flag,
+    /// The value that an admin has stored with `ozone admin config set`.
+    Cluster,
 }
 
 impl fmt::Display for Origin {
@@ -32,6 +36,8 @@ impl fmt::Display for Origin {
             Self::File => "file",
             Self::Environment => "environment",
             Self::Flag => "flag",
+            Self::Init => "init",
+            Self::Cluster => "cluster",
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Reloads the settings on SIGHUP.
 //!
 //! A reload sends all new settings to the roles through [`Settings::updates`], but a role reads only the reloadable
-//! ones from there.
+//! ones from there. On the way, `stored::follow` combines them with the settings that the SCM stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +14,11 @@ use toml::Value;
 use crate::{Error, Role, Settings};
 
 /// The settings that a reload applies, besides those of the section `limits`.
-const RELOADABLE: [&str; 6] = [
+const RELOADABLE: &[&str] = &[
     "telemetry.log_filter",
     "om.admins",
+    "om.replication",
+    "s3.storage_classes",
     "scm.admins",
     "datanode.volumes",
     "datanode.copy_bandwidth",
@@ -29,9 +31,10 @@ pub fn is_reloadable(name: &str) -> bool {
 }
 
 /// Returns whether `role` reads a setting.
-fn is_read_by(name: &str, role: Role) -> bool {
+pub(crate) fn is_read_by(name: &str, role: Role) -> bool {
     let is_om = matches!(role, Role::Om(_));
     match name.split('.').next().unwrap_or_default() {
+        "s3" if name == "s3.region" => matches!(role, Role::S3g | Role::Console),
         "om" => is_om,
         "scm" | "backup" => matches!(role, Role::Scm(_)),
         "datanode" => matches!(role, Role::Datanode(_)),

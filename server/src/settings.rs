@@ -265,14 +265,20 @@ impl Settings {
 
     /// Updates what follows from the cluster settings, which can change after loading, and validates the result.
     pub(crate) fn share_and_validate(&mut self) -> Result<(), Error> {
-        for (group, users) in &mut self.om.groups {
-            let names = ozone_common::config::list::split_names(users.as_slice());
-            *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
-        }
+        self.split_groups()?;
         for limits in [&mut self.om.limits, &mut self.s3.limits, &mut self.fs.limits] {
             limits.clone_from(&self.limits);
         }
         self.validate()
+    }
+
+    /// Splits the comma-separated names in `om.groups`.
+    pub(crate) fn split_groups(&mut self) -> Result<(), Error> {
+        for (group, users) in &mut self.om.groups {
+            let names = ozone_common::config::list::split_names(users.as_slice());
+            *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
+        }
+        Ok(())
     }
 
     fn resolve_paths(&mut self, file: Option<&Path>) -> Result<(), Error> {

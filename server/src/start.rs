@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::activity::report_activity;
 use crate::backup::Schedule;
-use crate::certificates::Agent;
+use crate::certificates::{Agent, run_until_revoked};
 use crate::known_managers::KnownManagers;
 use crate::permissions::{data_directories, restrict_or_warn};
 use crate::security::SHARED_SECRET_WARNING;
@@ -77,7 +77,6 @@ async fn load_and_start(
     stop: CancellationToken,
 ) -> Result<RoleFuture, Error> {
     crate::metric_catalog::register(role, &env);
-    settings.share_updates();
     for warning in settings.warnings.iter().chain(&settings.plaintext_warnings(&[role])) {
         tracing::warn!(%role, "{warning}");
     }
@@ -92,16 +91,8 @@ async fn load_and_start(
         return start_with(role, settings, credentials, env, stop).await;
     };
     settings.scm.seed = agent.trust().seed.clone();
-    // The agent has its own token, because a role that is draining still needs new keys and revocations.
-    let stop_agent = CancellationToken::new();
-    let agent = tokio::spawn(stop_agent.clone().run_until_cancelled_owned(agent.run()));
-    let stop_agent = stop_agent.drop_guard();
-    let running = start_with(role, settings, credentials, env, stop).await?;
-    Ok(Box::pin(async move {
-        let outcome = running.await;
-        drop(stop_agent);
-        outcome.and(agent.await.map(drop).map_err(|panic| ozone_common::Error::internal(panic.to_string())))
-    }))
+    run_until_revoked(agent, role, settings, stop, |settings, stop| start_with(role, settings, credentials, env, stop))
+        .await
 }
 
 async fn start_with(
@@ -115,8 +106,15 @@ async fn start_with(
     let directories = data_directories(role, &settings);
     let known_managers = KnownManagers::load(role, &settings, &env);
     known_managers.share(&credentials);
-    let reporting = report_activity(role, &settings, &credentials, &env).map_err(role_error)?;
-    let discovery = futures::future::join(reporting, known_managers.save_changes(credentials.clone()));
+    let scms = credentials.membership().scm.with_seeds(&settings.scm_addresses(role));
+    let (mut settings, link, following) = crate::stored::follow(role, settings, scms, &credentials, &env).await?;
+    settings.share_updates();
+    let reporting = report_activity(role, &settings, link, &credentials, &env).map_err(role_error)?;
+    let discovery = futures::future::join3(reporting, following, known_managers.save_changes(credentials.clone()));
+    if role.is_manager() {
+        crate::known_managers::add_learned_members(role, &mut settings, &env);
+        crate::retirement::let_first_pair_rejoin(role, &mut settings);
+    }
     let running: RoleFuture = match role {
         Role::Om(_) => {
             let handle = ozone_om::start(settings.om, credentials, env, stop).await.map_err(role_error)?;
@@ -124,7 +122,7 @@ async fn start_with(
         }
         Role::Scm(_) => match Schedule::new(&settings, &credentials, &env).map_err(role_error)? {
             Some(schedule) => schedule.start_with_scm(settings.scm, stop).await.map_err(role_error)?,
-            None => Box::pin(ozone_scm::start(settings.scm, credentials, env, stop).await.map_err(role_error)?.join()),
+            None => Schedule::start_scm_alone(settings, credentials, env, stop).await.map_err(role_error)?,
         },
         Role::Datanode(_) => {
             let handle = ozone_datanode::start(settings.datanode, credentials, env, stop).await.map_err(role_error)?;

@@ -3,10 +3,12 @@
 mod backup;
 mod balancer;
 mod cert;
+mod config;
 mod container;
 mod datanode;
 mod fsck;
 mod group;
+mod host;
 mod key;
 mod managers;
 mod open_files;
@@ -55,11 +57,17 @@ enum Command {
     ///
     /// Responds within a few seconds, also if the managers have no quorum or are down.
     Status(status::StatusArgs),
+    /// Store, remove and list the settings that hold for all hosts
+    #[command(subcommand)]
+    Config(config::Command),
     /// Inspect, wait for or exit the SCM's safe mode
     ///
     /// The SCM starts in safe mode, and allocates no blocks until enough datanodes have reported.
     #[command(subcommand)]
     Safemode(safemode::Command),
+    /// List, drain, remove and replace hosts, each with all its roles and certificates
+    #[command(subcommand)]
+    Host(host::Command),
     /// List, decommission and maintain datanodes and their disks
     #[command(subcommand)]
     Datanode(datanode::Command),
@@ -127,7 +135,9 @@ impl Admin {
         let output = self.output;
         let result = match self.command {
             Command::Status(command) => return Ok(command.run(&self.cluster, output)),
+            Command::Config(command) => command.run(&self.cluster, output),
             Command::Safemode(command) => command.run(&self.cluster, output),
+            Command::Host(command) => command.run(&self.cluster, output),
             Command::Datanode(command) => command.run(&self.cluster, output),
             Command::PrintTopology { which, order: _, full: _ } => {
                 datanode::print_topology(&self.cluster, output, &which)

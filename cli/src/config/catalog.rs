@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use ozone_server::{is_memory_budget, is_reloadable};
+use ozone_server::{is_cluster_setting, is_memory_budget, is_reloadable};
 
 /// The settings that most clusters need to consider. All others are advanced.
 const NORMAL: &[&str] = &[
@@ -88,6 +88,9 @@ pub(super) fn parse(rendered: &str) -> Vec<Section> {
             }
             if is_reloadable(&name) {
                 about.push("Reloaded on SIGHUP.".into());
+            }
+            if is_cluster_setting(&name) {
+                about.push("Cluster setting.".into());
             }
             let default = setting.split_once(" = ").map(|(_, default)| default.to_owned());
             section.settings.push(Setting { name, about, default });

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use ozone_common::config::Sources;
-use ozone_server::{Origin, Origins, Settings, is_memory_budget, is_reloadable};
+use ozone_common::env::Env;
+use ozone_common::telemetry::print_stderr;
+use ozone_server::{Combined, HostRole, Origin, Origins, Role, RoleCounts, Settings, is_memory_budget, is_reloadable};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -29,7 +31,8 @@ fn complete(settings: &Settings) -> Settings {
     let mut complete = settings.clone();
     complete.om.acl_enabled = Some(settings.om.enforces_acls());
     complete.cluster.memory = settings.host_memory();
-    complete.cluster.roles = settings.roles().into_iter().map(ozone_server::HostRole).collect();
+    complete.cluster.roles = settings.roles().into_iter().map(|role| HostRole(role.with_number(1))).collect();
+    complete.cluster.roles.dedup();
     complete
 }
 
@@ -39,14 +42,29 @@ pub fn effective_values(settings: &Settings) -> Result<BTreeMap<String, Value>> 
     values.into_iter().map(|(name, value)| Ok((name, serde_json::to_value(value)?))).collect()
 }
 
+/// Adds the stored settings that this host's roles have received, and warns of those that it cannot add.
+pub fn with_stored(settings: Settings) -> Combined {
+    // A role that runs by itself need not be among those of `ozone server`.
+    let roles = settings.roles().into_iter().chain(Role::all(RoleCounts { oms: 1, scms: 1, datanodes: 1 }));
+    let combined = settings.with_stored(&Vec::from_iter(roles), &Env::system()).unwrap_or_else(|error| {
+        print_stderr(format_args!("warning: leaving out the stored cluster settings: {error}"));
+        Combined { settings, origins: BTreeMap::new(), rejected: BTreeMap::new() }
+    });
+    for (name, reason) in &combined.rejected {
+        print_stderr(format_args!("warning: this host ignores the stored value of {name}: {reason}"));
+    }
+    combined
+}
+
 fn rows(sources: &Sources) -> Result<Vec<Row>> {
-    let (settings, origins) = (Settings::load(sources)?, Origins::load(sources)?);
+    let (Combined { settings, origins: stored, .. }, origins) =
+        (with_stored(Settings::load(sources)?), Origins::load(sources)?);
     let (values, defaults) = (complete(&settings).redacted_values()?, Settings::default().redacted_values()?);
     let mut rows = Vec::new();
     for setting in super::sections()?.into_iter().flat_map(|section| section.settings) {
         let (advanced, name) = (!setting.is_normal(), setting.name);
         let value = values.get(&name);
-        let origin = match origins.source(&name) {
+        let origin = match stored.get(name.as_str()).copied().or_else(|| origins.source(&name)) {
             _ if name == "security.enabled" && settings.uses_certificates() => Origin::Derived,
             Some(origin) => origin,
             None if value != defaults.get(&name) || is_memory_budget(&name) => Origin::Derived,
@@ -86,7 +104,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("ozone.toml");
         let text = "cluster.memory = '1GiB'\ns3.region = 'a'\nom.grant_life = '2min'\nom.admins = ['a']";
-        ozone_common::env::Env::system().disk.write_atomic(&file, text.as_bytes()).unwrap();
+        Env::system().disk.write_atomic(&file, text.as_bytes()).unwrap();
         let env = vec![("OZONE__S3__REGION".into(), "b".into()), ("OZONE__OM__ADMINS".into(), "b".into())];
         let flags = vec![("s3.region".into(), "c".into()), ("s3.client".into(), "{ prefetch = 3 }".into())];
         let rows = rows(&Sources { file: Some(file), env, flags }).unwrap();

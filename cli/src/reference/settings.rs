@@ -26,6 +26,10 @@ fn the_settings_reference_is_up_to_date() {
          `--set om.rpc_bind=ADDRESS` overrides both. A size is a number of bytes or a string such as `\"256MiB\"`. A \
          duration is a number of seconds or a string such as `\"1500ms\"`.",
     );
+    page.paragraph(
+        "`ozone admin config set` stores a setting that is marked as a cluster setting for all hosts. The stored value \
+         overrides the file, variables and flags. It applies within seconds if the setting is reloaded on SIGHUP.",
+    );
     let sections = sections().unwrap();
     page.block("## Normal settings");
     page.paragraph("Most clusters need only some of these. The sections that follow list the advanced settings.");

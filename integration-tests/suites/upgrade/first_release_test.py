@@ -123,7 +123,8 @@ def test_cluster_of_the_first_release_is_upgraded(first_release, site: Site, cle
         h1.shell(f"{ozone} admin datanode ok-to-stop --wait {host.address}")
         host.shell("systemctl restart ozone && ozone health --wait 3min")
         print(f"restarted {host.name} before finalizing")
-    assert "om group uses layout version 3" in h1.shell(f"{ozone} admin upgrade finalize --yes")
+    finalized = h1.shell(f"{ozone} admin upgrade finalize --yes")
+    assert "om group uses layout version 3" in finalized and "scm group uses layout version 2" in finalized
     load.advance(100)
     h1.shell(f"{ozone} admin fsck")
     load.stop()

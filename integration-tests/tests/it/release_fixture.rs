@@ -56,6 +56,11 @@ fn opens_and_modifies(release: &str) {
     assert!(finalized.contains("Layout version 3."), "{finalized}");
     assert_eq!(ok(&fixture.cluster, "admin om strict-access --as fixture").trim(), "disabled");
     ok(&fixture.cluster, opt_in);
+    let store = "admin config set om.trash_interval 0s --as fixture";
+    let refused = fixture.cluster.ozone(&store.split(' ').collect::<Vec<_>>()).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
+    let finalized = ok(&fixture.cluster, "admin scm finalizeupgrade --as fixture");
+    assert!(finalized.contains("Layout version 2."), "{finalized}");
     let inodes = |cluster: &Cluster| check_inodes(cluster, "fixture", "/.reserved/volumes/projects/tree/renamed");
     let inodes_before = inodes(&fixture.cluster);
     assert!(!inodes_before.is_empty());

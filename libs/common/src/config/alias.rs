@@ -39,6 +39,12 @@ pub const ALIASES: &[Alias] = &[
     alias("client.tuning", "late_finish", "slow_finish_timeout"),
 ];
 
+/// Returns the current name of a setting such as `scm.copies`.
+pub fn current_name(name: &str) -> String {
+    let alias = ALIASES.iter().find(|alias| name.rsplit_once('.') == Some((alias.section, alias.old)));
+    alias.map_or_else(|| name.to_owned(), |alias| format!("{}.{}", alias.section, alias.new))
+}
+
 /// Replaces the old names in a parsed file. Each key keeps its position, so that errors name the right line.
 ///
 /// # Errors

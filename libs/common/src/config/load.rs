@@ -201,13 +201,17 @@ fn suggest_known_setting(unknown: &str, known: &str) -> String {
     // serde also lists the old names that a type accepts itself; do not suggest them.
     let is_old = |name: &str| ALIASES.iter().any(|alias| alias.old == name && all.contains(&alias.new));
     let known: Vec<&str> = all.iter().copied().filter(|name| !is_old(name)).collect();
-    match known.iter().min_by_key(|name| edit_distance(unknown, name)) {
-        Some(nearest) if edit_distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2 => {
-            format!("unknown setting `{unknown}`; did you mean `{nearest}`?")
-        }
-        Some(_) => format!("unknown setting `{unknown}`; expected one of: {}", known.join(", ")),
-        None => format!("unknown setting `{unknown}`; this section has no settings"),
+    match nearest(unknown, known.iter().copied()) {
+        Some(nearest) => format!("unknown setting `{unknown}`; did you mean `{nearest}`?"),
+        None if known.is_empty() => format!("unknown setting `{unknown}`; this section has no settings"),
+        None => format!("unknown setting `{unknown}`; expected one of: {}", known.join(", ")),
     }
+}
+
+/// Returns the known name that is most similar to `unknown`, if that can be a misspelling of it.
+pub fn nearest<'a>(unknown: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let nearest = known.into_iter().min_by_key(|name| edit_distance(unknown, name));
+    nearest.filter(|nearest| edit_distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2)
 }
 
 /// Returns the Levenshtein distance between two strings.

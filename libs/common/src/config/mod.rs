@@ -12,8 +12,8 @@ mod render;
 mod units;
 mod updates;
 
-pub use alias::{ALIASES, Alias};
-pub use load::{ConfigError, Sources, load, parse};
+pub use alias::{ALIASES, Alias, current_name};
+pub use load::{ConfigError, Sources, load, nearest, parse};
 pub use render::{Definition, render};
 pub use units::{ByteSize, TimeSpan};
 pub use updates::{UpdateSender, Updates};
