@@ -1,15 +1,19 @@
 //! `ozone apply`: creates and updates the volumes, buckets, users and policies that a file declares.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Args;
+use ozone_client::proto::scm::v1::GetStoredSettings;
+use ozone_common::config::Sources;
 use ozone_common::telemetry::print_stderr;
+use ozone_server::Settings;
 use ozone_server::apply::{Change, Declarations, Target};
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Manager};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::Output;
 
 /// The arguments of `ozone apply`.
@@ -34,6 +38,16 @@ struct Report<'a> {
     changes: &'a [Change],
 }
 
+/// Returns `s3.storage_classes`: the stored value, or else the one in this host's settings.
+async fn storage_classes(cluster: &ClusterArgs, connection: &Connection) -> Result<BTreeMap<String, String>> {
+    let own = Settings::load(&Sources::of_process(cluster.settings_file()))?;
+    let stored =
+        async { connection.client.scm()?.get_stored_settings(&connection.context(), GetStoredSettings {}).await };
+    let stored =
+        stored.await.context("lifecycle transitions need `s3.storage_classes`, which the SCM did not return")?;
+    Ok(own.with_received(stored).settings.s3.storage_classes)
+}
+
 impl Apply {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
@@ -44,10 +58,17 @@ impl Apply {
         let mut changes = Vec::new();
         let outcome = self.cluster.run(Manager::Om, None, async |connection| {
             let context = || connection.context();
-            let target = Target { client: &connection.client, context: &context, default_owner: "" };
+            let storage_classes = &match declarations.has_transitions() {
+                true => storage_classes(&self.cluster, &connection).await?,
+                false => BTreeMap::new(),
+            };
+            let target = Target { client: &connection.client, context: &context, default_owner: "", storage_classes };
             match self.dry_run {
                 true => changes = declarations.plan(target).await?,
                 false => declarations.apply(target, |change| changes.push(change)).await?,
+            }
+            for replication in changes.iter().filter_map(Change::replication).collect::<BTreeSet<_>>() {
+                crate::sh::replication::warn(&connection, replication).await;
             }
             Ok(())
         });

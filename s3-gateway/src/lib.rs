@@ -43,5 +43,6 @@ mod transport_test;
 mod xml;
 
 pub use config::Config;
+pub use op::documents;
 pub use proxy::AddressRange;
 pub use server::{Handle, check_files, start};

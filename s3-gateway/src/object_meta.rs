@@ -147,7 +147,7 @@ pub(crate) fn lock_mode(name: &str) -> Option<u32> {
 }
 
 /// Returns the name of a retention mode.
-pub(crate) const fn lock_mode_name(mode: u32) -> &'static str {
+pub const fn lock_mode_name(mode: u32) -> &'static str {
     if mode == 1 { "GOVERNANCE" } else { "COMPLIANCE" }
 }
 

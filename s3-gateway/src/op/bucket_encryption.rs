@@ -13,7 +13,7 @@ use crate::response::Response;
 use crate::xml::{document, parse};
 
 /// LIMIT: maximum size of an encryption configuration in bytes.
-const CONFIGURATION_MAX: usize = 16 << 10;
+pub(super) const CONFIGURATION_MAX: usize = 16 << 10;
 const ROOT: &str = "ServerSideEncryptionConfiguration";
 /// The only encryption type that a bucket can block.
 const SSE_C: &str = "SSE-C";
@@ -38,7 +38,7 @@ fn default_protection(default: &om::DefaultEncryption) -> S3Result<EncryptionMod
     EncryptionMode::from_algorithm(&default.algorithm, Some(default.key.as_str()).filter(|key| !key.is_empty()), None)
 }
 
-fn parse_configuration(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
+pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
     let malformed = |message: &'static str| S3Error::new(S3Code::MalformedXML, message);
     let root = parse(bytes, ROOT)?;
     root.allow_only(&["Rule"])?;

@@ -19,7 +19,7 @@ use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
 /// LIMIT: maximum size of a CORS configuration in bytes, as in S3.
-const CONFIGURATION_MAX: usize = 64 << 10;
+pub(super) const CONFIGURATION_MAX: usize = 64 << 10;
 /// LIMIT: maximum number of CORS rules per bucket, as in S3.
 const RULES_MAX: usize = 100;
 const ID_LENGTH_MAX: usize = 255;
@@ -97,7 +97,7 @@ fn matches_wildcard(pattern: &str, text: &str) -> bool {
     }
 }
 
-fn parse_configuration(bytes: &[u8]) -> S3Result<om::Cors> {
+pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::Cors> {
     let root = parse(bytes, "CORSConfiguration")?;
     root.allow_only(&["CORSRule"])?;
     let rules: Vec<Rule> = root.all("CORSRule").map(parse_rule).collect::<S3Result<_>>()?;

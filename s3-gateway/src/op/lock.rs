@@ -18,7 +18,7 @@ use crate::time::{iso_8601, parse_iso_8601};
 use crate::xml::{document, parse};
 
 /// LIMIT: maximum size in bytes of an object lock, retention or legal hold document.
-const DOCUMENT_MAX: usize = 4 << 10;
+pub(super) const DOCUMENT_MAX: usize = 4 << 10;
 
 fn malformed(message: &'static str) -> S3Error {
     S3Error::new(S3Code::MalformedXML, message)
@@ -29,7 +29,7 @@ pub(super) fn requests_governance_bypass(request: &Request) -> bool {
     request.headers.get(&GOVERNANCE_BYPASS).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-fn parse_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
+pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
     let root = parse(bytes, "ObjectLockConfiguration")?;
     root.allow_only(&["ObjectLockEnabled", "Rule"])?;
     if root.get("ObjectLockEnabled")? != Some("Enabled") {

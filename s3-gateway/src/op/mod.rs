@@ -30,6 +30,7 @@ mod condition_key_test;
 mod copy;
 mod cors;
 mod delete;
+pub mod documents;
 #[cfg(test)]
 mod encryption_test;
 mod error_details;

@@ -10,6 +10,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use prost::Message;
 
 use super::Declarations;
+use super::documents::describe_lock;
 use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED, OBJECT_STORE, Volume};
 use super::plan::{Planner, Request, Subject};
 
@@ -74,7 +75,7 @@ impl Planner<'_> {
         }
         for (path, bucket) in &declarations.buckets {
             match &buckets[path] {
-                None => self.new_bucket(("bucket", path), bucket),
+                None => self.new_bucket(("bucket", path), bucket).await?,
                 Some(current) => self.existing_bucket(("bucket", path), bucket, current).await?,
             }
         }
@@ -127,7 +128,7 @@ impl Planner<'_> {
         }
     }
 
-    fn new_bucket(&mut self, subject: Subject<'_>, bucket: &Bucket) {
+    async fn new_bucket(&mut self, subject: Subject<'_>, bucket: &Bucket) -> Result<()> {
         let is_s3 = bucket.address.volume == S3_VOLUME;
         let layout = bucket.layout.unwrap_or(if is_s3 { OBJECT_STORE } else { FILE_SYSTEM_OPTIMIZED });
         if bucket.is_policy_public && bucket.block_public_access != Some(false) {
@@ -137,7 +138,16 @@ impl Planner<'_> {
             |kind: SettingKind, document: Vec<u8>| om::Setting { kind: kind as i32, document: Some(document.into()) };
         let block = bucket.block_public_access.map(|is_blocked| public_access_block(is_blocked).encode_to_vec());
         let policy = bucket.policy.clone().filter(|policy| !policy.is_empty()).map(String::into_bytes);
-        let settings = [(SettingKind::PublicAccessBlock, block), (SettingKind::Policy, policy)];
+        let mut settings = vec![(SettingKind::PublicAccessBlock, block), (SettingKind::Policy, policy)];
+        let (lock, mut details) = (bucket.documents.object_lock.flatten(), vec![layout.to_owned()]);
+        if let Some(lock) = &lock {
+            self.check_lock(subject, layout, bucket.versioning.unwrap_or(Versioning::Enabled));
+            details.push(describe_lock(lock));
+        }
+        for (kind, name, document) in self.documents(subject, &bucket.documents).await? {
+            details.extend(document.is_some().then(|| name.to_owned()));
+            settings.push((kind, document));
+        }
         let request = om::CreateBucket {
             address: Some(bucket.address.clone()),
             owner: bucket.owner.clone().unwrap_or_else(|| self.target.default_owner.to_owned()),
@@ -147,10 +157,15 @@ impl Planner<'_> {
             quota_bytes: bucket.space_quota.unwrap_or_default().get(),
             quota_names: bucket.namespace_quota.unwrap_or(0),
             settings: settings.into_iter().filter_map(|(kind, document)| Some(setting(kind, document?))).collect(),
+            lock,
             ..Default::default()
         };
-        self.create(subject, layout.to_owned(), Request::CreateBucket(request));
-        self.versioning(subject, bucket, layout, Versioning::Off);
+        self.create(subject, details.join(", "), Request::CreateBucket(request));
+        // Object lock enables versioning, and `check_lock` has refused any other.
+        if lock.is_none() {
+            self.versioning(subject, bucket, layout, Versioning::Off);
+        }
+        Ok(())
     }
 
     fn versioning(&mut self, subject: Subject<'_>, bucket: &Bucket, layout: &str, current: Versioning) {
@@ -199,6 +214,7 @@ impl Planner<'_> {
             self.update(subject, detail, Request::SetReplication(om::SetBucketReplication { address, replication }));
         }
         self.versioning(subject, bucket, &current.layout, current.versioning());
+        self.update_documents(subject, bucket, current).await?;
         self.access(subject, bucket).await
     }
 
@@ -235,7 +251,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    async fn setting(&self, bucket: &Bucket, kind: SettingKind) -> Result<Option<Vec<u8>>> {
+    pub(super) async fn setting(&self, bucket: &Bucket, kind: SettingKind) -> Result<Option<Vec<u8>>> {
         let request = om::GetSetting { address: Some(bucket.address.clone()), kind: kind as i32 };
         Ok(self.target.client.get_setting(&self.context(), request).await?.document.map(|document| document.to_vec()))
     }

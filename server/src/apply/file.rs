@@ -10,7 +10,10 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, Result};
 use ozone_iam::Policy;
 use ozone_om::{PER_IDENTITY_MAX, check_access_key, check_identity_name, check_name, check_policy};
+use ozone_s3_gateway::documents::{parse_cors, parse_encryption, parse_lifecycle, parse_object_lock};
 use serde::{Deserialize, Deserializer, de};
+
+use super::documents::{Declared, Documents};
 
 pub(super) const OBJECT_STORE: &str = "OBJECT_STORE";
 pub(super) const FILE_SYSTEM_OPTIMIZED: &str = "FILE_SYSTEM_OPTIMIZED";
@@ -53,6 +56,7 @@ pub(super) struct Bucket {
     /// The policy's document, which is empty if the bucket must have no policy.
     pub policy: Option<String>,
     pub is_policy_public: bool,
+    pub documents: Documents,
 }
 
 #[derive(Deserialize)]
@@ -108,6 +112,14 @@ struct BucketEntry {
     block_public_access: Option<bool>,
     policy: Option<String>,
     policy_file: Option<PathBuf>,
+    lifecycle: Option<String>,
+    lifecycle_file: Option<PathBuf>,
+    encryption: Option<String>,
+    encryption_file: Option<PathBuf>,
+    cors: Option<String>,
+    cors_file: Option<PathBuf>,
+    object_lock: Option<String>,
+    object_lock_file: Option<PathBuf>,
 }
 
 /// An access key's entry, whose parse errors do not quote a value that may be the secret.
@@ -138,6 +150,11 @@ impl Declarations {
     pub fn is_empty(&self) -> bool {
         let Self { policies, users, groups, access_keys, volumes, buckets } = self;
         policies.len() + users.len() + groups.len() + access_keys.len() + volumes.len() + buckets.len() == 0
+    }
+
+    /// Returns whether a bucket's lifecycle rules need [`super::Target::storage_classes`].
+    pub fn has_transitions(&self) -> bool {
+        self.buckets.values().any(|bucket| bucket.documents.has_transitions())
     }
 
     fn parse(path: &Path, text: &str, variables: Variables<'_>) -> Result<Self> {
@@ -202,18 +219,29 @@ fn check_identity(name: &str, kind: &str, policies: Option<&[String]>, users: Op
     users.iter().try_for_each(|user| check_identity_name(user.clone(), "user").map(drop))
 }
 
-/// Returns a policy's document, which is given either as text or as a file. Line endings do not count as a change.
+/// Returns a document, which is given either as text or as a file. Line endings do not count as a change.
 fn document(text: Option<String>, file: Option<PathBuf>, directory: &Path) -> Result<Option<String>> {
     let text = match (text, file) {
-        (Some(_), Some(_)) => return Err(Error::invalid("give the policy either as text or as a file, not both")),
+        (Some(_), Some(_)) => return Err(Error::invalid("give the document either as text or as a file, not both")),
         (None, Some(file)) => match read(&directory.join(&file))? {
-            // An empty text removes a bucket's policy, but an empty file is more likely a mistake.
+            // An empty text removes a bucket's document, but an empty file is more likely a mistake.
             text if text.trim().is_empty() => return Err(Error::invalid(format!("`{}` is empty", file.display()))),
             text => Some(text),
         },
         (text, None) => text,
     };
     Ok(text.map(|text| text.trim().replace("\r\n", "\n")))
+}
+
+/// Reads and parses the document `name` of a bucket.
+fn declared<T>(
+    name: &str,
+    (text, file): (Option<String>, Option<PathBuf>),
+    directory: &Path,
+    parse: fn(&str) -> Result<T>,
+) -> Result<Declared<T>> {
+    let parse = |text: String| (!text.is_empty()).then(|| parse(&text)).transpose();
+    document(text, file, directory).and_then(|text| text.map(parse).transpose()).map_err(|error| error.context(name))
 }
 
 impl PolicyEntry {
@@ -267,7 +295,15 @@ impl BucketEntry {
         };
         let policy = document(self.policy, self.policy_file, directory)?;
         let parsed = policy.as_deref().filter(|text| !text.is_empty()).map(|text| parse_bucket_policy(text, bucket));
+        let lock = (self.object_lock, self.object_lock_file);
+        let documents = Documents {
+            lifecycle: declared("lifecycle", (self.lifecycle, self.lifecycle_file), directory, parse_lifecycle)?,
+            encryption: declared("encryption", (self.encryption, self.encryption_file), directory, parse_encryption)?,
+            cors: declared("cors", (self.cors, self.cors_file), directory, parse_cors)?,
+            object_lock: declared("object_lock", lock, directory, parse_object_lock)?,
+        };
         Ok(Bucket {
+            documents,
             address: om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() },
             owner: self.owner,
             layout,
@@ -325,6 +361,10 @@ mod tests {
             ("buckets.logs.replication = 'many'", "buckets.logs: "),
             ("buckets.logs.policy = '{}'", "buckets.logs: policy: "),
             ("buckets.logs.policy_file = 'p.json'", "failed to read `/missing/p.json`"),
+            ("buckets.logs.lifecycle = '<Rule/>'", "buckets.logs: lifecycle: expected JSON"),
+            ("buckets.logs.cors = '[{\"AllowedOrigins\": [\"*\"]}]'", "cors: a CORSRule must contain"),
+            ("buckets.logs = { encryption = '', encryption_file = 'e' }", "encryption: give the document either"),
+            ("buckets.logs.object_lock = '{}'", "object_lock: ObjectLockEnabled must be Enabled"),
             ("volumes.lake.owner = ''", "invalid owner name"),
             ("[policies.read]", "policies.read: set `document` or `file`"),
             ("policies.read.document = '{'", "policies.read: "),

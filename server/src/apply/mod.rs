@@ -4,10 +4,13 @@
 //! Nothing that the file omits is changed or deleted.
 
 mod buckets;
+mod documents;
 mod file;
 mod identities;
 mod plan;
 mod startup;
+
+use std::collections::BTreeMap;
 
 use ozone_client::{CallContext, Client};
 use ozone_common::{Error, ErrorCode, Result};
@@ -29,6 +32,8 @@ pub struct Target<'a> {
     pub context: &'a (dyn Fn() -> CallContext + Sync),
     /// The owner of a new volume or bucket that declares none. If empty, it is the caller.
     pub default_owner: &'a str,
+    /// The setting `s3.storage_classes`, for lifecycle transitions.
+    pub storage_classes: &'a BTreeMap<String, String>,
 }
 
 impl Declarations {

@@ -35,6 +35,19 @@ pub struct Change {
     pub(super) request: Request,
 }
 
+impl Change {
+    /// Returns the replication that the change declares for a bucket, if it declares one.
+    pub fn replication(&self) -> Option<&str> {
+        match &self.request {
+            Request::CreateBucket(om::CreateBucket { replication, .. })
+            | Request::SetReplication(om::SetBucketReplication { replication, .. }) => {
+                Some(replication.as_str()).filter(|replication| !replication.is_empty())
+            }
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.detail.is_empty() { "" } else { ": " };

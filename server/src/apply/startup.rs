@@ -4,6 +4,7 @@
 //! gateway on such a host does it too, before it serves, so that a client that waits for the gateway finds its key and
 //! its buckets.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub struct Startup {
     /// The root access key and its secret.
     root: Option<(String, String)>,
     file: Option<Declarations>,
+    storage_classes: BTreeMap<String, String>,
 }
 
 /// Returns the value of a variable, or the contents of the file that its `_FILE` form names. Empty means unset.
@@ -75,7 +77,8 @@ impl Startup {
             return Err(invalid(Error::invalid("the root credentials need a user in om.admins")));
         }
         let file = settings.cluster.apply.as_deref().map(Declarations::load).transpose();
-        Ok(Self { root, file: file.map_err(|error| invalid(error.context("cluster.apply")))? })
+        let file = file.map_err(|error| invalid(error.context("cluster.apply")))?;
+        Ok(Self { root, file, storage_classes: settings.s3.storage_classes.clone() })
     }
 
     /// Applies the declarations once. `admin` gets the root credentials, and the volumes and buckets without an owner.
@@ -84,7 +87,7 @@ impl Startup {
     /// See [`Declarations::apply`].
     pub async fn apply(&self, client: &Client, admin: &str) -> Result<()> {
         let context = || CallContext::new("apply", None, REQUEST_TIMEOUT);
-        let target = Target { client, context: &context, default_owner: admin };
+        let target = Target { client, context: &context, default_owner: admin, storage_classes: &self.storage_classes };
         let report = |change: super::Change| tracing::info!(%change, "applied a declaration");
         // The root credentials are separate, so that the admin can use them if the file cannot be applied.
         if let Some(root) = self.root.clone() {
@@ -106,6 +109,9 @@ impl Startup {
         if !is_om && (role != Role::S3g || !settings.roles().contains(&Role::Om(1)) || !has_credentials(settings)) {
             return Ok(());
         }
+        // `om.admins` may be stored. The role itself reports a copy that cannot be read.
+        let settings =
+            &settings.with_stored(&[role], env).map_or_else(|_| settings.clone(), |combined| combined.settings);
         let startup = Self::load(settings)?;
         if startup.root.is_none() && startup.file.is_none() {
             return Ok(());

@@ -1,0 +1,174 @@
+//! Parses a bucket's configurations in the JSON form of `aws s3api`, for `ozone apply`.
+//!
+//! A document is translated into the XML that the AWS CLI would send, so the gateway's own parsers validate it.
+
+use ozone_client::proto::om::v1 as om;
+use ozone_common::env::SystemRng;
+use ozone_common::{Error, Result};
+pub use ozone_s3::transition::map_classes;
+use serde_json::{Map, Value};
+
+use super::{bucket_encryption, cors, lifecycle, lock};
+use crate::error::S3Result;
+pub use crate::object_meta::lock_mode_name;
+
+/// The lists whose name in JSON is the plural of their elements' name in XML.
+const LISTS: [&str; 9] = [
+    "Rules",
+    "Tags",
+    "Transitions",
+    "NoncurrentVersionTransitions",
+    "CORSRules",
+    "AllowedOrigins",
+    "AllowedMethods",
+    "AllowedHeaders",
+    "ExposeHeaders",
+];
+
+/// Parses the lifecycle rules. A rule without an ID is named after its position, so that the result is repeatable.
+/// Transitions still need [`map_classes`].
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketLifecycleConfiguration would refuse the document.
+pub fn parse_lifecycle(json: &str) -> Result<om::Lifecycle> {
+    let mut fields = read(json, "LifecycleConfiguration", "Rules")?;
+    let varies = match fields.remove("TransitionDefaultMinimumObjectSize") {
+        None => false,
+        Some(name) => [false, true]
+            .into_iter()
+            .find(|varies| name == lifecycle::minimum_size_name(*varies))
+            .ok_or_else(|| Error::invalid(format!("unknown TransitionDefaultMinimumObjectSize {name}")))?,
+    };
+    let rules = fields.get_mut("Rules").and_then(Value::as_array_mut).into_iter().flatten();
+    for (number, rule) in (1..).zip(rules.filter_map(Value::as_object_mut)) {
+        if rule.get("ID").is_none_or(|id| id == "") {
+            rule.insert("ID".to_owned(), format!("unnamed-rule-{number}").into());
+        }
+    }
+    let parse = |xml: &[u8]| lifecycle::parse_configuration(xml, &SystemRng);
+    let mut parsed = parse_as_xml("LifecycleConfiguration", fields, lifecycle::CONFIGURATION_MAX, parse)?;
+    parsed.rules.iter_mut().for_each(|rule| rule.minimum_size_varies = varies);
+    Ok(parsed)
+}
+
+/// Parses the CORS rules.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketCors would refuse the document.
+pub fn parse_cors(json: &str) -> Result<om::Cors> {
+    let root = "CORSConfiguration";
+    parse_as_xml(root, read(json, root, "CORSRules")?, cors::CONFIGURATION_MAX, cors::parse_configuration)
+}
+
+/// Parses the default encryption.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketEncryption would refuse the document.
+pub fn parse_encryption(json: &str) -> Result<om::DefaultEncryption> {
+    let (root, length_max) = ("ServerSideEncryptionConfiguration", bucket_encryption::CONFIGURATION_MAX);
+    parse_as_xml(root, read(json, root, "Rules")?, length_max, bucket_encryption::parse_configuration)
+}
+
+/// Parses the object lock configuration, with its default retention.
+///
+/// # Errors
+/// `InvalidArgument` if PutObjectLockConfiguration would refuse the document.
+pub fn parse_object_lock(json: &str) -> Result<om::BucketLock> {
+    let root = "ObjectLockConfiguration";
+    parse_as_xml(root, read(json, root, "Rule")?, lock::DOCUMENT_MAX, lock::parse_configuration)
+}
+
+/// Returns the fields of a document. The output of some `get-` commands wraps them in `root`, and the AWS console shows
+/// only the list `rules`.
+fn read(json: &str, root: &str, rules: &str) -> Result<Map<String, Value>> {
+    let document = serde_json::from_str(json);
+    match document.map_err(|error| Error::invalid(format!("expected JSON, as for `aws s3api`: {error}")))? {
+        list @ Value::Array(_) => Ok(Map::from_iter([(rules.to_owned(), list)])),
+        Value::Object(fields) => match fields.get(root) {
+            Some(Value::Object(inner)) if fields.len() == 1 => Ok(inner.clone()),
+            _ => Ok(fields),
+        },
+        _ => Err(Error::invalid("expected a JSON object, as for `aws s3api`")),
+    }
+}
+
+fn parse_as_xml<T>(
+    root: &str,
+    fields: Map<String, Value>,
+    length_max: usize,
+    parse: impl FnOnce(&[u8]) -> S3Result<T>,
+) -> Result<T> {
+    let mut xml = String::new();
+    write_element(root, &Value::Object(fields), &mut xml)?;
+    if xml.len() > length_max {
+        return Err(Error::invalid(format!("the document exceeds the maximum of {length_max} bytes of XML")));
+    }
+    parse(xml.as_bytes()).map_err(|error| Error::invalid(error.message.into_owned()))
+}
+
+/// Appends the element `name`, or one for each item of a list. The JSON parser has limited the depth.
+fn write_element(name: &str, value: &Value, xml: &mut String) -> Result<()> {
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+        return Err(Error::invalid(format!("unknown field `{}`", name.escape_debug())));
+    }
+    let is_list = LISTS.contains(&name);
+    let name = name.strip_suffix('s').filter(|_| is_list).unwrap_or(name);
+    let mut content = String::new();
+    match value {
+        // The parsers would see no condition in these cases, and a rule would then apply to every object.
+        Value::Null => return Err(Error::invalid(format!("`{name}` must not be null"))),
+        Value::Array(items) if items.is_empty() && !is_list => {
+            return Err(Error::invalid(format!("`{name}` must not be an empty list")));
+        }
+        Value::Object(_) if name == "Prefix" => return Err(Error::invalid("`Prefix` must be a string")),
+        Value::Array(items) => return items.iter().try_for_each(|item| write_element(name, item, xml)),
+        Value::Object(fields) => {
+            fields.iter().try_for_each(|(name, field)| write_element(name, field, &mut content))?
+        }
+        _ if matches!(name, "Filter" | "And") => return Err(Error::invalid(format!("`{name}` must be an object"))),
+        Value::String(text) => content = quick_xml::escape::escape(text.as_str()).replace('\r', "&#13;"),
+        Value::Bool(_) | Value::Number(_) => content = value.to_string(),
+    }
+    xml.extend(["<", name, ">", &content, "</", name, ">"]);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_gives_the_same_rules_as_xml() {
+        let json = r#"{"TransitionDefaultMinimumObjectSize": "all_storage_classes_128K", "Rules": [{
+            "Status": "Enabled", "Filter": {"And": {"Prefix": "<a>&\r", "Tags": [{"Key": "k", "Value": "v"}]}},
+            "Transitions": [{"Days": 1, "StorageClass": "GLACIER"}], "Expiration": {"Days": 9}}]}"#;
+        let xml = "<LifecycleConfiguration><Rule><ID>unnamed-rule-1</ID><Status>Enabled</Status><Filter><And>\
+            <Prefix>&lt;a>&amp;&#13;</Prefix><Tag><Key>k</Key><Value>v</Value></Tag></And></Filter>\
+            <Transition><Days>1</Days><StorageClass>GLACIER</StorageClass></Transition>\
+            <Expiration><Days>9</Days></Expiration></Rule></LifecycleConfiguration>";
+        assert_eq!(parse_lifecycle(json).unwrap(), lifecycle::parse_configuration(xml.as_bytes(), &SystemRng).unwrap());
+
+        let rule = r#"{"AllowedOrigins": ["a", "b"], "AllowedMethods": ["GET"], "MaxAgeSeconds": 5}"#;
+        let cors = parse_cors(&format!("[{rule}]")).unwrap();
+        assert_eq!((cors.rules[0].origins.len(), cors.rules[0].max_age), (2, Some(5)));
+        assert_eq!(parse_cors(&format!(r#"{{"CORSConfiguration": {{"CORSRules": [{rule}]}}}}"#)).unwrap(), cors);
+    }
+
+    #[test]
+    fn a_malformed_filter_never_widens_a_rule() {
+        for (filter, cause) in [
+            (r#""logs/""#, "`Filter` must be an object"),
+            (r#"{"And": "logs/"}"#, "`And` must be an object"),
+            (r#"{"prefix": "logs/"}"#, "unexpected element `prefix`"),
+            (r#"{"Prefix/><Prefix": "logs/"}"#, "unknown field"),
+            (r#"{"Prefix": ["a", "b"]}"#, "only one condition"),
+            (r#"{"Prefix": null}"#, "`Prefix` must not be null"),
+            (r#"{"Prefix": []}"#, "`Prefix` must not be an empty list"),
+            (r#"{"Prefix": {}}"#, "`Prefix` must be a string"),
+        ] {
+            let json = format!(r#"[{{"Status": "Enabled", "Filter": {filter}, "Expiration": {{"Days": 1}}}}]"#);
+            let error = parse_lifecycle(&json).unwrap_err().message;
+            assert!(error.contains(cause), "{filter}: {error}");
+        }
+    }
+}

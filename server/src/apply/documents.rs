@@ -1,0 +1,107 @@
+//! A bucket's lifecycle rules, default encryption, CORS rules and object lock.
+
+use ozone_client::proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_client::proto::om::v1::{self as om, SettingKind, Versioning, lifecycle::Rule};
+use ozone_common::{Error, Result};
+use ozone_s3_gateway::documents::map_classes;
+use prost::Message;
+
+use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED};
+use super::plan::{Planner, Request, Subject};
+
+/// A declared document: `None` if it is left as it is, and `Some(None)` if the bucket must not have one.
+pub(super) type Declared<T> = Option<Option<T>>;
+
+/// The documents that a bucket declares.
+pub(super) struct Documents {
+    pub lifecycle: Declared<om::Lifecycle>,
+    pub encryption: Declared<om::DefaultEncryption>,
+    pub cors: Declared<om::Cors>,
+    pub object_lock: Declared<om::BucketLock>,
+}
+
+impl Documents {
+    pub fn has_transitions(&self) -> bool {
+        self.lifecycle.iter().flatten().any(|lifecycle| lifecycle.rules.iter().any(Rule::has_transitions))
+    }
+}
+
+fn encode<T: Message>(declared: &Declared<T>) -> Declared<Vec<u8>> {
+    declared.as_ref().map(|document| document.as_ref().map(Message::encode_to_vec))
+}
+
+/// Describes the default retention.
+pub(super) fn describe_lock(lock: &om::BucketLock) -> String {
+    let mode = ozone_s3_gateway::documents::lock_mode_name(lock.mode);
+    match *lock {
+        om::BucketLock { mode: 0, .. } => "object lock without default retention".to_owned(),
+        om::BucketLock { years: 0, days, .. } => format!("object lock with {mode} retention for {days}d"),
+        om::BucketLock { years, .. } => format!("object lock with {mode} retention for {years}y"),
+    }
+}
+
+impl Planner<'_> {
+    /// Returns the declared settings of a bucket, each with its description and in its stored form.
+    pub(super) async fn documents(
+        &mut self,
+        subject: Subject<'_>,
+        documents: &Documents,
+    ) -> Result<Vec<(SettingKind, &'static str, Option<Vec<u8>>)>> {
+        let mut lifecycle = documents.lifecycle.clone();
+        if let Some(Some(lifecycle)) = lifecycle.as_mut().filter(|_| documents.has_transitions()) {
+            if let Err(invalid) = map_classes(lifecycle, self.target.storage_classes) {
+                self.refuse(subject, Error::from(invalid).message);
+            }
+            let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
+            if self.target.client.om_group(&self.context(), describe).await?.layout < ozone_om::tables::WORK_LAYOUT {
+                self.refuse(subject, "transitions need a finalized upgrade; run `ozone admin upgrade finalize`");
+            }
+        }
+        let all = [
+            (SettingKind::Encryption, "default encryption", encode(&documents.encryption)),
+            (SettingKind::Cors, "CORS rules", encode(&documents.cors)),
+            (SettingKind::Lifecycle, "lifecycle rules", encode(&lifecycle)),
+        ];
+        Ok(all.into_iter().filter_map(|(kind, name, declared)| Some((kind, name, declared?))).collect())
+    }
+
+    /// Plans the documents of an existing bucket, after its versioning.
+    pub(super) async fn update_documents(
+        &mut self,
+        subject: Subject<'_>,
+        bucket: &Bucket,
+        current: &om::BucketInfo,
+    ) -> Result<()> {
+        let address = Some(bucket.address.clone());
+        match bucket.documents.object_lock.filter(|declared| *declared != current.lock) {
+            None => {}
+            Some(None) => self.refuse(subject, "object lock cannot be turned off"),
+            Some(Some(lock)) => {
+                self.check_lock(subject, &current.layout, bucket.versioning.unwrap_or(current.versioning()));
+                let request = om::UpdateBucket { address: address.clone(), lock: Some(lock), ..Default::default() };
+                self.update(subject, describe_lock(&lock), Request::UpdateBucket(request));
+            }
+        }
+        for (kind, name, declared) in self.documents(subject, &bucket.documents).await? {
+            if declared != self.setting(bucket, kind).await? {
+                let detail = if declared.is_some() { format!("new {name}") } else { format!("remove the {name}") };
+                let (address, document) = (address.clone(), declared.map(Into::into));
+                self.update(
+                    subject,
+                    detail,
+                    Request::PutSetting(om::PutSetting { address, kind: kind as i32, document }),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a bucket with this layout and versioning can have object lock.
+    pub(super) fn check_lock(&mut self, subject: Subject<'_>, layout: &str, versioning: Versioning) {
+        if layout == FILE_SYSTEM_OPTIMIZED {
+            self.refuse(subject, "FILE_SYSTEM_OPTIMIZED buckets do not support object lock");
+        } else if versioning != Versioning::Enabled {
+            self.refuse(subject, "object lock needs `versioning = \"enabled\"`");
+        }
+    }
+}
