@@ -3,9 +3,11 @@
 use anyhow::Result;
 use clap::Subcommand;
 use ozone_client::proto::om::v1::{self as om, IdentityChange};
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
+use super::unknown::unknown_name;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
 use crate::sh::list::{Page, Pagination, print_truncation_notice};
@@ -95,9 +97,16 @@ pub fn change(
     cluster.run(Manager::Om, None, async |connection| {
         let mut changed = om::Identity::default();
         for value in values {
+            // ORDER: the change itself makes the name known.
+            let warning = match change {
+                IdentityChange::AttachPolicy => unknown_name(&connection, &identity.name, identity.is_group).await?,
+                IdentityChange::AddUser => unknown_name(&connection, &value, false).await?,
+                _ => None,
+            };
             let (name, change) = (identity.name.clone(), change as i32);
             let request = om::ChangeIdentity { name, group: identity.is_group, change, what: value };
             changed = connection.client.change_identity(&connection.context(), request).await?;
+            warning.into_iter().for_each(|warning| print_stderr(format_args!("warning: {warning}")));
         }
         Ok(output.show(&IdentityJson::from(&changed), || describe(&changed))?)
     })

@@ -2,6 +2,7 @@
 
 pub mod identity;
 mod policy;
+mod unknown;
 mod user;
 
 use std::process::ExitCode;

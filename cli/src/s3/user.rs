@@ -81,13 +81,13 @@ impl Command {
 
 /// Returns whether to show only policies and groups, which is all that a tenant's admin may read, and all that an OM of
 /// release 0.1.0 returns.
-fn needs_identities(error: &anyhow::Error) -> bool {
+pub(super) fn needs_identities(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<Error>().map(|error| error.code);
     matches!(code, Some(ErrorCode::PermissionDenied | ErrorCode::NotSupported))
 }
 
 /// Returns a user, unless the OM knows nothing about the name.
-async fn fetch(connection: &Connection, user: &str) -> Result<Option<om::UserInfo>> {
+pub(super) async fn fetch(connection: &Connection, user: &str) -> Result<Option<om::UserInfo>> {
     let found = connection.client.get_user(&connection.context(), om::GetUser { user: user.to_owned() }).await?;
     let (name, external_groups) = (found.name.clone(), found.external_groups.clone());
     Ok(Some(found).filter(|found| *found != om::UserInfo { name, external_groups, ..om::UserInfo::default() }))
