@@ -1,6 +1,7 @@
 """Lists, drains, removes and replaces whole hosts with `ozone admin host`."""
 
 import re
+import socket
 
 import pytest
 
@@ -60,62 +61,69 @@ def assert_serves_nothing(host):
 
     wait_for("every role names its revocation", causes)
     assert host.attempt("health").returncode == 1
-    assert host.attempt(f"sh volume list --om {host.address}:9862 --timeout 2s").returncode != 0
+    for port in 9859, 9860, 9862, 9878:
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((host.address, port), 5).close()
 
 
 def wait_until_repaired(admin):
     wait_for("no container needs repair", lambda: admin.json("admin container report")["worst"], 120, expected=[])
 
 
-def test_running_hosts_are_drained_and_removed(servers):
-    h1, h2, h3, h4, h5 = hosts = servers(5)
-    start(hosts, 4)
+def test_a_running_host_is_drained_and_removed(servers):
+    h1, h2, h3, h4 = hosts = servers(4)
+    for host in h2, h3:
+        host.variables["OZONE__CLUSTER__ROLES"] = "datanode"
+    h1.configure("om", 'replication = "THREE"')
+    start(hosts, 1)
     keys = h1.access_key()
-    objects = Objects.create(h1.s3(keys))
-    for host in hosts:
-        objects.s3 = host.s3(keys)
-        objects.put(size=2_000_000)
+    objects = Objects.create(h4.s3(keys))
+    objects.put(size=2_000_000)
     objects.s3 = h1.s3(keys)
     h1.fails("admin host remove h9 --yes", "host `h9` not found")
     h1.fails("admin host drain h9", "host `h9` not found")
-    h1.fails(f"admin host remove {h5.address} --yes", "host drain --wait")
-    h1.fails(f"admin host replace {h5.address} --yes", "is running")
+    h1.fails(f"admin host remove {h4.address} --yes", "host drain --wait")
+    h1.fails(f"admin host replace {h4.address} --yes", "is running")
+    h1.fails(f"admin host remove {h1.address} --yes --force", "has all voters")
 
-    assert h1.json(f"admin host drain {h5.address} --wait=100s")["state"] == "DRAINED"
-    assert h1.json(f"admin host drain {h5.address} --cancel")["state"] == "UP"
-    h1.run(f"admin host drain {h5.address} --wait=100s")
-    h1.fails(f"admin host remove {h5.address}", "--yes")
-    assert "can be removed" in h1.run(f"admin host remove {h5.address} --dry-run")
-    certificates = valid_certificates(h1, h5)
-    assert h1.json(f"admin host remove {h5.address} --yes")["revoked"] == certificates
-    assert_serves_nothing(h5)
-    with pytest.raises(Exception, match="connect"):
-        h5.s3(keys).list_buckets()
-
-    for role, port in ("om", 9862), ("scm", 9860):
-        h1.run(f"admin {role} transfer -n {h4.address}:{port}")
+    assert h1.json(f"admin host drain {h4.address} --wait=100s")["state"] == "DRAINED"
+    assert h1.json(f"admin host drain {h4.address} --cancel")["state"] == "UP"
     h1.run(f"admin host drain {h4.address} --wait=100s")
-    assert not any(h4.metric(role, "ozone_consensus_leader") for role in ("om", "scm"))
-    h4.fails(f"admin host remove {h4.address} --yes", "on another manager")
-    removed = h1.json(f"admin host remove {h4.address} --yes")
-    assert len(removed["removedMembers"]) == 2 and len(removed["notes"]) == 1, removed
-    assert [root["state"] for root in h2.json("admin cert roots")] == ["ACTIVE"]
+    h1.fails(f"admin host remove {h4.address}", "--yes")
+    assert "can be removed" in h1.run(f"admin host remove {h4.address} --dry-run")
+    certificates = valid_certificates(h1, h4)
+    assert h1.json(f"admin host remove {h4.address} --yes")["revoked"] == certificates
     assert_serves_nothing(h4)
-    h4.fails("admin host list --timeout 5s", "")
-    h4.stop("server")
-    h4.spawn("server")
-    assert_serves_nothing(h4)
-    h4.fails("admin host list --timeout 5s", "")
-
     wait_for_states(h1, dict.fromkeys([h1, h2, h3], "UP"))
-    h1.wait_for_voters(3)
-    assert len(h1.json("admin datanode list")) == 3
-    assert not valid_certificates(h1, h4) + valid_certificates(h1, h5)
+    assert len(h1.json("admin datanode list")) == 3 and not valid_certificates(h1, h4)
+
     h1.fails(f"admin host drain {h3.address}", "NO_DATANODE")
     h1.fails(f"admin datanode decommission {h3.address}", "NO_DATANODE")
-    h1.fails(f"admin host remove {h3.address} --yes", "survive no failure")
     assert h1.json(f"admin host drain {h3.address} --force")["state"] == "DRAINING"
     objects.check()
+
+
+def test_a_running_manager_is_removed_with_its_admin(servers):
+    h1, h2, h3 = hosts = servers(3)
+    start(hosts, 3)
+    for role, port in ("om", 9862), ("scm", 9860):
+        h1.run(f"admin {role} transfer -n {h3.address}:{port}")
+    h1.run(f"admin host drain {h3.address} --wait=100s")
+    assert not any(h3.metric(role, "ozone_consensus_leader") for role in ("om", "scm"))
+    h1.fails(f"admin host remove {h3.address} --yes", "survive no failure")
+    h3.fails(f"admin host remove {h3.address} --yes --force", "on another manager")
+    removed = h1.json(f"admin host remove {h3.address} --yes --force")
+    assert len(removed["removedMembers"]) == 2 and len(removed["notes"]) == 1, removed
+    assert [root["state"] for root in h2.json("admin cert roots")] == ["ACTIVE"]
+    assert_serves_nothing(h3)
+    h3.fails(f"admin host list --scm {h1.address}:9860", "does not trust its CA")
+    h3.stop("server")
+    h3.spawn("server")
+    assert_serves_nothing(h3)
+    h3.fails(f"admin host list --scm {h1.address}:9860", "does not trust its CA")
+    wait_for_states(h1, dict.fromkeys([h1, h2], "UP"))
+    h1.wait_for_voters(2)
+    assert not valid_certificates(h1, h3)
 
 
 def test_a_manager_that_is_removed_while_it_is_off_stays_out(servers):
@@ -204,3 +212,28 @@ def test_gateways_are_expected_until_they_go_on_purpose(servers):
     assert h1.json(f"admin host forget {h4.address}")["forgotten"] == ["fs"]
     assert h4.address not in listed(h1)
     assert len(h1.json(f"admin host remove {h4.address} --yes")["revoked"]) == 2
+
+
+def test_a_host_stands_for_all_its_datanodes_and_members(site):
+    h1 = site.add_host("h1", "current.deb", None, {})
+    h1.insert_disk("/data3")
+    h1.run("init --disks /data1/ozone,/data2/ozone,/data3/ozone")
+    h1.shell("systemctl start ozone")
+    h1.wait_until_ready()
+    Objects.create(h1.s3(h1.access_key()))
+    wait_for("all roles are up", lambda: "3 scm, 3 om, 3 datanodes, s3, fs, console" in h1.run("admin host list"))
+    assert len(listed(h1)["h1"]["certificates"]) == 12
+
+    def states():
+        return [node["opState"] for node in h1.json("admin datanode list")]
+
+    assert len(h1.json("admin datanode usageinfo --hostname h1")) == 3
+    h1.run("admin datanode maintenance h1")
+    assert len(h1.json("admin datanode status maintenance --hostname h1")) == 3
+    h1.run("admin datanode recommission h1")
+    refusal = h1.attempt("admin datanode ok-to-stop h1").stdout
+    assert "0 of 3 OM voters" in refusal and "0 of 3 SCM voters" in refusal, refusal
+    h1.fails("admin datanode decommission h1", "NO_DATANODE")
+    h1.fails("admin datanode remove h1", "it is running")
+    h1.fails("admin host replace h1 --yes --force", "only host")
+    assert states() == ["IN_SERVICE"] * 3
