@@ -206,6 +206,7 @@ impl FakeScm {
                 scm_response::Op::Holdings(scm::HoldingsList { containers, reports_missing: false })
             }
             scm_request::Op::ListNodes(_) => scm_response::Op::Nodes(scm::NodeList::default()),
+            scm_request::Op::CheckReplication(_) => scm_response::Op::WriteTolerance(Default::default()),
             scm_request::Op::SafeModeStatus(_) => scm_response::Op::SafeMode(scm::SafeModeReply::default()),
             scm_request::Op::CompareMarks(request) => {
                 let mut state = self.marks.lock();
