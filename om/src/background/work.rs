@@ -24,7 +24,7 @@ use crate::service::Om;
 
 /// Interval between the searches for buckets that have a pass, which also update the metrics.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
-/// Interval at which a follower, a leader that awaits the finalization and a paused pass check whether they can continue.
+/// Interval at which a follower, and a paused pass, check whether they can continue.
 const POLL: Duration = Duration::from_millis(500);
 /// Pause after each command, in milliseconds, in which client requests have the leader to themselves.
 const PAUSE_MS: u64 = 2;

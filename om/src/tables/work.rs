@@ -126,8 +126,8 @@ impl Amount {
     }
 }
 
-/// The state of one kind of work in one bucket. A cursor is the last subject that a pass has visited: it is empty at the
-/// start of the pass, and absent after its end. Tags 1–17 in use.
+/// The state of one kind of work in one bucket. A cursor is the last subject that a pass has visited: it is empty at
+/// the start of the pass, and absent after its end. Tags 1–17 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct StateRow {
     /// The rows in [`Lane::Ready`].

@@ -16,13 +16,13 @@ pub(super) const OM: &[Metric] = &[
     gauge("ozone_om_lifecycle_pending_buckets", "Buckets that have expiries or scans to finish; 0 on a follower."),
     gauge(
         "ozone_om_work_keys",
-        "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, or have `fallback` \
-         blocks; 0 on a follower.",
+        "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, or have \
+         `fallback` blocks; 0 on a follower.",
     )
     .by(&["state"]),
     gauge("ozone_om_work_bytes", "Bytes of those objects, before replication; 0 on a follower.").by(&["state"]),
     gauge("ozone_om_work_oldest_seconds", "Age of the oldest object that is queued for a rewrite; 0 on a follower."),
-    counter("ozone_om_work_copies_total", "Objects that gateways have copied for a conversion, transition or fallback."),
+    counter("ozone_om_work_copies_total", "Objects that gateways have rewritten in the background."),
     counter("ozone_om_work_copied_bytes_total", "Bytes of those objects, before replication."),
     counter("ozone_om_work_failures_total", "Failed attempts of gateways to copy an object."),
     counter("ozone_om_prefetched_commands_total", "Commands whose rows were read ahead because of cache misses."),

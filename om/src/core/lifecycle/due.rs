@@ -41,8 +41,7 @@ impl<'a> Evaluator<'a> {
         Ok(transitions.chain(self.expiry_day(item, row)?).min())
     }
 
-    /// Returns the transition of an item that is due `today`. As in S3, an expiry takes precedence, and then the coldest
-    /// class.
+    /// Returns the transition of an item that is due `today`. An expiry takes precedence, then the coldest class.
     pub fn transition(&mut self, item: &Item, row: &ItemRow, today: u32) -> Result<Option<&'a Transition>, CoreError> {
         let due = self.transitions(item, row)?.into_iter().filter(|(day, _)| *day <= today);
         let coldest = due.map(|(_, transition)| transition).max_by_key(|due| transition_rank(&due.storage_class));
@@ -154,8 +153,8 @@ impl<'a> Evaluator<'a> {
         Ok(due_ms.map(|ms| ms.max(lock.until_ms)))
     }
 
-    /// Returns when a row of `version` became noncurrent, and the number of newer noncurrent versions, of which at least
-    /// `keep` are counted. Returns `None` if the row is its key's latest version.
+    /// Returns when a row of `version` became noncurrent, and the number of newer noncurrent versions, of which at
+    /// least `keep` are counted. Returns `None` if the row is its key's latest version.
     fn noncurrent_age(&self, row_key: &[u8], name: &[u8], keep: usize) -> Result<Option<(u64, u32)>, CoreError> {
         let id = BucketId(self.bucket.id);
         let first = past::prefix(id, name);

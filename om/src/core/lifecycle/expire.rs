@@ -25,8 +25,8 @@ use crate::tables::{key, past, upload};
 /// number of blocks that it frees.
 const ROW_BYTES_MAX: usize = 512 << 10;
 
-/// Removes the items of `entries` that have expired, queues those whose transition is due, and gives each remaining item
-/// an entry for a later day. Entries that do not fit into this command stay.
+/// Removes the items of `entries` that have expired, queues those whose transition is due, and gives each remaining
+/// item an entry for a later day. Entries that do not fit into this command stay.
 pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -> Result<Op, CoreError> {
     let Some(address) = bucket_address(tx.view, id)? else { return Ok(empty_response()) };
     let bucket = tx.bucket(&address)?;

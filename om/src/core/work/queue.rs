@@ -134,8 +134,8 @@ fn offer_lane(
     Ok(())
 }
 
-/// Returns the entries of a lane that need not wait. A retry that is further away than any delay was scheduled by a wrong
-/// clock, and is due too.
+/// Returns the entries of a lane that need not wait. A retry that is further away than any delay was scheduled by a
+/// wrong clock, and is due too.
 fn due_entries(view: &dyn Read, bucket: BucketId, lane: Lane, now_ms: u64) -> Result<Rows<'_>, CoreError> {
     let prefix = work::lane_prefix(bucket, lane);
     if lane != Lane::Failed {

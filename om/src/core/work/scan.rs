@@ -59,7 +59,7 @@ pub struct ScanStep {
     count_from: Option<Bytes>,
     /// The last row that it has read, or `None` if it has reached the end.
     count_through: Option<Bytes>,
-    /// In a survey, the generations of the erasure-coded objects in those rows, by the containers of their large blocks.
+    /// In a survey, the generations of the erasure-coded objects among them, by their large blocks' containers.
     /// The leader must remove the containers that store shards.
     pub(crate) suspects: BTreeMap<ContainerId, BTreeSet<u64>>,
 }
