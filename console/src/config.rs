@@ -63,6 +63,9 @@ pub struct Config {
     /// The URL of this host's S3 gateway, such as `http://127.0.0.1:9878`.
     #[serde(skip)] // Set from the `s3` section.
     pub local_s3_endpoint: String,
+    /// The name or address of this host as in a URL, if other hosts can reach its S3 gateway.
+    #[serde(skip)] // Set from `cluster.host`.
+    pub local_s3_host: Option<String>,
     /// The region for which share links are signed.
     #[serde(skip)] // Set from `s3.region`.
     pub s3_region: String,
@@ -122,6 +125,7 @@ impl Default for Config {
             drain_timeout: TimeSpan::secs(10),
             oidc: Oidc::default(),
             local_s3_endpoint: "http://127.0.0.1:9878".into(),
+            local_s3_host: None,
             s3_region: "us-east-1".into(),
             security_enabled: false,
         }

@@ -73,7 +73,9 @@ impl Origin {
         match parse_origin(&config.local_s3_endpoint) {
             Some(local) if config.s3_endpoint.is_empty() => {
                 let port = local.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
-                format!("{}://{}{port}", local.scheme_str().unwrap_or("http"), self.host.host())
+                // A loopback address is usually the end of a tunnel that leads only to the console.
+                let name = config.local_s3_host.as_deref().filter(|_| is_loopback(self.host.host()));
+                format!("{}://{}{port}", local.scheme_str().unwrap_or("http"), name.unwrap_or_else(|| self.host.host()))
             }
             _ => config.s3_endpoint.trim_end_matches('/').to_owned(),
         }
@@ -121,6 +123,12 @@ fn values_from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Ite
 fn parse_address(value: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(value).ok()?;
     text.parse().map(|address: SocketAddr| address.ip()).or_else(|_| text.trim_matches(['[', ']']).parse()).ok()
+}
+
+/// Returns whether the host of a URL is `localhost` or a loopback address.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -197,6 +205,10 @@ mod tests {
     fn s3_endpoint_defaults_to_the_host_that_the_browser_used() {
         let origin = Origin::of(&Config::default(), LOOPBACK, &headers("host: [::1]:9888")).unwrap();
         assert_eq!(origin.s3_endpoint(&Config::default()), "http://[::1]:9878");
+        let named = Config { local_s3_host: Some("h1".into()), ..Config::default() };
+        assert_eq!(origin.s3_endpoint(&named), "http://h1:9878");
+        let remote = Origin::of(&named, LOOPBACK, &headers("host: 192.0.2.1:9888")).unwrap();
+        assert_eq!(remote.s3_endpoint(&named), "http://192.0.2.1:9878");
         let config = Config { s3_endpoint: "https://s3.example/".into(), ..Config::default() };
         assert_eq!(origin.s3_endpoint(&config), "https://s3.example");
     }

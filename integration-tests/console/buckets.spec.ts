@@ -1,3 +1,5 @@
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { checkPage, expect, test, type Page, type User } from "./harness";
 import { callApi as callAdminApi } from "./harness/api";
 import { button, callApi, chooseAction, elements, putSetting, submit } from "./harness/storage";
@@ -120,6 +122,22 @@ test("a user's first page shows the buckets that are shared with her", async ({ 
     }
     expect(found).toEqual(["first-own", "first-shared", "first-open"]);
   }
+});
+
+test("a user with only a policy finds its bucket, and sees a trailing space", async ({ page, cluster, logIn }) => {
+  const user = await cluster.createUser("hanna");
+  for (const bucket of ["policy-closed", "policy-open"]) await cluster.s3("PUT", bucket);
+  await cluster.s3("PUT", "policy-open/a b ", { body: "x" });
+  const [file, Resource] = [join(cluster.scratch, "reader.json"), "arn:aws:s3:::policy-open"];
+  writeFileSync(file, JSON.stringify({ Statement: { Effect: "Allow", Action: "s3:ListBucket", Resource } }));
+  await cluster.ozone("s3", "policy", "create", "reader", file);
+  await cluster.ozone("s3", "policy", "attach", "reader", "--user", "hanna");
+  await logIn("/", user);
+  const links = page.getByRole("table").getByRole("link", { name: /policy-/ });
+  await expect(links).toHaveText(["policy-open"]);
+  await expect(page.getByRole("alert")).toHaveCount(0);
+  await links.click();
+  await expect(page.getByRole("table")).toContainText("a b\\u0020");
 });
 
 test("settings are stored as S3 stores them", async ({ page, cluster, logIn }) => {

@@ -17,7 +17,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
   const dialog = page.getByRole("dialog").last();
   const click = (name: string) => page.getByRole("button", { name, exact: true }).last().click();
   const open = (name: string) => page.getByRole("navigation", { name: "Main" }).getByRole("link", { name }).click();
-  const verdict = page.getByRole("region", { name: "Health" }).getByRole("heading");
+  const verdict = page.getByRole("region", { name: "Health" });
   const datanodes = () => cluster.json<Datanode[]>("admin", "datanode", "list");
   /** The datanodes of the container with the uploaded file. */
   const holders = async () => {
@@ -45,7 +45,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
     await page.getByLabel("Access key").fill(cluster.admin.accessKey);
     await page.getByLabel("Secret key").fill(cluster.admin.secretKey);
     await click("Log in");
-    await expect(verdict).toHaveText("Your data is safe");
+    await expect(verdict.getByRole("heading")).toHaveText("No redundancy");
   });
 
   await test.step("create a user", async () => {
@@ -82,7 +82,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
     await cluster.ozone("admin", "replicationmanager", "stop");
     await cluster.kill(cluster.roles.find((role) => role.address === victim?.address)?.role ?? "");
     await expect(page.getByRole("group", { name: "Datanodes" })).toContainText("1 dead");
-    await expect(verdict).toHaveText("Some data has less redundancy than it should");
+    await expect(verdict).toContainText("should have more replicas");
     await expect(page.getByRole("list", { name: "Problems" })).toContainText("ozone admin datanode");
     const repair = page.getByRole("progressbar", { name: "Repair" });
     await expect(repair).toHaveAttribute("aria-valuenow", "0");
@@ -90,7 +90,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
 
     await cluster.ozone("admin", "replicationmanager", "start");
     await expect(repair).toBeHidden();
-    await expect(verdict).toHaveText("Your data is safe");
+    await expect(verdict).toContainText("Every container has all its replicas");
     await expect(page.getByRole("region", { name: "Recent events" })).toContainText("fully replicated again");
     const repaired = (await holders()).map(({ id }) => id);
     expect(repaired).toHaveLength(3);

@@ -11,13 +11,13 @@ test("the console says when the cluster or the console itself is down, and recov
   await logIn("/");
   const verdict = page.getByRole("region", { name: "Health" }).getByRole("heading");
   const banner = page.getByRole("alert").filter({ hasText: "may be out of date" });
-  await expect(verdict).toHaveText("Your data is safe");
+  await expect(verdict).toHaveText("No redundancy");
 
   await test.step("the managers are down", async () => {
     await cluster.kill("om");
     await cluster.kill("scm");
     await expect(page.getByRole("group", { name: "Managers" })).toContainText("No OM or SCM quorum");
-    await expect(verdict).not.toHaveText("Your data is safe");
+    await expect(verdict).toHaveText("The cluster has a critical problem");
     await expect(banner).toContainText("The cluster is unavailable");
     await checkPage(page, "outage");
 
@@ -32,7 +32,7 @@ test("the console says when the cluster or the console itself is down, and recov
     await expect(page.getByRole("link", { name: "outage", exact: true })).toBeVisible();
     await expect(banner).toBeHidden();
     await page.getByRole("link", { name: "Overview" }).click();
-    await expect(verdict).toHaveText("Your data is safe");
+    await expect(verdict).toHaveText("No redundancy");
   });
 
   await test.step("the console is down", async () => {

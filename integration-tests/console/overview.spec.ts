@@ -5,9 +5,11 @@ const figure = (page: Page, name: string) => page.getByRole("group", { name, exa
 test("the figures are those of the admin commands", async ({ page, cluster, logIn }) => {
   await cluster.ozone("freon", "ockg", "--volume=overview", "--inline=never", "--size=1MiB", "-n", "4");
   await logIn("/");
-  await expect(page.getByRole("heading", { name: "Your data is safe" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "No redundancy" })).toBeVisible();
+  await expect(figure(page, "Hosts")).toContainText("1 of 1 up");
+  await expect(figure(page, "Capacity")).toContainText(/usable.*With 3 replicas/);
   await expect(figure(page, "Datanodes")).toContainText("5 of 5 healthy");
-  await expect(figure(page, "Managers")).toContainText("2 of 2 healthy");
+  await expect(figure(page, "Managers")).toContainText("1 of 1 healthy");
   await expect(async () => {
     const containers = await cluster.json<unknown[]>("admin", "container", "list", "-a");
     expect(containers.length).toBeGreaterThan(0);

@@ -23,7 +23,7 @@ test("the overview under load", async ({ page, cluster, logIn }) => {
     const running = cluster.ozone(...load, ...mix, "--duration=10s");
     if (phase === PHASES - 1) {
       await logIn("/");
-      await expect(page.getByRole("heading", { name: "Your data is safe" })).toBeVisible();
+      await expect(page.getByRole("region", { name: "Health" })).toContainText("has all its replicas");
       await expect(page.getByRole("figure")).toHaveCount(4);
       await page.screenshot({ path: join(process.env.OZONE_SCREENSHOTS ?? ".", "console.png") });
     }

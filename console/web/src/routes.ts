@@ -18,9 +18,11 @@ import { VolumesPage } from "./pages/buckets/volumes";
 import { UsagePage } from "./pages/usage/usage";
 
 // Cluster
+import { BackupsPage } from "./pages/cluster/backups";
 import { BalancerPage } from "./pages/cluster/balancer";
 import { ContainerPage } from "./pages/cluster/container";
 import { ContainersPage } from "./pages/cluster/containers";
+import { HostPage, HostsPage } from "./pages/cluster/hosts";
 import { ManagersPage } from "./pages/cluster/managers";
 import { NodePage } from "./pages/cluster/node";
 import { NodesPage } from "./pages/cluster/nodes";
@@ -61,7 +63,14 @@ export const ROUTES: Route[] = [
   { path: "/usage", page: UsagePage, nav: { label: "Usage", icon: icons.ChartPie, group: "Storage" } },
 
   // Cluster
-  { path: "/nodes", page: NodesPage, allow: admins, nav: { label: "Datanodes", icon: icons.Server, group: "Cluster" } },
+  { path: "/hosts", page: HostsPage, allow: admins, nav: { label: "Hosts", icon: icons.Server, group: "Cluster" } },
+  { path: "/hosts/:name", page: HostPage, allow: admins },
+  {
+    path: "/nodes",
+    page: NodesPage,
+    allow: admins,
+    nav: { label: "Datanodes", icon: icons.HardDrive, group: "Cluster" },
+  },
   { path: "/nodes/:id", page: NodePage, allow: admins },
   {
     path: "/containers",
@@ -81,6 +90,12 @@ export const ROUTES: Route[] = [
     page: ManagersPage,
     allow: admins,
     nav: { label: "Managers", icon: icons.Network, group: "Cluster" },
+  },
+  {
+    path: "/backups",
+    page: BackupsPage,
+    allow: admins,
+    nav: { label: "Backups", icon: icons.DatabaseBackup, group: "Cluster" },
   },
 
   // Access

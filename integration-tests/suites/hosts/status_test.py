@@ -44,7 +44,7 @@ def test_a_conversion_and_a_backup_clear_their_warnings(directory):
     with dev_cluster(directory, settings=["backup.warn_if_missing=true"]) as cluster:
         wait_for_warnings(cluster)
         cluster.ozone("sh", "bucket", "create", "/s3v/data", "--replication=ONE", "--inline=never")
-        s3 = client(cluster.environment["AWS_ENDPOINT_URL"], cluster.environment)
+        s3 = client(cluster.environment["OZONE_S3_ENDPOINT"], cluster.environment)
         s3.put_object(Bucket="data", Key="key", Body=bytes(200_000))
         cluster.ozone("sh", "bucket", "set-replication-config", "/s3v/data", "--replication=THREE")
         message = wait_for_warnings(cluster, "BACKUP_MISSING", "DATA_BELOW_REPLICATION")["DATA_BELOW_REPLICATION"]
@@ -57,5 +57,6 @@ def test_a_conversion_and_a_backup_clear_their_warnings(directory):
         key, target = directory / "backup.key", directory / "backups"
         target.mkdir()
         cluster.ozone("admin", "backup", "keygen", key)
-        cluster.ozone("admin", "backup", "create", target, f"--key-file={key}")
+        secret = cluster.data / "cluster.secret"
+        cluster.ozone("admin", "backup", "create", target, f"--key-file={key}", f"--secret-file={secret}")
         wait_for_warnings(cluster)

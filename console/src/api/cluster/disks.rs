@@ -36,7 +36,7 @@ struct DatanodeDisks {
 
 /// A disk volume.
 #[derive(Serialize, ToSchema)]
-struct DatanodeDisk {
+pub(super) struct DatanodeDisk {
     path: String,
     /// `HEALTHY`, `DRAINING`, `FAILED` or `REMOVED`.
     state: String,

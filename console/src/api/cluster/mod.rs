@@ -1,8 +1,10 @@
-//! Datanodes, managers, containers and the balancer. All operations are for admins.
+//! Hosts, datanodes, managers, containers, the balancer and backups. All operations are for admins.
 
+mod backups;
 mod balancer;
 mod containers;
 mod disks;
+mod hosts;
 mod managers;
 mod nodes;
 
@@ -17,9 +19,11 @@ use crate::state::State;
 pub(crate) fn routes() -> OpenApiRouter<State> {
     nodes::routes()
         .merge(disks::routes())
+        .merge(hosts::routes())
         .merge(managers::routes())
         .merge(containers::routes())
         .merge(balancer::routes())
+        .merge(backups::routes())
 }
 
 /// A reference to a datanode.

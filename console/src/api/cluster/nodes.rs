@@ -199,10 +199,16 @@ struct StopVerdict {
 
 /// A reason why processes cannot be stopped now.
 #[derive(Serialize, ToSchema)]
-struct StopReason {
+pub(super) struct StopReason {
     /// A code, such as `NO_REDUNDANCY`, `NO_WRITES` or `OM_QUORUM`.
     reason: String,
     text: String,
+}
+
+impl From<StopObstacle> for StopReason {
+    fn from(StopObstacle { reason, text, .. }: StopObstacle) -> Self {
+        Self { reason, text }
+    }
 }
 
 /// Check whether a datanode can be stopped
@@ -220,8 +226,7 @@ async fn check_datanode_stop(
     let node = Datanode::from(&find(&state, &admin, &path.id, false).await?);
     let (names, mut check) = ([if query.host == Some(true) { node.host } else { node.id }], StopCheck::default());
     let obstacles = check.run(&state.client, || admin.context(), &names).await?;
-    let reasons =
-        Vec::from_iter(obstacles.into_iter().map(|StopObstacle { reason, text, .. }| StopReason { reason, text }));
+    let reasons = Vec::from_iter(obstacles.into_iter().map(StopReason::from));
     Ok(Json(StopVerdict { ok_to_stop: reasons.is_empty(), reasons }))
 }
 

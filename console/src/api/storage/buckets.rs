@@ -81,9 +81,17 @@ struct Bucket {
     quota_names: u64,
     /// Whether the caller's credential reaches the bucket over S3, which share links need.
     is_reachable_over_s3: bool,
+    /// What the cluster lacks for the replication. Only in the response to a request that sets the replication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
 }
 
 impl Bucket {
+    async fn with_warnings(info: om::BucketInfo, state: &State, caller: &Caller) -> Self {
+        let warnings = Some(state.client.replication_warnings(&caller.context(), &info.replication).await);
+        Self { warnings, ..Self::new(info, caller) }
+    }
+
     fn new(info: om::BucketInfo, caller: &Caller) -> Self {
         let versioning = match info.versioning() {
             om::Versioning::Off => BucketVersioning::Off,
@@ -108,6 +116,7 @@ impl Bucket {
             replicated_bytes: info.used_replicated_bytes,
             quota_bytes: info.quota_bytes,
             quota_names: info.quota_names,
+            warnings: None,
         }
     }
 }
@@ -200,7 +209,7 @@ struct NewBucket {
     owner: Option<String>,
     /// The default is `OBJECT_STORE`.
     layout: Option<BucketLayout>,
-    /// `RATIS/THREE`, `RATIS/ONE`, or an erasure code such as `EC/rs-6-3-1024k`. The default is the cluster's.
+    /// `RATIS/ONE`, `TWO`, `THREE`, or an erasure code such as `EC/rs-6-3-1024k`. The default is the cluster's.
     #[schema(example = "RATIS/THREE")]
     replication: Option<String>,
     /// Enables object lock, and so versioning.
@@ -234,7 +243,7 @@ async fn create_bucket(
         ..Default::default()
     };
     let info = state.client.create_bucket(&caller.context(), request).await?;
-    Ok((StatusCode::CREATED, Json(Bucket::new(info, &caller))))
+    Ok((StatusCode::CREATED, Json(Bucket::with_warnings(info, &state, &caller).await)))
 }
 
 /// Describe a bucket
@@ -285,7 +294,7 @@ async fn update_bucket(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct BucketReplication {
-    /// `RATIS/THREE`, `RATIS/ONE`, or an erasure code such as `EC/rs-6-3-1024k`. Empty selects the cluster's default.
+    /// `RATIS/ONE`, `TWO`, `THREE`, or an erasure code such as `EC/rs-6-3-1024k`. Empty selects the cluster's default.
     #[schema(example = "RATIS/THREE")]
     replication: String,
 }
@@ -304,7 +313,8 @@ async fn set_bucket_replication(
     Json(body): Json<BucketReplication>,
 ) -> Result<Json<Bucket>, ApiError> {
     let request = om::SetBucketReplication { address: Some(path.address()), replication: body.replication };
-    Ok(Json(Bucket::new(state.client.set_bucket_replication(&caller.context(), request).await?, &caller)))
+    let info = state.client.set_bucket_replication(&caller.context(), request).await?;
+    Ok(Json(Bucket::with_warnings(info, &state, &caller).await))
 }
 
 /// Delete a bucket

@@ -10,8 +10,10 @@ use utoipa_axum::routes;
 use super::content::{attachment, reject_customer_key};
 use super::{BucketPath, ObjectQuery};
 use crate::auth::Caller;
+use crate::config::parse_origin;
 use crate::error::ApiError;
 use crate::extract::{Json, Path};
+use crate::origin::is_loopback;
 use crate::state::State;
 use crate::time::Time;
 
@@ -40,6 +42,8 @@ struct ShareLink {
     expires: Time,
     /// Whether the link expires earlier than requested, because the caller's credential does.
     is_shortened: bool,
+    /// Whether the link has a loopback address, so that it does not work on other hosts.
+    is_local: bool,
 }
 
 /// Returns the `Host` header that a browser sends to `endpoint`.
@@ -103,6 +107,7 @@ async fn share_object(
         url: format!("{}{}", caller.s3_endpoint, request.sign()),
         expires: Time((now_seconds + expires_seconds) * 1000),
         is_shortened: expires_seconds < expires_in_seconds,
+        is_local: parse_origin(&caller.s3_endpoint).is_some_and(|url| url.host().is_some_and(is_loopback)),
     }))
 }
 

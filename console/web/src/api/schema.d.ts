@@ -17,6 +17,13 @@ export interface paths {
     };
     post: operations["test_access"];
   };
+  "/backups": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_backups"];
+  };
   "/balancer": {
     parameters: {
       query?: never;
@@ -96,6 +103,28 @@ export interface paths {
       path?: never;
     };
     get: operations["list_groups"];
+  };
+  "/hosts": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_hosts"];
+  };
+  "/hosts/{name}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_host"];
+  };
+  "/hosts/{name}/drain": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["check_host_drain"];
+    put: operations["set_host_drain"];
   };
   "/managers": {
     parameters: {
@@ -496,6 +525,22 @@ export interface components {
       tls: boolean;
       volume: string;
     };
+    BackupPin: {
+      backup: string;
+      bytes: number | null;
+    };
+    BackupSchedule: {
+      intervalSeconds: number;
+      lastError: string | null;
+      lastSuccess: components["schemas"]["Time"] | null;
+      retentionSeconds: number;
+      target: string;
+    };
+    Backups: {
+      backups: components["schemas"]["StoredBackup"][];
+      pins: components["schemas"]["BackupPin"][];
+      schedule: components["schemas"]["BackupSchedule"] | null;
+    };
     Balancer: {
       datanodes: number;
       emptiest: number;
@@ -535,6 +580,7 @@ export interface components {
       usedBytes: number;
       versioning: components["schemas"]["BucketVersioning"];
       volume: string;
+      warnings?: string[] | null;
     };
     BucketChange: {
       owner?: string | null;
@@ -570,21 +616,26 @@ export interface components {
       fullInDays: number | null;
       fullest: components["schemas"]["FullestDatanode"] | null;
       total: number;
+      usable: components["schemas"]["UsableSpace"] | null;
       used: number;
     };
     ClusterStatus: {
       capacity: components["schemas"]["CapacityStatus"] | null;
       containers: components["schemas"]["ContainerTotals"] | null;
+      conversions: components["schemas"]["ConversionStatus"][];
       data: components["schemas"]["DataVerdict"];
       datanodes: components["schemas"]["DatanodeTotals"] | null;
       drains: components["schemas"]["DrainStatus"][];
       gateways: components["schemas"]["GatewayStatus"][];
+      hosts: components["schemas"]["HostTotals"] | null;
       level: components["schemas"]["StatusLevel"];
       om: components["schemas"]["ManagerGroupStatus"];
       problems: components["schemas"]["StatusProblem"][];
       repair: components["schemas"]["RepairStatus"] | null;
       scm: components["schemas"]["ManagerGroupStatus"];
       space: components["schemas"]["SpaceStatus"] | null;
+      spreading: components["schemas"]["SpreadStatus"] | null;
+      survives: components["schemas"]["Survival"];
       time: components["schemas"]["Time"];
     };
     Container: {
@@ -652,6 +703,14 @@ export interface components {
       total: number;
       underReplicated: number;
       unhealthy: number;
+    };
+    ConversionStatus: {
+      bucket: string;
+      bytesDone: number;
+      bytesLeft: number;
+      objectsDone: number;
+      objectsLeft: number;
+      replication: string;
     };
     DataState: "SAFE" | "DEGRADED" | "UNAVAILABLE" | "UNKNOWN";
     DataVerdict: {
@@ -744,6 +803,9 @@ export interface components {
       id: string;
       operation: string;
     };
+    DrainVerdict: {
+      reasons: components["schemas"]["StopReason"][];
+    };
     DrainWait: {
       containers: number;
       datanodes: components["schemas"]["DatanodeRef"][];
@@ -757,6 +819,7 @@ export interface components {
       message: string;
       requestId: string;
     };
+    FailureDomain: "NOTHING" | "DISK" | "HOST" | "RACK";
     FullestDatanode: {
       address: string;
       available: number;
@@ -767,6 +830,33 @@ export interface components {
       address: string;
       role: string;
       version: string;
+    };
+    Host: {
+      available: number;
+      capacity: number;
+      certificates: string[];
+      disks: components["schemas"]["DatanodeDisk"][];
+      name: string;
+      rack: string | null;
+      roles: components["schemas"]["HostRole"][];
+      state: string;
+    };
+    HostDrain: {
+      draining: boolean;
+      force?: boolean | null;
+    };
+    HostRole: {
+      address: string;
+      datanode: string | null;
+      downSince: components["schemas"]["Time"] | null;
+      isUp: boolean;
+      operation: string | null;
+      service: string;
+    };
+    HostTotals: {
+      down: number;
+      total: number;
+      up: number;
     };
     IdentityKind: "user" | "group";
     IdentityPolicy: {
@@ -792,6 +882,7 @@ export interface components {
       removeDeleteMarkers?: boolean | null;
       smallerThan?: number | null;
       tags: components["schemas"]["LifecycleTag"][];
+      transitions?: components["schemas"]["LifecycleTransition"][] | null;
     };
     LifecycleRules: {
       items: components["schemas"]["LifecycleRule"][];
@@ -799,6 +890,14 @@ export interface components {
     LifecycleTag: {
       key: string;
       value: string;
+    };
+    LifecycleTransition: {
+      afterDays: number;
+      noncurrent: boolean;
+      on?: components["schemas"]["Time"] | null;
+      replication: string;
+      storageClass: string;
+      versionsKept: number;
     };
     Login: {
       csrfToken: string;
@@ -969,6 +1068,7 @@ export interface components {
         usedBytes: number;
         versioning: components["schemas"]["BucketVersioning"];
         volume: string;
+        warnings?: string[] | null;
       }[];
       next: string | null;
     };
@@ -1005,6 +1105,19 @@ export interface components {
         state: string;
         used: number;
         version: string;
+      }[];
+      next: string | null;
+    };
+    Page_Host: {
+      items: {
+        available: number;
+        capacity: number;
+        certificates: string[];
+        disks: components["schemas"]["DatanodeDisk"][];
+        name: string;
+        rack: string | null;
+        roles: components["schemas"]["HostRole"][];
+        state: string;
       }[];
       next: string | null;
     };
@@ -1163,6 +1276,7 @@ export interface components {
     };
     ShareLink: {
       expires: components["schemas"]["Time"];
+      isLocal: boolean;
       isShortened: boolean;
       url: string;
     };
@@ -1201,6 +1315,11 @@ export interface components {
       uploads: number;
       versions: number;
     };
+    SpreadStatus: {
+      bytesAtPeak: number;
+      bytesLeft: number;
+      containersLeft: number;
+    };
     StartedUpload: {
       uploadId: string;
     };
@@ -1213,6 +1332,7 @@ export interface components {
     };
     StatusLevel: "OK" | "WARNING" | "CRITICAL" | "UNKNOWN";
     StatusProblem: {
+      causedBy: string | null;
       code: string;
       command: string;
       message: string;
@@ -1227,6 +1347,21 @@ export interface components {
     StopVerdict: {
       okToStop: boolean;
       reasons: components["schemas"]["StopReason"][];
+    };
+    StoredBackup: {
+      bytes: number | null;
+      created: components["schemas"]["Time"];
+      expires: components["schemas"]["Time"] | null;
+      id: string;
+      state: string;
+      warnings: string[];
+    };
+    Survival: {
+      count: number | null;
+      data: components["schemas"]["FailureDomain"] | null;
+      metadata: components["schemas"]["FailureDomain"] | null;
+      overall: components["schemas"]["FailureDomain"] | null;
+      summary: string;
     };
     Tenant: {
       buckets: number;
@@ -1252,6 +1387,11 @@ export interface components {
     UploadedPart: {
       etag: string;
       number: number;
+    };
+    UsableSpace: {
+      available: number;
+      replication: string;
+      total: number;
     };
     Usage: {
       children: components["schemas"]["UsageChild"][];
@@ -1422,6 +1562,23 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["AccessVerdict"];
+        };
+      };
+    };
+  };
+  get_backups: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Backups"];
         };
       };
     };
@@ -1691,6 +1848,87 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Page_UserGroupSummary"];
+        };
+      };
+    };
+  };
+  list_hosts: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Host"];
+        };
+      };
+    };
+  };
+  get_host: {
+    parameters: {
+      query?: never;
+      path: {
+        name: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Host"];
+        };
+      };
+    };
+  };
+  check_host_drain: {
+    parameters: {
+      query?: never;
+      path: {
+        name: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DrainVerdict"];
+        };
+      };
+    };
+  };
+  set_host_drain: {
+    parameters: {
+      query?: never;
+      path: {
+        name: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["HostDrain"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Host"];
         };
       };
     };

@@ -28,11 +28,19 @@ interface ChartProps {
 }
 
 const POWERS_OF_TWO = Array.from({ length: 62 }, (_, power) => 2 ** power);
+/** The steps of the time axis in seconds. They are close enough to give a narrow chart at least two labels. */
+const TIME_STEPS = [
+  [10, 15, 20, 30],
+  [1, 2, 3, 5, 10, 15, 20, 30].map((minutes) => minutes * 60),
+  [1, 2, 3, 4, 6, 8, 12].map((hours) => hours * 3600),
+  [1, 2, 3, 5, 7, 10, 15, 28].map((days) => days * 86400),
+].flat();
 const colorOf = (line: Line, index: number) => line.color ?? `--chart-${index + 1}`;
 
 function formatTick(seconds: number, step: number): string {
   const date = new Date(seconds * 1000);
-  if (step >= 86400) return date.toLocaleDateString("en-US", { month: "short", day: "numeric" });
+  const isMidnight = step >= 3600 && date.getHours() === 0;
+  if (step >= 86400 || isMidnight) return date.toLocaleDateString("en-US", { month: "short", day: "numeric" });
   return date.toTimeString().slice(0, step < 60 ? 8 : 5);
 }
 
@@ -41,7 +49,7 @@ function plotOptions(props: ChartProps, width: number, onCursor: (index: number 
   return {
     width,
     height: props.height ?? 160,
-    padding: [8, 4, 0, 0],
+    padding: [8, 24, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false } },
     hooks: { setCursor: [(plot) => onCursor(plot.cursor.idx ?? undefined)] },
@@ -53,7 +61,8 @@ function plotOptions(props: ChartProps, width: number, onCursor: (index: number 
       {
         ...axis,
         size: 24,
-        space: 80,
+        space: 56,
+        incrs: TIME_STEPS,
         grid: { show: false },
         values: (_, ticks, __, ___, step) => ticks.map((tick) => formatTick(tick, step)),
       },

@@ -72,12 +72,17 @@ export function formatEnum(value: string): string {
 }
 
 /** Characters that are invisible or reorder their neighbours. Joiners are kept, since scripts and emoji need them. */
-export const HIDDEN_CHARACTERS = /((?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])/gu;
+export const HIDDEN_CHARACTERS = /(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+/** In a name, spaces at the start and at the end are invisible too. A folder's name ends before its slash. */
+export const HIDDEN_IN_NAMES = new RegExp(
+  `(${HIDDEN_CHARACTERS.source}|\\p{Zs}(?:(?=\\p{Zs}*/?$)|(?<=^\\p{Zs}*)))`,
+  "gu",
+);
 
 /** A name with its hidden characters spelled out, for places that take only a string. Elsewhere use `Name`. */
-export function visible(name: string): string {
+export function visible(name: string, characters = HIDDEN_IN_NAMES): string {
   const short: Record<string, string> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
-  return name.replace(HIDDEN_CHARACTERS, (hidden) => {
+  return name.replace(characters, (hidden) => {
     return short[hidden] ?? `\\u${(hidden.codePointAt(0) ?? 0).toString(16).toUpperCase().padStart(4, "0")}`;
   });
 }

@@ -1,13 +1,13 @@
 // Small pieces of content.
 
 import type { ComponentChildren } from "preact";
-import { formatAgo, formatPercent, formatTime, HIDDEN_CHARACTERS, visible } from "./format";
+import { formatAgo, formatPercent, formatTime, HIDDEN_CHARACTERS, HIDDEN_IN_NAMES, visible } from "./format";
 
 export type Tone = "neutral" | "info" | "good" | "warning" | "danger";
 
 /** A name that a user chose. It cannot reorder the text around it, and its hidden characters are shown. */
 export function Name({ value }: { value: string }) {
-  const parts = value.split(HIDDEN_CHARACTERS);
+  const parts = value.split(HIDDEN_IN_NAMES);
   return (
     <bdi class="name">
       {parts.map((part, index) => (index % 2 === 1 ? <span class="escape">{visible(part)}</span> : part))}
@@ -19,7 +19,7 @@ export function Name({ value }: { value: string }) {
 export function Message({ text }: { text: string }) {
   const parts = text
     .split("\n")
-    .map(visible)
+    .map((line) => visible(line, HIDDEN_CHARACTERS))
     .join("\n")
     .split(/`([^`]+)`/);
   return <span class="message">{parts.map((part, index) => (index % 2 === 1 ? <code>{part}</code> : part))}</span>;

@@ -4,7 +4,7 @@ import { api, Button, Card, Checkbox, confirm, Empty, formatBytes, formatCount, 
 import { Menu, Name, navigate, openDialog, Page, PagedTable, SearchBox, Select, TextField, Time } from "../../kit";
 import { useGet, usePaged, useQuery, useSession } from "../../kit";
 import { addressOf, browserHref, BucketBadges, LAYOUTS, Space, type Bucket } from "./common";
-import { formatReplication, NameField, ReplicationField } from "./fields";
+import { formatReplication, NameField, ReplicationField, showWarnings } from "./fields";
 
 /** The choice of volume that lists the buckets of all volumes. */
 const ALL = "*";
@@ -26,7 +26,9 @@ function CreateBucket({ volume, onClose }: { volume: string; onClose: () => void
   const isFlat = layout === "OBJECT_STORE";
   const submit = async () => {
     const body = { name, owner, layout, replication, objectLock: isFlat && objectLock };
-    navigate(browserHref(addressOf(await api.post("/volumes/{volume}/buckets", { path: { volume }, body }))));
+    const bucket = await api.post("/volumes/{volume}/buckets", { path: { volume }, body });
+    navigate(browserHref(addressOf(bucket)));
+    showWarnings(bucket);
   };
   return (
     <FormDialog title={`Create bucket in ${volume}`} submit="Create" onSubmit={submit} onClose={onClose}>

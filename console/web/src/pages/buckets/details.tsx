@@ -63,6 +63,12 @@ function ShareDialog({ bucket, version, onClose }: { bucket: Bucket; version: Ve
               </div>
             )}
           </Field>
+          {link.isLocal && (
+            <Notice tone="warning">
+              This link works only on the S3 gateway's own host. To share with others, set{" "}
+              <code>console.s3_endpoint</code> to an address at which they reach a gateway.
+            </Notice>
+          )}
           {link.isShortened && <Notice>The link expires earlier than you chose, because your login does.</Notice>}
         </>
       )}

@@ -1,7 +1,7 @@
 // Form fields for sizes, counts, names and replication.
 
 import { useState } from "preact/hooks";
-import { Field, Notice, Select, TextField } from "../../kit";
+import { Field, Notice, Select, TextField, toastError } from "../../kit";
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
@@ -66,6 +66,7 @@ const OTHER = "other";
 const REPLICATIONS = [
   ["", "The cluster's default"],
   ["RATIS/THREE", "3 replicas"],
+  ["RATIS/TWO", "2 replicas"],
   ["RATIS/ONE", "1 replica"],
   ["EC/rs-3-2-1024k", "Erasure coding 3+2 (5 datanodes)"],
   ["EC/rs-6-3-1024k", "Erasure coding 6+3 (9 datanodes)"],
@@ -75,8 +76,17 @@ const REPLICATIONS = [
 
 /** "3 replicas" for RATIS/THREE, "EC 6+3" for EC/rs-6-3-1024k. Other replications are shown as they are. */
 export function formatReplication(replication: string): string {
-  const names: Record<string, string> = { "RATIS/THREE": "3 replicas", "RATIS/ONE": "1 replica" };
+  const names: Record<string, string> = {
+    "RATIS/THREE": "3 replicas",
+    "RATIS/TWO": "2 replicas",
+    "RATIS/ONE": "1 replica",
+  };
   return names[replication] ?? replication.replace(/^EC\/rs-(\d+)-(\d+)-1024k$/, "EC $1+$2");
+}
+
+/** Shows what the cluster lacks for the replication that a bucket has just been given. */
+export function showWarnings({ warnings }: { warnings?: string[] | null }) {
+  for (const warning of warnings ?? []) toastError(new Error(warning));
 }
 
 export function ReplicationField({ value, onChange }: { value: string; onChange: (value: string) => void }) {

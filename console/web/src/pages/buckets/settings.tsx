@@ -8,7 +8,7 @@ import { Name, Notice, openDialog, plural, Select, TextField, Time, useGet, type
 import { AccessCard } from "./access";
 import { confirmDeleteBucket } from "./buckets";
 import { addressOf, BucketPage, LAYOUTS, type Bucket } from "./common";
-import { changesOf, CountField, formatReplication, ReplicationField, SizeField } from "./fields";
+import { changesOf, CountField, formatReplication, ReplicationField, showWarnings, SizeField } from "./fields";
 import { LifecycleCard } from "./lifecycle";
 
 const BUCKET = "/volumes/{volume}/buckets/{bucket}";
@@ -53,7 +53,8 @@ function QuotaDialog({ bucket, onClose }: DialogProps) {
 
 function ReplicationDialog({ bucket, onClose }: DialogProps) {
   const [replication, setReplication] = useState(bucket.replication);
-  const submit = () => api.put(`${BUCKET}/replication`, { path: addressOf(bucket), body: { replication } });
+  const submit = () =>
+    api.put(`${BUCKET}/replication`, { path: addressOf(bucket), body: { replication } }).then(showWarnings);
   return (
     <FormDialog title="Change replication" submit="Save" onSubmit={submit} onClose={onClose}>
       <p>This applies to new objects. Existing objects keep their replication.</p>

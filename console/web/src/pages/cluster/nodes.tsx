@@ -13,7 +13,7 @@ export function NodesPage() {
   return (
     <Page
       title="Datanodes"
-      description="The servers that store the data, grouped by rack."
+      description="The processes that store the data, grouped by rack."
       actions={<SearchBox label="Filter datanodes" value={search} onChange={setSearch} />}
     >
       <Loaded resource={list}>{({ items }) => <Racks nodes={items} search={search.toLowerCase()} />}</Loaded>

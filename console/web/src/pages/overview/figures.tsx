@@ -1,4 +1,5 @@
 import { fillTone, formatBytes, formatCount, formatPercent, plural, Progress, Stat } from "../../kit";
+import { formatReplication } from "../buckets/fields";
 import type { Status } from "./health";
 
 /** "2 stale, 1 dead" for the counts that are not zero, or else `otherwise`. */
@@ -25,7 +26,7 @@ function Unknown({ label }: { label: string }) {
 
 function Capacity({ capacity }: Pick<Status, "capacity">) {
   if (!capacity) return <Unknown label="Capacity" />;
-  const { total, used, available } = capacity;
+  const { total, used, available, usable } = capacity;
   const fill = total > 0 ? 1 - available / total : 0;
   return (
     <Stat
@@ -33,12 +34,32 @@ function Capacity({ capacity }: Pick<Status, "capacity">) {
       href="/usage"
       value={
         <>
-          {formatBytes(available)} <small>free</small>
+          {formatBytes(usable?.available ?? available)} <small>{usable ? "usable" : "raw space free"}</small>
         </>
       }
     >
+      {usable && (
+        <div>
+          With {formatReplication(usable.replication)} · {formatBytes(available)} raw
+        </div>
+      )}
       {formatBytes(used)} stored · {formatPercent(fill)} full
       <Progress label="Disk space in use" value={total - available} max={total} tone={fillTone(fill)} />
+    </Stat>
+  );
+}
+
+function Hosts({ hosts }: Pick<Status, "hosts">) {
+  if (!hosts) return <Unknown label="Hosts" />;
+  const { total, up, down } = hosts;
+  return (
+    <Stat
+      label="Hosts"
+      href="/hosts"
+      value={<OutOf part={formatCount(up)} whole={`${formatCount(total)} up`} />}
+      tone={down > 0 ? "warning" : undefined}
+    >
+      {exceptions({ down, "out of service": total - up - down }, "None down")}
     </Stat>
   );
 }
@@ -91,19 +112,26 @@ function Containers({ containers }: Pick<Status, "containers">) {
   );
 }
 
+/** A manager has an OM and an SCM, so the figure is that of the group with more members missing. */
 function Managers({ om, scm }: Pick<Status, "om" | "scm">) {
-  const members = [...om.members, ...scm.members];
-  const healthy = members.filter((member) => member.health === "HEALTHY").length;
+  const tally = ({ members }: Status["om"]) => {
+    const healthy = members.filter((member) => member.health === "HEALTHY").length;
+    return { healthy, total: members.length, missing: members.length - healthy };
+  };
+  const [oms, scms] = [tally(om), tally(scm)];
+  const worse = scms.missing > oms.missing ? scms : oms;
   const lost = Object.entries({ OM: om, SCM: scm }).flatMap(([name, group]) => (group.hasQuorum ? [] : name));
-  const degraded = healthy < members.length ? "warning" : undefined;
+  const degraded = worse.missing > 0 ? "warning" : undefined;
   return (
     <Stat
       label="Managers"
       href="/managers"
-      value={<OutOf part={formatCount(healthy)} whole={`${members.length} healthy`} />}
+      value={<OutOf part={formatCount(worse.healthy)} whole={`${worse.total} healthy`} />}
       tone={lost.length > 0 ? "danger" : degraded}
     >
-      {lost.length > 0 ? `No ${lost.join(" or ")} quorum` : "OM and SCM have a quorum"}
+      {lost.length > 0
+        ? `No ${lost.join(" or ")} quorum`
+        : `OM ${oms.healthy} of ${oms.total}, SCM ${scms.healthy} of ${scms.total}`}
     </Stat>
   );
 }
@@ -112,6 +140,7 @@ export function Figures({ status }: { status: Status }) {
   return (
     <div class="stats">
       <Capacity {...status} />
+      <Hosts {...status} />
       <Datanodes {...status} />
       <Containers {...status} />
       <Managers {...status} />

@@ -1,4 +1,4 @@
-import { ShieldAlert, ShieldCheck, ShieldQuestionMark, ShieldX } from "lucide-preact";
+import { ShieldAlert, ShieldCheck, ShieldOff, ShieldQuestionMark, ShieldX } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import {
   Badge,
@@ -20,38 +20,49 @@ import {
 export type Status = Output<"/status", "get">;
 
 export const SEVERITY_TONES = { CRITICAL: "danger", UNKNOWN: "warning", WARNING: "warning", INFO: "info" } as const;
-const DATA_STATES = {
-  SAFE: { title: "Your data is safe", tone: "good", icon: ShieldCheck },
-  DEGRADED: { title: "Some data has less redundancy than it should", tone: "warning", icon: ShieldAlert },
-  UNAVAILABLE: { title: "Some data is unavailable", tone: "danger", icon: ShieldX },
-  UNKNOWN: { title: "The state of your data is unknown", tone: "neutral", icon: ShieldQuestionMark },
-} as const;
+const ICONS = {
+  good: ShieldCheck,
+  warning: ShieldAlert,
+  danger: ShieldX,
+  info: ShieldOff,
+  neutral: ShieldQuestionMark,
+};
+const UNKNOWN = "The state of your data is unknown";
 const REPAIR_TONES = { RUNNING: "info", WAITING: "neutral", BLOCKED: "danger", STOPPED: "warning" } as const;
 
-/** A summary has the form "Verdict: reason.", and the heading already gives the verdict. */
-function reason(summary: string): string {
-  return summary.replace(/^[^:]*: (.)/, (_, first: string) => first.toUpperCase());
+/** The heading and its colour. Only a cluster that has redundancy and no warning is green. */
+function verdict({ level, survives, data }: Status): { title: string; detail: string; tone: Tone } {
+  const tone = ({ CRITICAL: "danger", WARNING: "warning", UNKNOWN: "neutral", OK: "good" } as const)[level];
+  if (data.state === "UNAVAILABLE") return { title: "Some data is unavailable", detail: data.summary, tone };
+  const detail = `${survives.summary} ${data.summary}`;
+  if (level === "CRITICAL") return { title: "The cluster has a critical problem", detail, tone };
+  if (survives.overall === null)
+    return { title: UNKNOWN, detail: data.summary, tone: tone === "good" ? "neutral" : tone };
+  if (survives.overall === "NOTHING") return { title: "No redundancy", detail, tone: tone === "good" ? "info" : tone };
+  return { title: `Survives the loss of ${plural(survives.count ?? 1, survives.overall.toLowerCase())}`, detail, tone };
 }
 
 /** An old verdict must not pass for a current one, so `isStale` withdraws it. */
 export function Health({ status, isStale }: { status: Status; isStale: boolean }) {
-  const state = DATA_STATES[isStale ? "UNKNOWN" : status.data.state];
+  const { title, detail, tone } = isStale ? { title: UNKNOWN, detail: "", tone: "neutral" as const } : verdict(status);
+  const Icon = ICONS[tone];
+  const problems = status.problems.filter((problem) => problem.causedBy === null);
   const actions = status.problems.filter((problem) => problem.needsAction).length;
   return (
     <section class="card" aria-label="Health">
-      <div class={`verdict tone-${state.tone}`}>
+      <div class={`verdict tone-${tone}`}>
         <span class="verdict-icon">
-          <state.icon />
+          <Icon />
         </span>
         <div>
-          <h2 aria-live="polite">{state.title}</h2>
+          <h2 aria-live="polite">{title}</h2>
           <p class="muted">
             {isStale ? (
               <>
                 The last report was received <Time value={status.time} />.
               </>
             ) : (
-              <Message text={reason(status.data.summary)} />
+              <Message text={detail} />
             )}
           </p>
         </div>
@@ -61,9 +72,9 @@ export function Health({ status, isStale }: { status: Status; isStale: boolean }
           </Badge>
         )}
       </div>
-      {status.problems.length > 0 && (
+      {problems.length > 0 && (
         <ul class="problems" aria-label="Problems">
-          {status.problems.map((problem) => (
+          {problems.map((problem) => (
             <li>
               <span>
                 <Badge tone={SEVERITY_TONES[problem.severity]}>{formatEnum(problem.severity)}</Badge>
@@ -82,16 +93,15 @@ interface TaskProps {
   label: string;
   href: string;
   badge?: { tone: Tone; text: string };
-  backlog: { containersLeft: number; containersAtPeak: number; bytesLeft: number; bytesAtPeak: number };
+  /** The units of work, such as containers, that are left and that there were at most. */
+  units: { noun: string; left: number; peak?: number };
+  bytes: { bytesLeft: number; bytesAtPeak: number };
   secondsLeft?: number | null;
   children?: ComponentChildren;
 }
 
-function Task({ label, href, badge, backlog, secondsLeft, children }: TaskProps) {
-  const [left, peak] =
-    backlog.bytesAtPeak > 0
-      ? [backlog.bytesLeft, backlog.bytesAtPeak]
-      : [backlog.containersLeft, backlog.containersAtPeak];
+function Task({ label, href, badge, units, bytes, secondsLeft, children }: TaskProps) {
+  const [left, peak] = bytes.bytesAtPeak > 0 ? [bytes.bytesLeft, bytes.bytesAtPeak] : [units.left, units.peak ?? 0];
   return (
     <div class="task">
       <div class="row spread">
@@ -102,8 +112,8 @@ function Task({ label, href, badge, backlog, secondsLeft, children }: TaskProps)
           {badge && <Badge tone={badge.tone}>{badge.text}</Badge>}
         </span>
         <span class="muted">
-          {formatCount(backlog.containersLeft)} of {plural(backlog.containersAtPeak, "container")} left ·{" "}
-          {formatBytes(backlog.bytesLeft)}
+          {units.peak !== undefined && `${formatCount(units.left)} of `}
+          {plural(units.peak ?? units.left, units.noun)} left · {formatBytes(bytes.bytesLeft)}
           {typeof secondsLeft === "number" && ` · about ${formatDuration(Math.max(secondsLeft, 1))}`}
         </span>
       </div>
@@ -113,9 +123,13 @@ function Task({ label, href, badge, backlog, secondsLeft, children }: TaskProps)
   );
 }
 
-/** The repair and the drains that are running, if any. */
-export function Work({ status: { repair, drains } }: { status: Status }) {
-  if (!repair && drains.length === 0) return null;
+function containers({ containersLeft, containersAtPeak }: { containersLeft: number; containersAtPeak?: number }) {
+  return { noun: "container", left: containersLeft, peak: containersAtPeak };
+}
+
+/** The repair, the drains, the spreading and the conversions that are running, if any. */
+export function Work({ status: { repair, drains, spreading, conversions } }: { status: Status }) {
+  if (!repair && !spreading && drains.length + conversions.length === 0) return null;
   return (
     <Card title="In progress">
       {repair && (
@@ -123,10 +137,11 @@ export function Work({ status: { repair, drains } }: { status: Status }) {
           label="Repair"
           href="/containers"
           badge={{ tone: REPAIR_TONES[repair.state], text: formatEnum(repair.state) }}
-          backlog={repair}
+          units={containers(repair)}
+          bytes={repair}
           secondsLeft={repair.secondsLeft}
         >
-          Started <Time value={repair.since} />. <Message text={repair.summary} />
+          Replicas went missing <Time value={repair.since} />. <Message text={repair.summary} />
         </Task>
       )}
       {drains.map((drain) => (
@@ -135,7 +150,18 @@ export function Work({ status: { repair, drains } }: { status: Status }) {
           label={`Drain of ${drain.address}`}
           href={href(["nodes", drain.id])}
           badge={{ tone: "info", text: formatEnum(drain.operation) }}
-          backlog={drain}
+          units={containers(drain)}
+          bytes={drain}
+        />
+      ))}
+      {spreading && <Task label="Spreading" href="/containers" units={containers(spreading)} bytes={spreading} />}
+      {conversions.map(({ bucket, replication, objectsDone, objectsLeft, bytesDone, bytesLeft }) => (
+        <Task
+          key={bucket}
+          label={`Conversion of ${bucket} to ${replication}`}
+          href={href(["buckets", ...bucket.split("/").slice(1), "settings"])}
+          units={{ noun: "object", left: objectsLeft, peak: objectsDone + objectsLeft }}
+          bytes={{ bytesLeft, bytesAtPeak: bytesDone + bytesLeft }}
         />
       ))}
     </Card>

@@ -1,4 +1,4 @@
-// The start page of an admin: is the data safe, what needs a person, how full and how busy is the cluster.
+// The start page of an admin: what does the cluster survive, what needs a person, how full and how busy is the cluster.
 
 import { Loaded, Page, useGet } from "../../kit";
 import { CapacityTrend, Traffic } from "./charts";
