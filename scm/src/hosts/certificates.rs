@@ -60,7 +60,8 @@ pub(super) fn of_host(scm: &Scm, table: &Table, name: &str, nodes: &[Node]) -> R
     for node in nodes {
         used.extend(Binding::current(&scm.log.view(), node.id).map_err(storage_error)?.map(|binding| binding.id));
     }
-    let is_own = |id: &String| (used.contains(id) || instance(origin(id), name).is_some()) && !is_foreign(table, name, id);
+    let is_own =
+        |id: &String| (used.contains(id) || instance(origin(id), name).is_some()) && !is_foreign(table, name, id);
     Ok(holders(scm)?.into_iter().filter(|(id, _)| is_own(id)).map(|(id, holder)| (id, holder.role)).collect())
 }
 
