@@ -47,8 +47,9 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     if case.variant.default_timers {
         plan.use_default_timers();
     }
-    if let Some(scenario) = scenario {
-        (scenario.workload)(&mut workload_plan);
+    match scenario {
+        Some(scenario) => (scenario.workload)(&mut workload_plan),
+        None => workload_plan.add_rewrites(&random.fork(), plan.has_faults),
     }
     let faults_plan = if plan.has_faults && scenario.is_none() { faults_plan } else { faults::Plan::none() };
     tracing::info!(?plan, ?workload_plan, ?faults_plan, "planned the run");
@@ -69,6 +70,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     phase("heal", nemesis.heal()).await?;
     phase("stop", workload.stop()).await?;
     phase("recover", checks::await_healthy(&cluster)).await?;
+    phase("rewrite", workload.finish_rewrites()).await?;
     phase("verify", workload.verify()).await?;
     if let Some(plan) = cluster.plan().restore {
         restore_and_verify(nemesis.context(), &mut workload, plan).await?;

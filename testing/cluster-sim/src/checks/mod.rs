@@ -5,6 +5,7 @@
 //! | I6: counters equal a recount, and the rows of each manager are consistent | periodically | `rows` |
 //! | I6: the used and dead space of each disk volume equal a recount | after the faults and deletes | `volumes` |
 //! | I7: every needed block has all its replicas in time | after the faults | `healthy` |
+//! | I7: conversions and re-encoding finish | after the faults | `rewrites` |
 //! | I8: no needed block is deleted | at each delete on a datanode | `deletes` |
 //! | I8: a pin keeps the blocks of its backup, and no later ones | likewise, and at the end | `pins` |
 //! | I8: every other block is deleted, and its space is returned | at the end | `empty` |
@@ -16,6 +17,7 @@ mod fsck;
 mod healthy;
 mod members;
 pub mod pins;
+mod rewrites;
 mod rows;
 mod volumes;
 
@@ -28,6 +30,7 @@ pub use fsck::{prune, prune_if_asked, release_restore, restore_report};
 pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
 use parking_lot::Mutex;
+pub use rewrites::{await_rewritten, has_fallback_blocks, versions};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Group};

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ozone_client::Authentication;
 use ozone_common::env::{Disk, Env, RealDisk};
+use ozone_common::keyring::KeyRing;
 use ozone_common::peer::{ClusterSecret, save_secret};
 use ozone_rpc::pki::{CertificateRole, files};
 use ozone_rpc::tls::Tls;
@@ -14,6 +15,7 @@ use crate::log;
 use crate::plan::Security;
 
 const SECRET_FILE: &str = "cluster.secret";
+const GATEWAY: &str = "gateway";
 
 /// The credentials of all nodes and of the admin.
 pub struct Credentials {
@@ -46,7 +48,12 @@ impl Credentials {
         let admin =
             Holder { directory: directory.join(ADMIN_DIRECTORY), role: CertificateRole::Admin, id: ADMIN.to_owned() };
         let holders: Vec<Holder> = roles.iter().map(holder).chain([admin]).collect();
-        Issuer::generate(None, env)?.create(&holders, config)?;
+        let mut issuer = Issuer::generate(None, env)?;
+        issuer.create(&holders, config)?;
+        // The SCM does not learn of this holder, and so never waits for it to fetch new keys.
+        let gateway =
+            Holder { directory: directory.join(GATEWAY), role: CertificateRole::S3Gateway, id: GATEWAY.into() };
+        issuer.refresh(&gateway, config)?;
         log::forbid("PRIVATE KEY-----");
         Ok(credentials)
     }
@@ -77,6 +84,17 @@ impl Credentials {
     pub fn remove(&self, role: Role) -> std::io::Result<()> {
         let directory = self.node_directory(role);
         if directory.exists() { RealDisk.remove_dir_all(&directory) } else { Ok(()) }
+    }
+
+    /// Returns the credentials of a gateway, without its keys.
+    pub fn gateway(&self) -> anyhow::Result<Authentication> {
+        Ok(Authentication::Role(match &self.secret {
+            Some(secret) => secret.clone().into(),
+            None => {
+                let tls = Tls::from_directory(&self.directory.join(GATEWAY))?;
+                ozone_rpc::Credentials::with_certificate(tls, KeyRing::default())?
+            }
+        }))
     }
 
     /// Returns the credentials of a client that may act as any user.

@@ -253,6 +253,21 @@ impl Cluster {
         let site = self.0.site.clone();
         spawn_process(host, name, async move || main(site.connect().expect("the client's settings are valid")).await)
     }
+
+    /// Runs `main` in a process on `host`, with a client that has a gateway's identity.
+    pub fn spawn_gateway_on<F: Future<Output = ()>>(
+        &self,
+        host: Host,
+        name: &str,
+        main: impl FnOnce(Client) -> F + Send + 'static,
+    ) -> Process {
+        let site = self.0.site.clone();
+        spawn_process(host, name, async move || {
+            let authentication = site.credentials.gateway().expect("the gateway's credentials are valid");
+            let client = Client::connect_with(site.client_config(), authentication, site.client_env());
+            main(client.expect("the client's settings are valid")).await;
+        })
+    }
 }
 
 /// Runs `main` on a new runtime. As when a real process exits, tasks that are still running are not waited for.

@@ -9,6 +9,7 @@ mod crashes;
 mod disks;
 mod files;
 mod gateways;
+mod growth;
 mod hard_disk;
 mod idle_cost;
 mod lost_state;
@@ -19,6 +20,7 @@ mod overload;
 mod packed;
 mod probe;
 mod prune;
+mod rewrites;
 mod security;
 mod steps;
 mod upkeep;
@@ -78,6 +80,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("rack-loss", three_racks, crashes::rack_loss),
     scenario!("rack-briefly-offline", upkeep::plan_racks, upkeep::rack_briefly_offline),
     scenario!("rack-stays-offline", upkeep::plan_racks, upkeep::rack_stays_offline),
+    scenario!("growth-and-host-loss", growth::plan, idle_cost::no_workload, growth::grow_and_lose_a_host),
     scenario!("rot-in-open-container", upkeep::plan_scans, upkeep::rot_in_open_container),
     scenario!("deleted-bytes-leave", upkeep::plan_rewrites, upkeep::deleted_bytes_leave),
     scenario!("cluster-power-loss", basic, crashes::cluster_power_loss),
@@ -131,6 +134,9 @@ pub const ALL: &[Scenario] = &[
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
     scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),
     scenario!("block-in-one-cell", objects::blocks_of_one_cell, idle_cost::no_workload, objects::write_shards),
+    scenario!("conversion-crashes", basic, workload::Plan::focus_on_conversions, rewrites::conversion_under_crashes),
+    scenario!("fallback-reencoded", rewrites::plan, rewrites::one_worker, rewrites::fallback_reencoded),
+    scenario!("lifecycle-transition", rewrites::plan, rewrites::one_worker, rewrites::transition),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
     scenario!("unauthorized-access", security::plan_unauthorized, security::access_unauthorized),

@@ -119,12 +119,14 @@ impl Bucket {
     pub async fn delete(&self, cluster: &Cluster) -> Result<()> {
         let client = cluster.admin();
         loop {
-            let list = om::ListKeys { bucket: self.address(), limit: 500, ..Default::default() };
-            let keys: Vec<_> = client.list_keys(&call(), list).await?.keys.into_iter().map(|info| info.key).collect();
+            let list = om::ListVersions { bucket: self.address(), limit: 500, ..Default::default() };
+            let listed = client.list_versions(&call(), list).await?.versions.into_iter().filter_map(|it| it.info);
+            let (keys, versions): (Vec<_>, Vec<_>) = listed.map(|info| (info.key, info.version)).unzip();
             if keys.is_empty() {
                 break;
             }
-            client.delete_keys(&call(), om::DeleteKeys { bucket: self.address(), keys, ..Default::default() }).await?;
+            let request = om::DeleteKeys { bucket: self.address(), keys, versions, ..Default::default() };
+            client.delete_keys(&call(), request).await?;
         }
         client.delete_bucket(&call(), om::DeleteBucket { address: self.address() }).await?;
         client.delete_volume(&call(), om::DeleteVolume { volume: self.address().unwrap_or_default().volume }).await?;

@@ -15,6 +15,7 @@ mod outcome;
 mod plan;
 mod processes;
 mod timeline;
+mod workers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +37,9 @@ use self::files::Files;
 use self::outcome::Failures;
 pub use self::plan::Plan;
 pub use self::timeline::{Period, Timeline};
+pub use self::workers::WorkerPlan;
+use self::workers::Workers;
+use crate::checks;
 use crate::cluster::Cluster;
 use crate::disk::MARKER;
 
@@ -71,6 +75,7 @@ pub struct Workload {
     cluster: Cluster,
     shared: Arc<Shared>,
     supervisor: JoinHandle<()>,
+    workers: Workers,
     files: Files,
     is_deleted: bool,
 }
@@ -100,7 +105,8 @@ impl Workload {
             plan,
         });
         let supervisor = processes::start(cluster, &shared);
-        Ok(Self { cluster: cluster.clone(), supervisor, shared, files, is_deleted: false })
+        let workers = Workers::start(cluster, shared.plan.workers, shared.stopping.clone());
+        Ok(Self { cluster: cluster.clone(), supervisor, workers, shared, files, is_deleted: false })
     }
 
     /// Returns the handle with which an admin records its backups in the models.
@@ -118,6 +124,14 @@ impl Workload {
             }
         };
         timeout(STOP_WITHIN, idle).await.context("a client's request never ends")
+    }
+
+    /// Requires that the workers finish all background rewrites, and then stops them.
+    pub async fn finish_rewrites(&mut self) -> Result<()> {
+        for bucket in self.shared.buckets.iter().filter(|_| self.shared.plan.workers.count > 0) {
+            checks::await_rewritten(&self.cluster, &bucket.address().unwrap_or_default()).await?;
+        }
+        self.workers.stop().await
     }
 
     /// Checks that the clients work again, and then reads everything back with a new client.
@@ -175,7 +189,7 @@ impl Workload {
             return self.read_back(LostKeys::new()).await;
         }
         let mut plan = self.shared.plan.clone();
-        (plan.clients, plan.files.clients) = (0, 0);
+        (plan.clients, plan.files.clients, plan.workers.count) = (0, 0, 0);
         *self = Self::start(&self.cluster, plan).await?;
         self.stop().await?;
         self.verify().await

@@ -3,8 +3,10 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::files;
+use ozone_common::config::ByteSize;
+
 use super::model::Versioning;
+use super::{WorkerPlan, files};
 use crate::random::Random;
 
 const KIB: u64 = 1 << 10;
@@ -29,6 +31,8 @@ pub enum Action {
     Rename,
     /// Changes the replication of a key.
     Rewrite,
+    /// Starts or cancels the conversion of a bucket to another replication.
+    Convert,
     /// Closes the container of a key, after adding enough data that the SCM packs it in an erasure-coded bucket.
     CloseContainer,
     Delete,
@@ -101,6 +105,7 @@ pub struct Plan {
     /// The number of times that a client is killed during an action, on average.
     pub kills: u32,
     pub files: files::Plan,
+    pub workers: WorkerPlan,
 }
 
 impl Plan {
@@ -122,6 +127,15 @@ impl Plan {
             byte_budget: random.log_range(3 * MIB..=24 * MIB),
             kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
             files: files::Plan::new(&random.fork()),
+            workers: WorkerPlan::default(),
+        }
+    }
+
+    /// Adds workers, and usually conversions. Scenarios go without, because they choose the replication of their data.
+    pub fn add_rewrites(&mut self, random: &Random, has_faults: bool) {
+        self.workers = WorkerPlan::new(random, has_faults);
+        if random.chance(0.75) {
+            self.actions.push((random.range(2..=8) as u32, Action::Convert));
         }
     }
 }
@@ -156,6 +170,19 @@ impl Plan {
         self.buckets[0].sizes = vec![(1, Size::Small)];
         self.actions.extend([(5, Action::CloseContainer), (10, Action::Delete), (5, Action::Snapshot)]);
         self.byte_budget = 16 * MIB;
+    }
+
+    /// Makes clients convert a bucket with locked, encrypted and multipart versions, while workers are killed.
+    pub fn focus_on_conversions(&mut self) {
+        self.buckets.truncate(1);
+        let bucket = &mut self.buckets[0];
+        (bucket.versioning, bucket.has_lock, bucket.is_encrypted) = (Versioning::Enabled, true, true);
+        (bucket.has_lifecycle, bucket.sizes) = (false, vec![(1, Size::Inline), (4, Size::Small), (1, Size::Large)]);
+        use Action::*;
+        self.actions = vec![(6, Put), (4, Multipart), (3, Convert), (10, Get), (4, Version), (1, Snapshot)];
+        (self.clients, self.tasks_per_client, self.round, self.byte_budget) = (2, 1, Duration::from_secs(6), 2 * MIB);
+        self.workers = WorkerPlan { count: 2, bandwidth: ByteSize::mib(1), kills: 2 };
+        self.files.clients = 0;
     }
 
     /// Makes clients write and delete data in every form that a backup can refer to.

@@ -1,5 +1,6 @@
 //! The clients of the workload. Each sends random requests through the client library, and reports them to the model.
 
+mod convert;
 mod delete;
 mod list;
 mod multipart;
@@ -122,6 +123,7 @@ impl Actor {
             Action::Copy => self.copy(bucket, &any).await,
             Action::Rename => self.rename(bucket, &any, &bucket.hot_key(self.random.next_u64())).await,
             Action::Rewrite => self.rewrite(bucket, &any).await,
+            Action::Convert => self.convert(bucket).await,
             Action::CloseContainer => self.close_container(bucket).await,
             Action::Delete if self.random.chance(0.3) => self.delete_conditionally(bucket, &any).await,
             Action::Delete => self.delete(bucket, &any, None).await,

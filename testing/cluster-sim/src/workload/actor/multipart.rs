@@ -44,6 +44,12 @@ impl Actor {
         let id =
             self.check(bucket, "start an upload", self.client.initiate_upload(&self.context(), request).await)?.upload;
 
+        // The upload has the bucket's replication at its start, which a conversion may have changed.
+        let request =
+            om::ListParts { bucket: bucket.address(), key: to_bytes(key), upload: id.clone(), ..Default::default() };
+        let listed = self.check(bucket, "list the parts", self.client.list_parts(&self.context(), request).await)?;
+        let info = om::BucketInfo { replication: listed.meta.unwrap_or_default().replication, ..info };
+
         // Each entry is a part's number, its data, and whether the object includes it.
         let mut planned = vec![(2, self.any_content(bucket), true)];
         if self.random.chance(0.3) {
