@@ -89,7 +89,8 @@ impl Reports {
     }
 }
 
-/// Checks and stores the report of a role of `service`, which the caller has been authorized for. Returns the names of the host and the role, if it reports them.
+/// Checks and stores the report of a role of `service`, which the caller has been authorized for. Returns the names
+/// of the host and the role, if it reports them.
 pub(crate) fn record(scm: &Scm, peer: &Peer, service: &str, report: Option<HostReport>) -> Result<Option<HostReport>> {
     let now = scm.env.clock.boot();
     let Some(HostReport { name, address, services, is_ephemeral, members }) = report else {
