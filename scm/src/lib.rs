@@ -21,6 +21,7 @@ pub mod core;
 mod execute;
 pub mod executor;
 mod handover;
+mod hosts;
 mod leadership;
 mod log;
 mod metrics;
@@ -36,8 +37,9 @@ pub mod tables;
 
 pub use backup_host::BackupHost;
 pub use config::Config;
-pub use rollback::offline::request_recovery;
+pub use rollback::offline::{invite_managers, request_recovery};
 pub use server::{Handle, init, init_member, member_config, recover, start};
+pub use service::settings::{CheckedChange, SettingsCheck};
 pub use tables::recovery::mark_restored;
 
 #[cfg(test)]

@@ -30,8 +30,9 @@ use crate::observe::nodes::Nodes;
 use crate::observe::replica_map::ReplicaMap;
 use crate::observe::safe_mode::SafeMode;
 use crate::observe::topology::Topology;
-use crate::plan::placement::{Candidate, InsufficientDatanodes, select_usable};
+use crate::plan::placement::{Candidate, InsufficientDatanodes, select_writable};
 use crate::plan::safemode::{self, Rule, Thresholds};
+use crate::plan::spread::FailureDomain;
 use crate::rollback::Witnesses;
 use crate::security::Security;
 use crate::status::Observations;
@@ -96,6 +97,7 @@ pub(crate) struct Scm {
     /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
     pub replication_report: Mutex<HealthReport>,
     pub gateways: Mutex<Gateways>,
+    pub hosts: crate::hosts::Hosts,
     pub observations: Observations,
     /// A random ID of this process. It is not 0.
     pub instance: u64,
@@ -155,6 +157,7 @@ impl Scm {
         let scm = Arc::new(Self {
             security: Security::new(&config, cluster)?,
             gateways: Mutex::default(),
+            hosts: Default::default(),
             observations: Observations::default(),
             instance: env.rng.below(u64::MAX) + 1,
             config,
@@ -343,7 +346,30 @@ impl Scm {
             self.env.clock.boot().saturating_sub(self.started) >= self.config.degraded_after.duration();
         let needed = if allows_degraded { replication.min_replicas() } else { replication.replicas() };
         let candidates = self.candidates(exclude)?;
-        Ok(select_usable(replication, needed, self.config.min_free_space.get(), &candidates))
+        select_writable(replication, needed, self.config.min_free_space.get(), &candidates, || self.installed_domains())
+    }
+
+    /// Returns the datanodes that the cluster counts on, up or down: all that are neither removed nor decommissioned,
+    /// nor about to be.
+    pub(crate) fn installed_datanodes(&self) -> Result<Vec<Node>> {
+        let (view, mut leaving) = (self.log.view(), self.removed_datanodes()?);
+        let out_of_service = operational_state::all(&view).map_err(storage_error)?.into_iter();
+        leaving.extend(out_of_service.filter(|(_, state)| !state.is_maintenance()).map(|(id, _)| id));
+        let mut nodes = node::all(&view).map_err(storage_error)?;
+        nodes.retain(|node| !leaving.contains(&node.id));
+        Ok(nodes)
+    }
+
+    /// Returns the failure domains of [`Scm::installed_datanodes`].
+    pub(crate) fn installed_domains(&self) -> Result<Vec<FailureDomain>> {
+        Ok(self.failure_domains(&self.installed_datanodes()?))
+    }
+
+    /// Returns the failure domain of each datanode.
+    pub(crate) fn failure_domains(&self, nodes: &[Node]) -> Vec<FailureDomain> {
+        let topology = self.topology.lock();
+        let mut observed = self.observed.lock();
+        nodes.iter().map(|node| observed.nodes.failure_domain(node, &topology)).collect()
     }
 }
 

@@ -240,6 +240,7 @@ pub(crate) async fn serve(
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(crate::metrics::export(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(crate::hosts::run(scm.clone(), shutdown.clone()));
     tasks.spawn(recorder::run(scm.clone(), shutdown.clone()));
     let status = status_http::serve_with_warnings(
         listeners.status,

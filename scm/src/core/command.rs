@@ -139,10 +139,17 @@ pub enum Command {
         /// The sample to append.
         sample: Option<crate::tables::history::Sample>,
     },
+    /// Stores or deletes the records of hosts, each given with its name.
+    SetHosts(Vec<(String, Option<crate::tables::host::Host>)>),
     /// Hides a datanode from admins until it registers again.
     RemoveNode {
         /// The datanode to remove.
         node: DatanodeId,
+    },
+    /// Replaces the cluster settings.
+    StoreSettings {
+        /// The new settings, with the version of those that they replace.
+        settings: crate::tables::settings::Settings,
     },
     /// Registers a new or reconnecting datanode.
     RegisterNode {

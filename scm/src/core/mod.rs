@@ -16,6 +16,7 @@ pub mod marks;
 mod node;
 pub mod packing;
 pub mod security;
+mod settings;
 
 #[cfg(test)]
 mod model_test;
@@ -27,6 +28,7 @@ use ozone_kvstore::{Batch, Read, Result};
 use crate::tables::container::Container;
 use crate::tables::marks::TIMELINE;
 use crate::tables::node::Node;
+pub(crate) use allocate::require_replication;
 pub use command::{AllocateBlocks, Command};
 
 /// A range of blocks allocated in one container.
@@ -97,10 +99,10 @@ impl Outcome {
 /// Fails only if the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     // Storing a mark must not create a new mark, and nodes still register and renew while the SCM is behind a mark.
-    // Losing history endangers no data.
+    // Losing history or settings endangers no data.
     let advances_timeline = !matches!(
         command,
-        Command::RecordHistory { .. } | Command::Marks(_) | Command::RegisterNode { .. } | Command::Security(_)
+        Command::RecordHistory { .. } | Command::SetHosts(_) | Command::Marks(_) | Command::StoreSettings { .. } | Command::RegisterNode { .. } | Command::Security(_)
     );
     let mut outcome = dispatch(view, stamp, command)?;
     if advances_timeline && !outcome.rows.is_empty() {
@@ -145,7 +147,9 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
         Command::RecordHistory { transitions, sample } => history::record(view, stamp, transitions, sample),
+        Command::SetHosts(hosts) => Ok(node::set_hosts(stamp, hosts)),
         Command::RemoveNode { node } => Ok(node::remove(stamp, node)),
+        Command::StoreSettings { settings } => settings::store(view, stamp, settings),
         Command::RegisterNode { node } => node::register(view, stamp, node),
     }
 }

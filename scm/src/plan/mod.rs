@@ -9,15 +9,19 @@ pub mod availability;
 pub mod compare;
 pub mod container_close;
 pub mod decommission;
+pub mod drain;
 pub mod marks;
+pub mod outage;
 pub mod packing;
 pub mod placement;
-pub mod rack_outage;
 pub mod replication;
 pub mod safemode;
 mod shards;
 pub mod spread;
+#[cfg(test)]
+pub(crate) mod spread_test;
 pub mod stop;
+pub mod tolerance;
 
 #[cfg(test)]
 mod compare_test;

@@ -30,29 +30,33 @@ const OTHER_PROTOS: [&str; 3] = [
 
 const HOLDERS: &str = "om scm datanode s3g httpfs console admin";
 /// The callers that may run the operations of a session. All others must be refused.
-const OPERATIONS: [(&str, &str); 7] = [
+const OPERATIONS: [(&str, &str); 9] = [
     ("httpfs", "announce_gateway"),
     ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks get_holdings"),
     (
         HOLDERS,
         "get_containers locate_containers get_replicas safe_mode_status list_nodes list_containers status \
-         get_overview get_activity report_activity list_events get_capacity_history \
+         get_overview check_replication get_activity \
+         list_hosts report_activity list_events get_capacity_history \
          replication_status container_balancer_status rollback_status describe_group sync_trust renew_certificate",
     ),
     (
         "admin console",
-        "list_disks check_stop set_node_operation close_containers reconcile_containers set_replication_manager \
-         set_container_balancer plan_container_balancer",
+        "list_disks check_stop check_drain set_node_operation close_containers reconcile_containers set_replication_manager \
+         set_container_balancer plan_container_balancer list_backups",
     ),
     (
         "admin",
-        "manage_disk remove_disk remove_node accept_container_loss prune_containers exit_safe_mode accept_rollback group",
+        "change_host \
+         manage_disk remove_disk remove_node accept_container_loss prune_containers exit_safe_mode accept_rollback group",
     ),
     (
         "admin",
         "list_certificates revoke_certificate create_join_token list_join_tokens revoke_join_token rotate_keys \
          drop_retired_keys rotate_root retire_roots security_status",
     ),
+    ("admin", "change_setting"),
+    (HOLDERS, "get_stored_settings list_settings"),
     ("admin scm", "issue_certificate checkpoint"),
 ];
 /// The callers that may call the other gRPC methods.

@@ -1,8 +1,8 @@
 //! Authorizes, audits and dispatches the calls that arrive over RPC sessions.
 //!
 //! The leader serves read-only calls too, because its view of the datanodes determines whether and where blocks are
-//! allocated. A follower responds with the leader's address. Any member serves `Status`, `Group` and
-//! `LocateContainers`.
+//! allocated. A follower responds with the leader's address. Any member serves `Status`, `Group`,
+//! `LocateContainers` and `GetStoredSettings`.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use ozone_rpc::session::{CallHandler, IncomingCall};
 use super::authorize::{RequiredCaller, authorize, describe};
 use super::{admin, backup, block, locate, nodes, repair_control, security};
 use crate::core::security::holders::require_unrevoked;
+use crate::hosts;
 use crate::log::Call;
 use crate::rollback::{self, calls as marks};
 use crate::scm::Scm;
@@ -44,22 +45,25 @@ impl RequestHandler {
             self.0.om_contact.record(self.0.env.clock.boot());
         }
         let reads_checkpoint = matches!(&op, Op::Checkpoint(command) if !backup::is_create(command));
-        if allowed.is_ok() && !reads_checkpoint && !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_))
-        {
+        let is_local = matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_) | Op::GetStoredSettings(_));
+        if allowed.is_ok() && !reads_checkpoint && !is_local {
             // Redirect before any decision is based on this member's observed state. The leader will audit the retried
             // call.
             self.0.require_leader().await?;
         }
         let is_read = matches!(required, RequiredCaller::Anyone | RequiredCaller::FsGateway)
             || reads_checkpoint
+            || matches!(op, Op::ListBackups(_))
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM makes these calls several times a second, which would fill the audit log.
         let is_routine = matches!(op, Op::CompareMarks(_) | Op::GetHoldings(_)) || super::disks::is_polled(&op);
         let resource = super::disks::resource(&op).unwrap_or_else(|| security::resource(&op));
+        let change = if let Op::ChangeSetting(request) = &op { Some(request.clone()) } else { None };
         let outcome = match allowed {
             Ok(()) => self.dispatch(op, &call).await,
             Err(error) => Err(error),
         };
+        let resource = change.map_or(resource, |change| super::settings::resource(&change, outcome.is_ok()));
         if let Err(error) = &outcome
             && error.code == ErrorCode::Corrupt
         {
@@ -93,6 +97,11 @@ impl RequestHandler {
             Op::AllocateBlocks(request) => marks::with_marks(scm, block::allocate(scm, id, &request).await?),
             Op::CompareMarks(request) => {
                 scm.observations.saw_om_leader(request.om_leader_term, call.peer.address);
+                if request.om_leader_term != 0 {
+                    // An OM of an earlier release sends no replication, and one of a later release may send a new one.
+                    let reported = Some(&request.om_replication).filter(|text| !text.is_empty());
+                    *scm.observations.default_replication.lock() = reported.and_then(|text| text.parse().ok());
+                }
                 marks::compare(scm, &request).await.map(scm_response::Op::MarksCompared).map(encode)
             }
             Op::RollbackStatus(_) => marks::status(scm).await.map(scm_response::Op::Rollback).map(encode),
@@ -148,6 +157,17 @@ impl RequestHandler {
             Op::RemoveNode(request) => {
                 super::node_checks::remove(scm, &request).await.map(scm_response::Op::RemovedNode).map(encode)
             }
+            Op::CheckDrain(request) => {
+                super::drain_check::check(scm, &request).await.map(scm_response::Op::Stop).map(encode)
+            }
+            Op::ListHosts(_) => {
+                scm.log.read_barrier().await?;
+                Ok(encode(scm_response::Op::Hosts(ozone_proto::scm::v1::HostList { hosts: hosts::list::all(scm)? })))
+            }
+            Op::ChangeHost(request) => hosts::change::change(scm, call.peer.certificate(), &request)
+                .await
+                .map(scm_response::Op::HostChange)
+                .map(encode),
             Op::CheckStop(request) => {
                 super::node_checks::check_stop(scm, &request).await.map(scm_response::Op::Stop).map(encode)
             }
@@ -181,8 +201,19 @@ impl RequestHandler {
                 security::dispatch(scm, caller, &op).await.map(encode)
             }
             Op::GetOverview(_) => overview::get(scm).await.map(scm_response::Op::Overview).map(encode),
+            Op::CheckReplication(request) => {
+                crate::status::tolerance::check(scm, &request).await.map(scm_response::Op::WriteTolerance).map(encode)
+            }
             Op::ReportActivity(report) => {
-                activity::report(scm, &call.peer, report).map(|()| encode(scm_response::Op::Empty(Empty {})))
+                let settings = report.settings.clone();
+                activity::report(scm, &call.peer, report)?;
+                let stored = super::settings::sync(scm, settings).await?;
+                Ok(encode(stored.map_or(scm_response::Op::Empty(Empty {}), scm_response::Op::StoredSettings)))
+            }
+            Op::GetStoredSettings(_) => super::settings::get(scm).map(scm_response::Op::StoredSettings).map(encode),
+            Op::ListSettings(_) => super::settings::list(scm).await.map(scm_response::Op::Settings).map(encode),
+            Op::ChangeSetting(request) => {
+                super::settings::change(scm, id, call, &request).await.map(scm_response::Op::StoredSettings).map(encode)
             }
             Op::GetActivity(_) => {
                 let activity = scm.observations.activity.lock().summarize(scm.env.clock.boot());
@@ -191,6 +222,7 @@ impl RequestHandler {
             Op::ListEvents(request) => {
                 recorder::list_events(scm, &request).await.map(scm_response::Op::Events).map(encode)
             }
+            Op::ListBackups(_) => Ok(encode(scm_response::Op::Backups(scm.observations.backups.lock().clone()))),
             Op::GetCapacityHistory(_) => {
                 recorder::capacity_history(scm).await.map(scm_response::Op::CapacityHistory).map(encode)
             }
@@ -226,6 +258,8 @@ async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
         | Op::SetNodeOperation(_)
         | Op::RemoveNode(_)
         | Op::CheckStop(_)
+        | Op::CheckDrain(_)
+        | Op::ChangeHost(_)
         | Op::ExitSafeMode(_)
         | Op::GetHoldings(_)
         | Op::ReplicationStatus(_) => rollback::require_current(scm).await,

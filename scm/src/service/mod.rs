@@ -11,6 +11,7 @@ mod backup;
 pub mod block;
 pub mod calls;
 pub mod disks;
+mod drain_check;
 pub mod enrollment;
 #[cfg(test)]
 mod full_report_test;
@@ -20,7 +21,9 @@ mod gateways;
 pub mod heartbeat;
 mod holdings;
 mod locate;
-mod node_checks;
+pub mod node_checks;
 pub mod nodes;
 pub mod repair_control;
 mod security;
+pub mod settings;
+pub mod takeover;

@@ -8,6 +8,7 @@ pub mod container;
 pub mod container_mark;
 pub mod deleted_block;
 pub mod history;
+pub mod host;
 pub mod marks;
 pub mod node;
 pub mod operational_state;
@@ -15,13 +16,14 @@ pub mod packing;
 pub mod recovery;
 pub mod security;
 pub mod sequence;
+pub mod settings;
 pub mod switch;
 
 use ozone_kvstore::{Error, Table, TableOptions};
 
 /// The latest layout version of the rows. Earlier versions remain readable, and are written until an admin finalizes
 /// the upgrade.
-pub const LAYOUT: u32 = 1;
+pub const LAYOUT: u32 = 2;
 
 /// The SCM's tables and the options with which the store opens them.
 pub const TABLES: [(Table, TableOptions); 9] = [
@@ -116,6 +118,9 @@ mod tests {
         let switch = Switch { enabled: true, threshold: Some(0.25) };
         assert_eq!(switch.encode(), example("switch value"), "{}", hex(&switch.encode()));
         assert_eq!(Switch::decode(&example("switch value")).unwrap(), switch);
+        let mut settings = settings::Settings { version: 7, values: Vec::new(), has_defaults: true };
+        settings.set("a", Some("1".into()), true);
+        assert_eq!(prost::Message::encode_to_vec(&settings), example("settings value"));
         let key = security::KeyVersion {
             purpose: "session".into(),
             id: 7,
