@@ -54,7 +54,7 @@ pub struct Config {
     pub audit_reads: bool,
     /// Group whose members pass all checks of POSIX permissions, as admins do. Empty for none.
     pub superuser_group: String,
-    /// Default replication of new buckets: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
+    /// Default replication of new buckets: `RATIS/THREE`, `RATIS/TWO`, or an erasure code such as `EC/rs-6-3-1024k`.
     pub replication: String,
     /// Time after which a block grant expires unless the writer renews it.
     pub grant_ttl: TimeSpan,
@@ -243,7 +243,12 @@ impl Config {
     /// # Errors
     /// `InvalidArgument` if the value is not a valid replication for a bucket.
     pub fn bucket_replication(&self, requested: &str) -> Result<Replication, Error> {
-        Replication::parse_requested(if requested.is_empty() { &self.replication } else { requested })
+        Replication::parse_requested(&if requested.is_empty() { self.default_replication() } else { requested.into() })
+    }
+
+    /// Returns `replication` as of the latest reload.
+    pub fn default_replication(&self) -> String {
+        self.updates.latest().as_deref().unwrap_or(self).replication.clone()
     }
 
     /// Validates the settings.

@@ -105,7 +105,7 @@ pub struct ReplicationFilter {
     /// Filter by replication type: RATIS (replicated) or EC (erasure-coded)
     #[arg(short = 't', long = "type", value_name = "TYPE")]
     kind: Option<String>,
-    /// Filter by replication: ONE, THREE or an erasure code such as rs-6-3-1024k
+    /// Filter by replication: ONE, TWO, THREE or an erasure code such as rs-6-3-1024k
     #[arg(short, long, visible_alias = "factor", aliases = ["filter-by-factor", "filterByFactor"])]
     replication: Option<String>,
 }

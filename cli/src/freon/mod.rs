@@ -159,8 +159,8 @@ struct BucketArgs {
 /// The settings for the bucket if the load generator has to create it.
 #[derive(Args, Debug)]
 struct NewBucketArgs {
-    /// Replication of a new bucket: ONE, THREE or an erasure code such as rs-3-2-1024k [default: the `om.replication`
-    /// setting, normally THREE]
+    /// Replication of a new bucket: ONE, TWO, THREE or an erasure code such as rs-3-2-1024k [default: the
+    /// `om.replication` setting, normally THREE]
     #[arg(short, long, value_name = "CONFIG")]
     replication: Option<Replication>,
     /// When a write to a new bucket is acknowledged

@@ -18,11 +18,18 @@ pub enum Redundancy {
     /// Data and parity shards, each on a different datanode.
     Ec(Scheme),
     /// Blocks of an erasure-coded bucket that are too small to split into shards. They are replicated `p + 1` times, so
-    /// they tolerate as many failures as the code. A bucket cannot be configured with this variant.
+    /// they tolerate as many failures as the code. A bucket cannot be configured with this variant, except as
+    /// [`Redundancy::TWO`]. [`Replication::small_of`] tells the two uses apart.
     EcSmall(Scheme),
     /// `EcSmall` blocks after their idle container was packed. Each block is stored whole on one datanode, and other
     /// datanodes store parity computed across many blocks. A bucket cannot be configured with this variant.
     EcPacked(Scheme),
+}
+
+impl Redundancy {
+    /// Two replicas, both of which a write needs: the small blocks of a code with one parity shard, but never packed.
+    /// It is not a variant, because programs match on the released variants exhaustively.
+    pub const TWO: Self = Self::EcSmall(Scheme::MIRROR);
 }
 
 /// A replication config: the redundancy of the data, and the preferred storage medium.
@@ -52,6 +59,8 @@ const HDD_OFFSET: u32 = 128;
 impl Replication {
     /// One replica, on any medium.
     pub const ONE: Self = Self { redundancy: Redundancy::One, media: None };
+    /// Two replicas, on any medium.
+    pub const TWO: Self = Self { redundancy: Redundancy::TWO, media: None };
     /// Three replicas, on any medium.
     pub const THREE: Self = Self { redundancy: Redundancy::Three, media: None };
 
@@ -88,6 +97,14 @@ impl Replication {
             _ => self,
         }
     }
+    /// Returns the erasure-coded config whose small blocks are stored under this config, if there is one.
+    pub fn small_of(self) -> Option<Self> {
+        match self.redundancy {
+            Redundancy::TWO => None,
+            Redundancy::EcSmall(scheme) => Some(Self { redundancy: Redundancy::Ec(scheme), media: self.media }),
+            _ => None,
+        }
+    }
     /// Returns the erasure coding scheme if the replicas are shards. In that case, each member datanode has a fixed
     /// shard index, and members are not interchangeable.
     pub const fn scheme(self) -> Option<Scheme> {
@@ -120,6 +137,7 @@ impl Replication {
     pub fn parse_requested(text: &str) -> Result<Self, Error> {
         let replication: Self = text.parse()?;
         match replication.redundancy {
+            Redundancy::TWO => Ok(replication),
             Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme) => Err(Error::invalid(format!(
                 "replication `{text}` is internal and cannot be requested; use EC/{scheme}"
             ))),
@@ -143,6 +161,7 @@ impl Replication {
         media
             + match self.redundancy {
                 Redundancy::One => 1,
+                Redundancy::TWO => 2,
                 Redundancy::Three => 3,
                 Redundancy::Ec(scheme) => EC_BASE + u32::from(scheme.number()),
                 Redundancy::EcSmall(scheme) => EC_SMALL_BASE + u32::from(scheme.number()),
@@ -162,6 +181,7 @@ impl Replication {
         let scheme = |base: u32| Scheme::from_number(u8::try_from(rest.checked_sub(base)?).ok()?);
         let decoded = match rest {
             1 => Some(Redundancy::One),
+            2 => Some(Redundancy::TWO),
             3 => Some(Redundancy::Three),
             _ => scheme(EC_BASE)
                 .map(Redundancy::Ec)
@@ -177,6 +197,7 @@ impl fmt::Display for Replication {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.redundancy {
             Redundancy::One => f.write_str("RATIS/ONE"),
+            Redundancy::TWO => f.write_str("RATIS/TWO"),
             Redundancy::Three => f.write_str("RATIS/THREE"),
             Redundancy::Ec(scheme) => write!(f, "EC/{scheme}"),
             Redundancy::EcSmall(scheme) => write!(f, "EC-SMALL/{scheme}"),
@@ -200,7 +221,7 @@ impl FromStr for Replication {
         parse_redundancy(redundancy).map(|redundancy| Self { redundancy, media }).ok_or_else(|| {
             let codes = Code::ALL.map(|code| format!("EC/{code}-1024k")).join(", ");
             let text = format!(
-                "invalid replication `{text}`: expected one of RATIS/ONE, RATIS/THREE, {codes}, \
+                "invalid replication `{text}`: expected one of RATIS/ONE, RATIS/TWO, RATIS/THREE, {codes}, \
                  optionally followed by @SSD or @HDD"
             );
             Error::invalid(text)
@@ -214,6 +235,7 @@ fn parse_redundancy(text: &str) -> Option<Redundancy> {
     match factor {
         "" => return Some(Redundancy::default()),
         "ONE" | "1" => return Some(Redundancy::One),
+        "TWO" | "2" => return Some(Redundancy::TWO),
         "THREE" | "3" => return Some(Redundancy::Three),
         _ => {}
     }
@@ -232,7 +254,7 @@ mod tests {
     fn prints_and_parses() {
         let kinds = [Redundancy::Ec, Redundancy::EcSmall, Redundancy::EcPacked];
         let coded = Scheme::all().flat_map(|scheme| kinds.map(|kind| kind(scheme)));
-        let all = [Redundancy::One, Redundancy::Three].into_iter().chain(coded);
+        let all = [Redundancy::One, Redundancy::TWO, Redundancy::Three].into_iter().chain(coded);
         let media = [None, Some(Media::Ssd), Some(Media::Hdd)];
         for config in all.flat_map(|redundancy| media.map(|media| Replication { redundancy, media })) {
             assert!(config.number() < 256 && config.small().media == config.media);
@@ -240,6 +262,7 @@ mod tests {
             assert_eq!(Replication::from_number(config.number()).unwrap(), config);
             assert!(config.readable_from() <= config.min_replicas() && config.min_replicas() <= config.replicas());
             assert_eq!(config.small().small(), config.small());
+            assert!(config.small_of().is_none_or(|coded| coded.small() == config));
             // Small blocks must tolerate at least as many failures as the config that they belong to.
             let failures_tolerated = |config: Replication| config.min_replicas() - config.readable_from();
             assert!(failures_tolerated(config.small()) >= failures_tolerated(config), "{config}");
@@ -249,7 +272,7 @@ mod tests {
         assert_eq!("RS-6-3-1024K".parse::<Replication>().unwrap().to_string(), "EC/rs-6-3-1024k");
         assert_eq!("three@ssd".parse::<Replication>().unwrap().to_string(), "RATIS/THREE@SSD");
         assert!("THREE@TAPE".parse::<Replication>().unwrap_err().message.contains("SSD"));
-        for invalid in ["RATIS/TWO", "EC/THREE", "EC/", "EC/rs-6-3"] {
+        for invalid in ["RATIS/FOUR", "EC/THREE", "EC/", "EC/rs-6-3"] {
             let error = invalid.parse::<Replication>().unwrap_err();
             assert!(error.message.contains("RATIS/THREE") && error.message.contains("EC/rs-6-3-1024k"), "{error}");
         }
@@ -257,9 +280,17 @@ mod tests {
             assert!(Replication::parse_requested(internal).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
         }
         assert_eq!(Replication::parse_requested("rs-3-2-1024k"), "EC/rs-3-2-1024k".parse());
-        for unknown in [0, 2, 15, 64, 128, 192, 256, u32::MAX] {
+        for unknown in [0, 4, 15, 64, 128, 192, 256, u32::MAX] {
             assert!(Replication::from_number(unknown).is_err(), "{unknown}");
         }
+    }
+
+    #[test]
+    fn two_replicas_are_both_needed_and_belong_to_no_code() {
+        let two = Replication::parse_requested("2").unwrap();
+        assert_eq!((two, two.number(), two.to_string().as_str()), (Replication::TWO, 2, "RATIS/TWO"));
+        assert_eq!((two.replicas(), two.min_replicas(), two.readable_from(), two.stored(5)), (2, 2, 1, 10));
+        assert_eq!((two.small(), two.small_of(), two.scheme()), (two, None, None));
     }
 
     #[test]

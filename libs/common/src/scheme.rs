@@ -79,6 +79,9 @@ impl Scheme {
     /// The supported cell sizes in bytes, which are the sizes that Apache Ozone allows by default.
     pub const CELL_SIZES: [usize; 4] = [512 << 10, 1024 << 10, 2048 << 10, 4096 << 10];
 
+    /// The scheme of [`crate::replication::Redundancy::TWO`]. It is not in [`Scheme::all`], and encodes nothing.
+    pub(crate) const MIRROR: Self = Self { code: Code::Xor2_1, cell_size: 1 };
+
     /// Returns all supported schemes.
     pub fn all() -> impl Iterator<Item = Self> {
         Code::ALL.into_iter().flat_map(|code| Self::CELL_SIZES.map(|cell_size| Self { code, cell_size }))

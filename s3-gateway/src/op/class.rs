@@ -103,7 +103,7 @@ mod tests {
             let listed = fixture.send(call("GET", "/bucket?list-type=2")).await.ok();
             assert_eq!(listed.texts("ListBucketResult", "StorageClass"), [class_name; 3]);
         }
-        let unknown = call("PUT", "/bucket/k").header(class, "STANDARD_IA").header("x-amz-meta-storage-config", "TWO");
+        let unknown = call("PUT", "/bucket/k").header(class, "STANDARD_IA").header("x-amz-meta-storage-config", "FOUR");
         fixture.send(unknown).await.assert_status(400, "InvalidArgument");
         fixture.send(call("PUT", "/bucket/k").header(class, "TAPE")).await.assert_status(400, "InvalidStorageClass");
     }

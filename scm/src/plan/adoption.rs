@@ -131,8 +131,7 @@ fn identify(
     }
     let record = Container {
         // Without a label, the scheme of small blocks is a guess, so they are never packed.
-        large_blocks: label
-            .map_or(matches!(replication.redundancy, Redundancy::EcSmall(_)), |label| label.large_blocks),
+        large_blocks: label.map_or(replication.small_of().is_some(), |label| label.large_blocks),
         ..new_record(id, replication, context.now_ms)
     };
     let (Redundancy::EcPacked(_), Some(label)) = (replication.redundancy, label) else { return Some((record, None)) };

@@ -231,7 +231,7 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
     };
     let matches_filter = |container: &Container| {
         let found = container.replication;
-        let is_coded = !matches!(found.redundancy, Redundancy::One | Redundancy::Three);
+        let is_coded = !matches!(found.redundancy, Redundancy::One | Redundancy::TWO | Redundancy::Three);
         state.is_none_or(|state| state == container.state)
             && wants_ec.is_none_or(|requested| requested == is_coded)
             && scheme.is_none_or(|requested| requested.redundancy == found.redundancy)

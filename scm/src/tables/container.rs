@@ -183,9 +183,7 @@ impl Container {
             ContainerState::Closing => Some(Phase::Closing),
             ContainerState::Deleting => Some(Phase::Deleting),
             ContainerState::Closed if self.large_blocks => None,
-            ContainerState::Closed if matches!(self.replication.redundancy, Redundancy::EcSmall(_)) => {
-                Some(Phase::AwaitingPacking)
-            }
+            ContainerState::Closed if self.replication.small_of().is_some() => Some(Phase::AwaitingPacking),
             ContainerState::Closed | ContainerState::Deleted => None,
         }
     }

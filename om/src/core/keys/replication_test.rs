@@ -13,6 +13,7 @@ use crate::core::buckets::quota;
 use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, Outcome, address, bucket, client, name, put};
 use crate::core::{find_bucket, invariants, list};
+use crate::tables::TWO_REPLICAS_LAYOUT;
 use crate::tables::grant::GrantRange;
 use crate::tables::upload::UploadId;
 use crate::tables::{key, usage};
@@ -292,6 +293,26 @@ fn inline_value_keeps_a_former_replication_if_the_new_one_forbids_it() {
     test.set_replication(Replication::THREE);
     test.fixture.run(Command::CommitKey(put(test.address.clone(), b"key", "alice", "x"))).unwrap();
     assert_eq!(test.replication_of(b"key"), Replication::ONE);
+}
+
+#[test]
+fn two_replicas_need_a_finalized_upgrade() {
+    let mut test = Test::new();
+    for (layout, expected) in [(TWO_REPLICAS_LAYOUT - 1, Err(ErrorCode::NotSupported)), (TWO_REPLICAS_LAYOUT, Ok(()))] {
+        test.fixture.layout = layout;
+        let (existing, replication) = (test.address.clone(), Replication::TWO);
+        let other = bucket(address(&("s3v".into(), "other".into())), "alice", Layout::ObjectStore);
+        let metadata = ObjectMetadata { replication: Some(replication), ..ObjectMetadata::default() };
+        for command in [
+            Command::CreateBucket(CreateBucket { replication, ..other }),
+            Command::CommitKey(CommitKey { metadata, ..put(existing.clone(), b"key", "alice", "") }),
+            Command::SetBucketReplication { address: existing, replication, members: 1 },
+        ] {
+            assert_eq!(test.fixture.run(command).map(drop), expected);
+        }
+    }
+    test.put_block(b"key", Replication::TWO).unwrap();
+    assert_eq!(test.replication_of(b"key"), Replication::TWO);
 }
 
 #[test]
