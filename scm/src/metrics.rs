@@ -100,7 +100,7 @@ fn collect_containers(scm: &Scm) {
     gauge!("ozone_scm_containers_misplaced").set(report.misplaced as f64);
     gauge!("ozone_scm_containers_unchecked").set(report.unchecked as f64);
     gauge!("ozone_scm_under_replicated_bytes").set(report.under_replicated_bytes as f64);
-    gauge!("ozone_scm_datanodes_in_offline_racks").set(report.rack_outages.datanode_count() as f64);
+    gauge!("ozone_scm_datanodes_in_offline_racks").set(report.outages.datanode_count() as f64);
     gauge!("ozone_scm_replication_tasks").set(report.replicating as f64);
     gauge!("ozone_scm_drain_remaining_bytes").set(report.blocking.values().map(|left| left.bytes as f64).sum::<f64>());
 }

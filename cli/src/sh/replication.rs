@@ -3,8 +3,10 @@
 use anyhow::{Result, bail};
 use clap::Args;
 use ozone_common::replication::Replication;
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
+use crate::connect::Connection;
 use crate::exit::Usage;
 
 /// The replication options, with Apache Ozone's flag names.
@@ -14,7 +16,7 @@ pub struct ReplicationArgs {
     #[arg(short = 't', long = "type", alias = "replication-type", value_name = "TYPE",
           value_parser = parse_replication_type)]
     kind: Option<&'static str>,
-    /// Replication: ONE, THREE or an erasure code such as rs-6-3-1024k
+    /// Replication: ONE, TWO, THREE or an erasure code such as rs-6-3-1024k
     ///
     /// Append @SSD or @HDD to prefer that disk type, as in THREE@SSD.
     ///
@@ -55,6 +57,13 @@ impl ReplicationArgs {
     pub fn require(&self) -> Result<Replication> {
         let requested = self.get()?.or(self.kind.map(|_| Replication::THREE));
         requested.ok_or_else(|| Usage("--replication is required, such as THREE or rs-6-3-1024k".into()).into())
+    }
+}
+
+/// Prints what the cluster lacks for the replication that a bucket has just been given.
+pub async fn warn(connection: &Connection, replication: &str) {
+    for warning in connection.client.replication_warnings(&connection.context(), replication).await {
+        print_stderr(format_args!("warning: {warning}"));
     }
 }
 

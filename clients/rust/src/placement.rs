@@ -28,6 +28,8 @@ use crate::context::CallContext;
 use crate::exclude::Failure;
 use crate::lease::SizeClass;
 
+/// How long [`Client::replication_warnings`] waits for the OM and the SCM.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a probe waits. The connection attempt continues, so a later probe finds a slow datanode connected.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Erasure-coded writes can fall back to replication, so they avoid a datanode for this long after a lost connection.
@@ -54,6 +56,31 @@ const fn reduce_exclusions(count: usize) -> usize {
 }
 
 impl Client {
+    /// Returns what the cluster lacks for `replication`, to show to a user who has just given it to a bucket. An empty
+    /// string selects the cluster's default.
+    ///
+    /// The bucket exists whatever the outcome, so this takes at most a few seconds and never fails. If the cluster
+    /// cannot be checked, the result says so, except for a release without the check.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1::BucketInfo};
+    /// # async fn created(client: &Client, ctx: &CallContext, bucket: &BucketInfo) {
+    /// for warning in client.replication_warnings(ctx, &bucket.replication).await {
+    ///     eprintln!("warning: {warning}");
+    /// }
+    /// # }
+    /// ```
+    pub async fn replication_warnings(&self, ctx: &CallContext, replication: &str) -> Vec<String> {
+        let mut ctx = ctx.clone();
+        ctx.deadline = ctx.deadline.min(Instant::now() + CHECK_TIMEOUT);
+        match self.check_replication(&ctx, om::CheckReplication { replication: replication.to_owned() }).await {
+            Ok(found) => found.warnings,
+            Err(error) if error.code == ErrorCode::NotSupported => Vec::new(),
+            Err(error) => vec![format!("failed to check whether the cluster can store this replication: {error}")],
+        }
+    }
+
     /// Waits until a key of `size_hint` bytes can be placed in `bucket`.
     ///
     /// Returns immediately unless the last request for such blocks failed. A server calls this before it reads a

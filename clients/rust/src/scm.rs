@@ -61,6 +61,22 @@ impl Scm {
         }
     }
 
+    /// Like [`Self::report_activity`], but returns the stored settings if the report's `settings` have another version.
+    ///
+    /// # Errors
+    /// The SCM's error for the report, or `Unavailable` or `DeadlineExceeded` if the SCM cannot be reached in time.
+    pub async fn report_with_settings(
+        &self,
+        ctx: &CallContext,
+        report: scm::ReportActivity,
+    ) -> Result<Option<scm::StoredSettings>, Error> {
+        match self.call(ctx, scm_request::Op::ReportActivity(report)).await? {
+            scm_response::Op::Empty(_) => Ok(None),
+            scm_response::Op::StoredSettings(stored) => Ok(Some(stored)),
+            _ => Err(Error::internal("the SCM's response to ReportActivity has an unexpected type")),
+        }
+    }
+
     /// Runs an admin command on the SCM group and returns the group's resulting state.
     ///
     /// # Errors
@@ -100,6 +116,12 @@ operations! {
     safe_mode_status: SafeModeStatus => SafeMode(scm::SafeModeReply);
     /// Forces the SCM leader to exit safe mode. For admins only.
     exit_safe_mode: ExitSafeMode => SafeMode(scm::SafeModeReply);
+    /// Returns all hosts with their roles.
+    list_hosts: ListHosts => Hosts(scm::HostList);
+    /// Removes or replaces a host, or forgets its stopped gateways. For admins only.
+    change_host: ChangeHost => HostChange(scm::HostChange);
+    /// Returns the reasons why datanodes cannot be decommissioned. For admins only.
+    check_drain: CheckDrain => Stop(scm::StopReport);
     /// Returns all datanodes.
     list_nodes: ListNodes => Nodes(scm::NodeList);
     /// Returns one page of the list of containers.
@@ -166,12 +188,22 @@ operations! {
     get_overview: GetOverview => Overview(scm::Overview);
     /// Reports the requests that the calling role has served. For roles only.
     report_activity: ReportActivity => Empty(scm::Empty);
+    /// Returns what new data of a replication would survive, and how much of it fits.
+    check_replication: CheckReplication => WriteTolerance(scm::WriteTolerance);
     /// Returns the cluster's current request rates, and its gateways.
     get_activity: GetActivity => Activity(scm::Activity);
     /// Returns one page of the recent changes in the cluster's health.
     list_events: ListEvents => Events(scm::EventList);
     /// Returns the capacity and the used space of the last 90 days.
     get_capacity_history: GetCapacityHistory => CapacityHistory(scm::CapacityHistory);
+    /// Returns the backup schedule and the backups in its target. For admins only.
+    list_backups: ListBackups => Backups(scm::BackupList);
+    /// Returns the stored cluster settings. Any member responds, from possibly stale tables.
+    get_stored_settings: GetStoredSettings => StoredSettings(scm::StoredSettings);
+    /// Stores or removes the value of a cluster setting. For admins only.
+    change_setting: ChangeSetting => StoredSettings(scm::StoredSettings);
+    /// Returns the stored cluster settings, and the hosts that differ from them.
+    list_settings: ListSettings => Settings(scm::SettingsReport);
     /// Returns the SCM's status.
     status: Status => Status(scm::StatusReply);
 }

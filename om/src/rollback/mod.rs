@@ -296,6 +296,7 @@ impl<L: Log> Om<L> {
             om_verified: exchange.verified.filter(|_| state.leader).and_then(Into::into),
             witnessed_verified: exchange.witnessed_verified.clone(),
             om_leader_term: if state.leader { state.term } else { 0 },
+            om_replication: self.config.default_replication(),
         };
         let reply = match self.scm.call(scm_request::Op::CompareMarks(request.clone())).await {
             Ok(scm_response::Op::MarksCompared(reply)) => reply,

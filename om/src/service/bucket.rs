@@ -163,7 +163,7 @@ impl<L: Log> Om<L> {
         let create = CreateBucket {
             address,
             owner,
-            replication: self.config.bucket_replication(&request.replication)?,
+            replication: self.bucket_replication(&request.replication).await?,
             memory_durability,
             inline,
             layout: match &*request.layout {
@@ -246,7 +246,7 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let command = Command::SetBucketReplication {
             address: convert::address(request.address)?,
-            replication: self.config.bucket_replication(&request.replication)?,
+            replication: self.bucket_replication(&request.replication).await?,
             members: self.member_count(),
         };
         self.inline_limit.apply_to_reply(self.propose_change(context, command).await?)

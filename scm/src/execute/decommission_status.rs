@@ -128,7 +128,7 @@ impl<'a> Explainer<'a> {
                 failures,
                 targets: &others,
                 dead,
-                rack_outages: &report.rack_outages,
+                outages: &report.outages,
             };
             let (mut reason, awaited_nodes) = wait_reason(&container, &holders, &context);
             let replicas = observed_replicas(&scm.observed.lock(), *id, &cluster.node_states.stale);

@@ -9,15 +9,19 @@ use ozone_common::replication::Redundancy;
 use ozone_proto::scm::v1::ReplicaState;
 
 use super::reconcile::{MergeTask, observed_replicas};
-use super::repair_queue::{CheckBatch, Finding, NodeStates};
+use super::repair_queue::{CheckBatch, Finding, NodeStates, Placement};
+pub(crate) use super::spreading::MoveReason;
+use super::spreading::{Spreading, survival};
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::{Availability, Cause, availability};
 use crate::plan::compare::{Comparison, ReplicaSummary, is_writable};
+use crate::plan::container_close::elapsed_ms;
 use crate::plan::marks;
-use crate::plan::placement::{Candidate, mean_utilization};
-use crate::plan::rack_outage::RackOutages;
+use crate::plan::outage::Outages;
+use crate::plan::placement::Candidate;
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
-use crate::plan::spread::{DomainCounts, FailureDomain, find_misplaced};
+use crate::plan::spread::FailureDomain;
+use crate::plan::tolerance::Weakest;
 use crate::scm::{ObservedState, RepairSettings, Scm, storage_error};
 use crate::status::CheckBasis;
 use crate::status::progress::RepairProgress;
@@ -29,6 +33,9 @@ use crate::tables::operational_state::{self, OperationalState};
 const MOVE_CANDIDATES_MAX: usize = 100;
 /// A move is abandoned if the new replica differs from the original for this long. Until then it is told to catch up.
 pub(super) const MOVE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum time that a misplaced container stays open. Its writers may be unable to reach the better datanodes, and
+/// would then open a new one after each check.
+const MISPLACED_OPEN_MIN_MS: u64 = 10_000;
 
 /// The health of all containers, each as of its last check.
 #[derive(Clone, Debug, Default)]
@@ -49,8 +56,14 @@ pub(crate) struct HealthReport {
     pub worst: Vec<(ContainerId, ContainerHealth, usize, Option<Cause>)>,
     /// Number of replication tasks in flight.
     pub replicating: usize,
-    /// Number of containers with too many replicas in one failure domain.
+    /// Number of containers with too many replicas in one failure domain, or with replicas on the wrong media.
     pub misplaced: u64,
+    /// The size of their replicas that must move.
+    pub misplaced_bytes: u64,
+    /// The highest `misplaced_bytes` since no container was misplaced.
+    pub misplaced_peak: u64,
+    /// What the containers with data survive.
+    pub weakest: Option<Weakest>,
     /// Replicas that are being moved.
     pub moving: Moves,
     /// For each datanode that is leaving service, the containers that still need it.
@@ -66,7 +79,7 @@ pub(crate) struct HealthReport {
     /// The state that the check was based on. `None` until this member has checked as the leader.
     pub basis: Option<CheckBasis>,
     pub progress: RepairProgress,
-    pub rack_outages: RackOutages,
+    pub outages: Outages,
 }
 
 impl HealthReport {
@@ -113,8 +126,8 @@ pub(super) struct CheckResult {
     pub end: Option<u64>,
     /// Number of CLOSED containers in this step.
     pub closed: u64,
-    /// Number of containers in this step that have too many replicas in one failure domain.
-    pub misplaced: u64,
+    /// The placement of the containers in this step, and the survival of all checked containers.
+    pub placement: Placement,
     /// New member lists, each with the epoch at which it was planned.
     pub members: Vec<(ContainerId, u32, Vec<DatanodeId>)>,
     pub remove: Vec<(DatanodeId, ContainerId)>,
@@ -152,15 +165,6 @@ struct ReportedHealth {
     live: usize,
 }
 
-/// The reason for moving a replica, in order of decreasing priority.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum MoveReason {
-    /// Too many replicas of the container share a failure domain.
-    Misplaced,
-    /// The replica's datanode is fuller than the others.
-    Overutilized,
-}
-
 /// A replica that is being moved to another datanode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Move {
@@ -193,11 +197,11 @@ pub(super) struct RepairTask {
 pub(super) struct ClusterView {
     now: Duration,
     pub node_states: NodeStates,
-    /// The topology location of each datanode that can accept replicas.
-    locations: HashMap<DatanodeId, FailureDomain>,
-    extent: DomainCounts,
-    /// Datanodes whose utilization is above the balancer's threshold.
-    overutilized: BTreeSet<DatanodeId>,
+    /// The failure domain of each datanode that has registered with this process.
+    domains: HashMap<DatanodeId, FailureDomain>,
+    spreading: Spreading,
+    /// The balancer's threshold, if it runs.
+    threshold: Option<f64>,
     /// Datanodes that are disconnected or have not completed a full report on their current stream. Their reports may
     /// be outdated, so no replica is removed in reliance on them.
     unresponsive: BTreeSet<DatanodeId>,
@@ -219,10 +223,7 @@ impl ClusterView {
         settings: RepairSettings,
         candidates: &[Candidate],
     ) -> Result<Self> {
-        let utilization_max = mean_utilization(candidates) + settings.threshold;
-        let usable = || candidates.iter().filter(|candidate| candidate.healthy);
-        let overutilized =
-            usable().filter(|candidate| settings.balancer_enabled && candidate.utilization() > utilization_max);
+        let domains = scm.observed.lock().nodes.iter().map(|(id, node)| (id, node.failure_domain)).collect();
         let mut reported_or_lost = scm.dead_datanodes(leading, now)?;
         reported_or_lost
             .extend(scm.observed.lock().nodes.iter().filter(|(_, node)| node.has_full_report).map(|(id, _)| id));
@@ -232,9 +233,9 @@ impl ClusterView {
         Ok(Self {
             now,
             node_states: NodeStates { reported_or_lost, operational_states, stale: scm.stale_datanodes(now)? },
-            locations: usable().map(|candidate| (candidate.id, candidate.failure_domain)).collect(),
-            extent: DomainCounts::from_domains(&usable().map(|candidate| candidate.failure_domain).collect::<Vec<_>>()),
-            overutilized: overutilized.map(|candidate| candidate.id).collect(),
+            domains,
+            spreading: Spreading::new(candidates.to_vec(), scm.config.min_free_space.get()),
+            threshold: settings.balancer_enabled.then_some(settings.threshold),
             unresponsive,
             moving: Moves::new(),
             removing: BTreeSet::new(),
@@ -247,19 +248,16 @@ impl ClusterView {
         self.node_states.operational_states.get(node).copied().unwrap_or_default()
     }
 
-    /// Returns a member whose replica should be moved, with the reason.
-    fn member_to_move(&self, container: &Container) -> Option<(MoveReason, DatanodeId)> {
-        let locations = container.members.iter().map(|node| self.locations.get(node).copied());
-        if let Some(locations) = locations.collect::<Option<Vec<FailureDomain>>>()
-            && let Some(index) = find_misplaced(container.replication, &locations, self.extent)
-        {
-            return Some((MoveReason::Misplaced, container.members[index]));
-        }
-        container
-            .members
-            .iter()
-            .find(|node| self.overutilized.contains(node))
-            .map(|node| (MoveReason::Overutilized, *node))
+    /// Returns what a container survives now, if clients may read data from it.
+    fn survival(&self, view: ContainerView<'_>) -> Option<Weakest> {
+        let (container, replicas) = (view.comparison.container, view.comparison.replicas);
+        // Until a packed container is closed, its source has the blocks.
+        let is_being_packed = container.state < ContainerState::Closed
+            && matches!(container.replication.redundancy, Redundancy::EcPacked(_));
+        let is_emptied = replicas.iter().all(|it| it.blocks == 0) && replicas.iter().any(|it| !it.is_placeholder());
+        let has_data = container.may_have_blocks() && !is_being_packed && !is_emptied;
+        let survives = || survival(container, view.holders, &self.node_states.stale, &self.domains);
+        has_data.then(|| Weakest::new(container.id, container.replication, survives()))
     }
 }
 
@@ -274,14 +272,15 @@ pub(super) fn check_containers(scm: &Scm, cluster: &ClusterView, batch: &CheckBa
         last = container.id.get();
         result.end = (remaining == 0).then_some(last);
         result.closed += u64::from(container.state == ContainerState::Closed);
-        let misplaced = result.check(scm, cluster, container);
-        result.misplaced += u64::from(misplaced);
+        let placement = result.check(scm, cluster, container);
+        result.placement.add(placement);
     }
     let was_in_pass = |id: &ContainerId| id.get() > batch.pass_cursor && (result.end.is_none() || id.get() <= last);
     let others: Vec<ContainerId> = batch.ids.iter().filter(|id| !was_in_pass(id)).copied().collect();
     for container in container::get_many(&view, &others) {
         if let (_, Some(container)) = container.map_err(storage_error)? {
-            result.check(scm, cluster, container);
+            let weakest = result.check(scm, cluster, container).weakest.map(Weakest::uncounted);
+            result.placement.add(Placement { weakest, ..Placement::default() });
         }
     }
     Ok(result)
@@ -329,14 +328,13 @@ fn advance_move(
 }
 
 impl CheckResult {
-    /// Checks one container and records its planned actions. Returns true if too many of its replicas are in one
-    /// failure domain.
-    fn check(&mut self, scm: &Scm, cluster: &ClusterView, container: Container) -> bool {
+    /// Checks one container and records its planned actions.
+    fn check(&mut self, scm: &Scm, cluster: &ClusterView, container: Container) -> Placement {
         if container.state >= ContainerState::Deleting {
             if scm.observed.lock().replicas.get(container.id).next().is_some() {
                 self.for_closer.push(container.id);
             }
-            return false;
+            return Placement::default();
         }
         // ORDER: read both under one lock, or the plan could remove a replica that the comparison has not seen.
         let seen = scm.observed.lock();
@@ -345,9 +343,24 @@ impl CheckResult {
         drop(seen);
         let comparison = Comparison { container: &container, replicas: &replicas };
         let view = ContainerView { comparison, holders: &holders, used };
+        let misplaced = match container.members.len() == container.replication.replicas() {
+            true => cluster.spreading.misplaced(container.replication, &container.members),
+            false => Vec::new(),
+        };
+        let weakest = cluster.survival(view);
+        let moves = weakest.map_or(0, |_| misplaced.len() as u64);
+        let placement = Placement { misplaced: moves.min(1), misplaced_bytes: moves * used, weakest };
         if container.state < ContainerState::Closed {
             self.record_unclosed(cluster, view);
-            return false;
+            // Only closed containers move. Closing also ends the grants that were made before hosts joined.
+            if container.state == ContainerState::Open
+                && !matches!(container.replication.redundancy, Redundancy::EcPacked(_))
+                && elapsed_ms(container.opened_ms, scm.now_ms()) >= MISPLACED_OPEN_MIN_MS
+                && !misplaced.is_empty()
+            {
+                self.close.push(container.id);
+            }
+            return placement;
         }
         // The closer's periodic review skips CLOSED containers, so this check triggers its retries.
         let has_only_placeholders = !replicas.is_empty() && replicas.iter().all(ReplicaSummary::is_placeholder);
@@ -356,25 +369,32 @@ impl CheckResult {
         }
         if has_only_placeholders {
             self.record_placeholders_only(cluster, view);
-            return false;
+            return placement;
         }
         let mut planned = plan(&container, &holders);
         let reported = self.compare(cluster, view, &mut planned);
-        let mut is_misplaced = false;
         if planned.health > ContainerHealth::UnderReplicated && planned.new_members.is_none() {
             match cluster.moving.get(&container.id) {
                 Some(moved) => advance_move(self, *moved, view, &mut planned, cluster.now),
                 None if planned.health == ContainerHealth::Healthy => {
-                    if let Some(candidate) = cluster.member_to_move(&container) {
-                        is_misplaced = candidate.0 == MoveReason::Misplaced;
+                    let overutilized = || cluster.spreading.overutilized(&container, cluster.threshold?);
+                    let balancing = || overutilized().map(|node| (MoveReason::Overutilized, node));
+                    let candidate = misplaced.first().copied().or_else(balancing);
+                    if let Some(candidate) = candidate {
                         self.add_move_candidate(candidate, &container, &holders, used, |n| scm.env.rng.below(n));
+                    }
+                }
+                None if !misplaced.is_empty() => {
+                    if let Some((from, to)) = cluster.spreading.better_copy(&container, &holders) {
+                        let moved = Move { reason: MoveReason::Misplaced, from, to, bytes: used, differs_since: None };
+                        advance_move(self, moved, view, &mut planned, cluster.now);
                     }
                 }
                 None => {}
             }
         }
         self.record_plan(cluster, view, planned, reported);
-        is_misplaced
+        placement
     }
 
     /// Compares the replicas with each other and with the mark, adjusts the plan, and requests merges.

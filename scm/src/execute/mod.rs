@@ -24,6 +24,9 @@ mod repair_queue;
 pub mod replicator;
 #[cfg(test)]
 mod replicator_test;
+mod spreading;
+#[cfg(test)]
+mod spreading_test;
 mod targets;
 pub mod topology;
 mod topology_script;

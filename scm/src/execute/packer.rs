@@ -41,6 +41,7 @@ use crate::plan::container_close::elapsed_ms;
 use crate::plan::marks;
 use crate::plan::packing::{Obstacle, Request, ShardSpace, place, remaining_columns, with_overhead};
 use crate::plan::placement::Candidate;
+use crate::plan::placement::required_level;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node;
@@ -395,8 +396,9 @@ impl Packer {
             (Vec::from_iter(candidates.into_iter().map(with_space)), sizes.max().unwrap_or(0) / divisor)
         };
         let replaces = packing.map(|_| &from.members[..]);
-        let mut request =
-            Request { replication, shard_bytes, replaces, min_free_space: scm.config.min_free_space.get() };
+        let (min_free_space, must_survive) =
+            (scm.config.min_free_space.get(), required_level(replication, scm.installed_domains()?));
+        let mut request = Request { replication, shard_bytes, replaces, min_free_space, must_survive };
         let (mut promised, nothing) = (BTreeMap::<DatanodeId, u64>::new(), BTreeMap::new());
         for (members, bytes) in self.promised.values() {
             members.iter().for_each(|member| *promised.entry(*member).or_default() += bytes);

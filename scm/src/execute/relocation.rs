@@ -1,5 +1,5 @@
-//! Moves replicas to better datanodes: out of failure domains that hold too many replicas of a container, and off
-//! datanodes that are fuller than the others.
+//! Moves replicas to better datanodes: out of failure domains that hold too many replicas of a container, back to the
+//! media type of their replication, and off datanodes that are fuller than the others.
 //!
 //! The target datanode first copies the replica, and then replaces the source as a member ([`super::health_check`]).
 
@@ -13,9 +13,10 @@ use super::in_flight::PendingOp;
 use super::repair_queue::CheckBatch;
 use super::replicator::Replicator;
 use super::targets::Targets;
-use crate::plan::placement::{Candidate, mean_utilization};
+use crate::plan::placement::{Candidate, Policy};
 use crate::plan::replication::MissingReplica;
 use crate::plan::spread::{FailureDomain, count_colocated};
+use crate::plan::tolerance::Survival;
 use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::sequence::Sequence;
 
@@ -42,8 +43,8 @@ pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64) -> Result<M
         replicator.in_flight.refresh(&seen.nodes, &seen.replicas, now);
     }
     let settings = RepairSettings { balancer_enabled: true, threshold, ..scm.repair_settings().await? };
-    let mut targets = Targets::new(scm.candidates(&[])?, &replicator.in_flight);
-    let cluster = ClusterView::new(scm, leading, now, settings, &targets.nodes)?;
+    let mut targets = Targets::new(scm.candidates(&[])?, &replicator.in_flight, scm.config.min_free_space.get());
+    let cluster = ClusterView::new(scm, leading, now, settings, targets.nodes())?;
     // If there are many containers, check a random range of them as a sample.
     let last = Sequence::Container.last(&scm.log.view()).map_err(storage_error)?;
     let after = scm.env.rng.below(last.saturating_sub(DRY_RUN_CHECKS_MAX as u64) + 1);
@@ -79,14 +80,13 @@ impl Replicator {
         mut replicate: impl FnMut(&mut Self, &RepairTask, MissingReplica, DatanodeId) -> Result<bool>,
     ) -> Result<Moves> {
         result.move_candidates.sort_by_key(|(reason, _, task)| (*reason, task.container.id));
-        let mean = mean_utilization(&targets.nodes);
         let mut started = Moves::new();
         for (reason, from, task) in &result.move_candidates {
-            if self.moving.len() >= MOVES_MIN.max(targets.nodes.len()) {
+            if self.moving.len() >= MOVES_MIN.max(targets.nodes().len()) {
                 break;
             }
             let (reason, from, container) = (*reason, *from, &task.container);
-            let Some(to) = self.choose_move_target(targets, mean, reason, from, task) else { continue };
+            let Some(to) = self.choose_move_target(targets, reason, from, task) else { continue };
             let shard = container.replication.scheme().map_or(0, |_| container.replica_index(from));
             if replicate(self, task, MissingReplica { shard, overwrite_on: None, allow_partial: false }, to)? {
                 let moved = Move { reason, from, to, bytes: task.used, differs_since: None };
@@ -98,36 +98,49 @@ impl Replicator {
         Ok(started)
     }
 
-    /// Returns the best target among the datanodes that are an improvement over `from`. `mean` is the cluster's mean
-    /// utilization.
+    /// Returns the best target among the datanodes that are an improvement over `from`.
     fn choose_move_target(
         &self,
         targets: &Targets,
-        mean: f64,
         reason: MoveReason,
         from: DatanodeId,
         task: &RepairTask,
     ) -> Option<DatanodeId> {
-        let others = task.container.members.iter().filter(|node| **node != from);
-        let others: Vec<FailureDomain> = others.filter_map(|node| targets.location(*node)).collect();
-        let source_crowding = count_colocated(targets.location(from)?, &others);
+        let Policy { media, limits } = targets.spreading.policy(task.container.replication);
+        let others = task.container.members.iter().filter(|node| **node != from).filter_map(|node| targets.get(*node));
+        let (all, staying): (Vec<FailureDomain>, Vec<FailureDomain>) = (
+            others.clone().map(|node| node.failure_domain).collect(),
+            others.filter(|node| node.capacity_of(media) > 0).map(|node| node.failure_domain).collect(),
+        );
+        let source = targets.location(from)?;
+        let source_crowding = count_colocated(source, &all);
+        let level_with = |domain| {
+            Survival::of(task.container.replication, &[&all[..], &[domain]].concat()).widest().map(|(level, _)| level)
+        };
+        let source_level = level_with(source);
         let is_better = |candidate: &Candidate| {
-            let target_crowding = count_colocated(candidate.failure_domain, &others);
             let is_improvement = match reason {
-                MoveReason::Misplaced => target_crowding < source_crowding,
+                // The limits are looser while a host is full, and ignore the replicas that still have to change media.
+                MoveReason::Misplaced | MoveReason::WrongMedia => {
+                    limits.fits(candidate.failure_domain, &staying)
+                        && level_with(candidate.failure_domain) >= source_level
+                }
                 // The target must stay at or below the mean after all inbound tasks, or it would be the next source.
                 MoveReason::Overutilized => {
                     let inbound = self.in_flight.inbound_bytes(candidate.id).saturating_add(task.used);
-                    let after = candidate.utilization() + inbound as f64 / candidate.capacity.max(1) as f64;
-                    target_crowding <= source_crowding && after <= mean
+                    let added = inbound as f64 / candidate.capacity_of(media).max(1) as f64;
+                    let mut crowding = count_colocated(candidate.failure_domain, &all).into_iter().zip(source_crowding);
+                    crowding.all(|(target, source)| target <= source)
+                        && candidate.utilization_on(media) + added <= targets.spreading.mean_utilization(media)
                 }
             };
             let has_replica = task.holders.iter().any(|holder| holder.node == candidate.id);
-            is_improvement && !has_replica && self.can_accept(candidate, task)
+            let has_space = candidate.free_space(media) >= self.required_space(task);
+            is_improvement && !has_replica && has_space && self.can_accept(candidate, task)
         };
         let rank = |candidate: &Candidate| {
-            let per_mille = (candidate.utilization() * 1000.0) as u64;
-            (count_colocated(candidate.failure_domain, &others), self.in_flight.inbound_load(candidate.id), per_mille)
+            let per_mille = (candidate.utilization_on(media) * 1000.0) as u64;
+            (count_colocated(candidate.failure_domain, &all), self.in_flight.inbound_load(candidate.id), per_mille)
         };
         targets.best(|n| self.scm.env.rng.below(n), is_better, rank)
     }

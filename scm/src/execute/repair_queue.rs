@@ -17,6 +17,7 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use super::health_check::{CheckResult, HealthReport};
 use crate::plan::availability::Cause;
 use crate::plan::replication::ContainerHealth;
+use crate::plan::tolerance::Weakest;
 use crate::tables::operational_state::OperationalState;
 
 /// Number of containers that a full pass normally advances in one iteration.
@@ -81,11 +82,27 @@ pub(super) struct Finding {
     pub bytes: u64,
 }
 
+/// How well some containers are placed. See the fields of [`HealthReport`].
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Placement {
+    pub misplaced: u64,
+    pub misplaced_bytes: u64,
+    pub weakest: Option<Weakest>,
+}
+
+impl Placement {
+    pub fn add(&mut self, other: Self) {
+        self.misplaced += other.misplaced;
+        self.misplaced_bytes += other.misplaced_bytes;
+        self.weakest = Weakest::union(self.weakest, other.weakest);
+    }
+}
+
 /// Container counts of a full pass.
 #[derive(Clone, Copy, Default, Debug)]
 struct PassCounts {
     closed: u64,
-    misplaced: u64,
+    placement: Placement,
 }
 
 /// Schedules container checks and stores their findings.
@@ -158,7 +175,7 @@ impl RepairQueue {
             self.findings.insert(id, (finding, self.iteration));
         }
         self.current_pass.closed += result.closed;
-        self.current_pass.misplaced += result.misplaced;
+        self.current_pass.placement.add(result.placement);
         self.pass_cursor = result.end.unwrap_or(0);
         if result.end.is_none() {
             self.last_pass = Some(std::mem::take(&mut self.current_pass));
@@ -215,14 +232,16 @@ impl RepairQueue {
         worst.sort_unstable();
         report.worst =
             worst.into_iter().map(|(health, _, readable, id, cause)| (id, health, readable, cause)).collect();
-        let PassCounts { closed, misplaced } = match self.last_pass {
+        let PassCounts { closed, placement } = match self.last_pass {
             Some(last) => last,
             None => self.current_pass,
         };
         let not_healthy: u64 =
             report.counts.iter().filter(|(health, _)| **health != ContainerHealth::Healthy).map(|(_, n)| n).sum();
         report.counts.insert(ContainerHealth::Healthy, closed.saturating_sub(not_healthy - report.unclosed));
-        report.misplaced = misplaced;
+        (report.misplaced, report.misplaced_bytes) = (placement.misplaced, placement.misplaced_bytes);
+        // A container that became weaker shows at once, and one that became stronger after the next full pass.
+        report.weakest = Weakest::union(placement.weakest, self.current_pass.placement.weakest.map(Weakest::uncounted));
         report
     }
 }

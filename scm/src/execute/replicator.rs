@@ -6,12 +6,12 @@
 //! the fewest remaining replicas first.
 //!
 //! Replicas of fully replicated containers may be moved to better datanodes ([`super::relocation`]). Moves are tracked
-//! only in memory, so a new leader removes the extra replicas that it did not request, and plans the moves again.
+//! only in memory. A new leader keeps the copies that spread a container better, and plans the other moves again.
 //!
 //! If an admin has stopped the replication manager, it still checks and counts containers, closes containers on
 //! datanodes that are leaving service, and releases the datanodes that no container needs.
 //!
-//! The replicas of an offline rack are replaced only after a longer wait ([`crate::plan::rack_outage`]).
+//! The replicas of an offline rack or host are replaced only after a longer wait ([`crate::plan::outage`]).
 //!
 //! The number of tasks in flight is limited per datanode ([`super::in_flight`]). Datanodes limit their own bandwidth.
 
@@ -41,10 +41,10 @@ use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::Cause;
 use crate::plan::container_close::elapsed_ms;
-use crate::plan::placement::Candidate;
-use crate::plan::rack_outage::{RackMember, RackOutages};
+use crate::plan::outage::{Member, Outages};
+use crate::plan::placement::{Candidate, Policy, spread_rank};
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, ReplicaStatus};
-use crate::plan::spread::{FailureDomain, count_colocated};
+use crate::plan::spread::FailureDomain;
 use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::status::progress::RepairProgress;
 use crate::status::{CheckBasis, reporting_datanodes};
@@ -101,7 +101,9 @@ pub(super) struct Replicator {
     basis: Option<CheckBasis>,
     /// The source of [`HealthReport::progress`].
     progress: RepairProgress,
-    rack_outages: RackOutages,
+    /// The source of [`HealthReport::misplaced_peak`].
+    misplaced_peak: u64,
+    outages: Outages,
 }
 
 /// When the next iteration is due.
@@ -113,7 +115,7 @@ enum NextTick {
 impl Replicator {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
         let (in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved) = Default::default();
-        let (basis, progress, rack_outages) = Default::default();
+        let (basis, progress, outages) = Default::default();
         Self {
             scm,
             term: 0,
@@ -126,7 +128,8 @@ impl Replicator {
             moved,
             basis,
             progress,
-            rack_outages,
+            misplaced_peak: 0,
+            outages,
         }
     }
 
@@ -151,9 +154,10 @@ impl Replicator {
         }
         self.refresh(now);
         let settings = self.scm.repair_settings().await?;
-        let mut targets = Targets::new(self.scm.candidates(&[])?, &self.in_flight);
-        let cluster = ClusterView::new(&self.scm, leading, now, settings, &targets.nodes)?;
-        self.update_rack_outages(now, &cluster)?;
+        let mut targets =
+            Targets::new(self.scm.candidates(&[])?, &self.in_flight, self.scm.config.min_free_space.get());
+        let cluster = ClusterView::new(&self.scm, leading, now, settings, targets.nodes())?;
+        self.update_outages(now, &cluster)?;
         self.basis =
             Some(CheckBasis { term: leading.term, at: now, stale: cluster.node_states.stale.clone(), reporting });
         let mut batch =
@@ -229,12 +233,17 @@ impl Replicator {
             summary.under_replicated_bytes,
             is_copying,
         );
+        if summary.misplaced > 0 || !self.repair_queue.has_backlog() {
+            self.misplaced_peak =
+                if summary.misplaced > 0 { self.misplaced_peak.max(summary.misplaced_bytes) } else { 0 };
+        }
         let listed = summary.blocking.values().flat_map(|blocking| &blocking.examples);
         let listed = listed.chain(summary.worst.iter().map(|(id, ..)| id));
         HealthReport {
             basis: self.basis.clone(),
             progress: self.progress,
-            rack_outages: self.rack_outages.clone(),
+            misplaced_peak: self.misplaced_peak,
+            outages: self.outages.clone(),
             replicating: self.in_flight.task_count(),
             moving: self.moving.clone(),
             peak_blocking: self.peak_blocking.clone(),
@@ -259,33 +268,40 @@ impl Replicator {
         self.moving.retain(|id, Move { to, .. }| in_flight.is_pending(*id, *to) || has_closed_replica(id, to));
     }
 
-    /// Determines the datanodes that are offline together with their rack.
-    fn update_rack_outages(&mut self, now: Duration, cluster: &ClusterView) -> Result<()> {
+    /// Determines the datanodes that are offline together with their rack or host.
+    fn update_outages(&mut self, now: Duration, cluster: &ClusterView) -> Result<()> {
         let (scm, states) = (&self.scm, &cluster.node_states);
-        let before = self.rack_outages.datanode_count();
+        let before = self.outages.datanode_count();
         if states.stale.is_empty() && before == 0 {
             return Ok(());
         }
         // An admin who decommissions or removes a datanode does not expect it back.
         let (mut nodes, removed) = (node::all(&scm.log.view()).map_err(storage_error)?, scm.removed_datanodes()?);
         nodes.retain(|node| !removed.contains(&node.id) && !states.operational_states.contains_key(&node.id));
-        let topology = scm.topology.lock();
-        let members: Vec<RackMember<'_>> = {
+        let domains = scm.failure_domains(&nodes);
+        let members: Vec<Member> = {
             let seen = scm.observed.lock();
             let silence = |id| now.saturating_sub(seen.nodes.get(id).map_or(scm.started, |it| it.last_heartbeat));
-            nodes.iter().map(|it| RackMember { id: it.id, rack: topology.rack(it), silence: silence(it.id) }).collect()
+            nodes
+                .iter()
+                .zip(domains)
+                .map(|(it, domain)| Member { id: it.id, domain, silence: silence(it.id) })
+                .collect()
         };
-        self.rack_outages.update(now, &members, scm.health_timeouts(), scm.config.rack_dead_after.duration());
-        let datanodes = self.rack_outages.datanode_count();
+        self.outages.update(now, &members, scm.health_timeouts(), scm.config.rack_dead_after.duration());
+        let datanodes = self.outages.datanode_count();
         if datanodes > before {
-            tracing::warn!(datanodes, "a rack is offline; repair waits for it until `scm.rack_dead_after` has passed");
+            tracing::warn!(
+                datanodes,
+                "a rack or host is offline; repair waits for it until `scm.rack_dead_after` has passed"
+            );
         }
         Ok(())
     }
 
     /// Returns the replicas to create for a task now.
     fn due_replicas(&mut self, task: &RepairTask, now: Duration) -> Vec<MissingReplica> {
-        let mut due = self.rack_outages.due(&task.container, &task.missing, task.readable);
+        let mut due = self.outages.due(&task.container, &task.missing, task.readable);
         if self.waits_for_catch_up(task, now) {
             let shard = task.catching_up.map_or(0, |node| task.container.replica_index(node));
             if let Some(index) = due.iter().position(|missing| [0, shard].contains(&missing.shard)) {
@@ -404,21 +420,35 @@ impl Replicator {
                 && !task.protected.contains(&candidate.id)
                 && self.can_accept(candidate, task)
         };
-        // Spread the replica away from existing replicas and from pending ones, including tasks of this iteration.
-        let members = task
-            .holders
-            .iter()
-            .filter(|holder| container.has_member(holder.node) && holder.replica != ReplicaStatus::Lost);
-        let others = members.map(|holder| holder.node).chain(self.in_flight.targets(id));
-        let others: Vec<FailureDomain> = others.filter_map(|node| targets.location(node)).collect();
-        let media = container.replication.media;
+        // Spread the replica away from the replicas that stay and from pending ones, including tasks of this iteration.
+        let stays = |holder: &&Holder| {
+            container.has_member(holder.node)
+                && (holder.healthy_digest().is_some() || holder.replica == ReplicaStatus::Awaited)
+                && (holder.operation == OperationalState::InService || holder.operation.is_maintenance())
+                && (missing.shard == 0 || container.replica_index(holder.node) != missing.shard)
+        };
+        let others: Vec<FailureDomain> = {
+            let seen = self.scm.observed.lock();
+            let others = task.holders.iter().filter(stays).map(|holder| holder.node).chain(self.in_flight.targets(id));
+            others.filter_map(|node| Some(seen.nodes.get(node)?.failure_domain)).collect()
+        };
+        let (Policy { limits, .. }, media) =
+            (targets.spreading.policy(container.replication), container.replication.media);
         let rank = |candidate: &Candidate| {
             let lacks_space = candidate.free_space(media) < self.required_space(task);
-            let (crowding, load) =
-                (count_colocated(candidate.failure_domain, &others), self.in_flight.inbound_load(candidate.id));
-            (crowding, lacks_space, load, Reverse(candidate.free_space(media)))
+            let (is_crowded, crowding) = spread_rank(&limits, candidate.failure_domain, &others);
+            let load = self.in_flight.inbound_load(candidate.id);
+            (is_crowded, lacks_space, crowding, load, Reverse(candidate.free_space(media)))
         };
-        let best = targets.best(|n| self.scm.env.rng.below(n), is_eligible, rank);
+        let fits = |candidate: &Candidate| limits.fits(candidate.failure_domain, &others);
+        let is_eligible_fit = |candidate: &Candidate| fits(candidate) && is_eligible(candidate);
+        let random_below = |n| self.scm.env.rng.below(n);
+        let mut best = targets.best(random_below, is_eligible_fit, rank);
+        // A datanode that fits is worth waiting for while it is busy, unless the next failure would lose the data.
+        let is_busy_fit = |candidate: &Candidate| candidate.healthy && !candidate.suspect && is_eligible_fit(candidate);
+        if best.is_none() && (task.spare == 0 || !targets.nodes().iter().any(is_busy_fit)) {
+            best = targets.best(random_below, is_eligible, rank);
+        }
         let is_idle = |node: &DatanodeId| {
             targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.is_pending(id, *node)
         };
@@ -434,7 +464,7 @@ impl Replicator {
     }
 
     /// Returns the free bytes that a datanode needs to accept the task's replica.
-    fn required_space(&self, task: &RepairTask) -> u64 {
+    pub(super) fn required_space(&self, task: &RepairTask) -> u64 {
         task.used.saturating_add(self.scm.config.min_free_space.get())
     }
 

@@ -259,7 +259,7 @@ async fn replica_being_removed_does_not_replace_a_lost_one() {
     let result = check(&replicator).await;
     assert!(result.members.is_empty());
     assert_eq!(result.replicate[0].missing.len(), 1);
-    let targets = Targets::new(replicator.scm.candidates(&[]).unwrap(), &replicator.in_flight);
+    let targets = Targets::new(replicator.scm.candidates(&[]).unwrap(), &replicator.in_flight, 0);
     let target = replicator.choose_target(&targets, &result.replicate[0], result.replicate[0].missing[0]);
     assert!([3, 5].map(id).contains(&target.unwrap()), "{target:?}");
 }
@@ -287,7 +287,7 @@ async fn concurrently_rebuilt_shards_go_to_different_racks() {
         spare: 0,
         used: 1,
     };
-    let targets = Targets::new(replicator.scm.candidates(&[]).unwrap(), &replicator.in_flight);
+    let targets = Targets::new(replicator.scm.candidates(&[]).unwrap(), &replicator.in_flight, 0);
     let mut racks = Vec::new();
     for missing in missing {
         let target = replicator.choose_target(&targets, &task, missing).unwrap();

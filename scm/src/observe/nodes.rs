@@ -24,8 +24,10 @@ pub struct ObservedNode {
     pub incarnation: [u8; 16],
     /// The boot time at which this SCM first heard from that run.
     pub running_since: Duration,
-    /// The datanode's rack and machine.
+    /// The datanode's rack, machine and disk.
     pub failure_domain: FailureDomain,
+    /// The host on which its device ids are comparable, and the id of its disk while it shares no device.
+    own_disk: (String, u32),
     /// Number of the datanode's current heartbeat stream, or 0 if it has none. Reports on a replaced stream are
     /// ignored.
     pub stream: u64,
@@ -83,6 +85,11 @@ impl ObservedNode {
     }
 }
 
+/// Returns the known devices of the volumes that have not failed.
+fn devices(volumes: &[DiskVolumeReport]) -> impl Iterator<Item = u64> {
+    volumes.iter().filter(|volume| !volume.failed && volume.device != 0).map(|volume| volume.device)
+}
+
 /// The reason why a datanode's registration is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RegistrationError {
@@ -138,6 +145,7 @@ impl Nodes {
             incarnation,
             running_since: now,
             failure_domain: FailureDomain::default(),
+            own_disk: Default::default(),
             stream: 0,
             last_heartbeat: now,
             suspect_until: Duration::ZERO,
@@ -168,6 +176,43 @@ impl Nodes {
     pub fn update_failure_domain(&mut self, node: &Node, topology: &Topology) {
         if let Some(observed) = self.by_id.get_mut(&node.id) {
             observed.failure_domain = topology.failure_domain(node, &mut self.domain_ids);
+            observed.own_disk = (node.host.clone(), observed.failure_domain.disk);
+            self.merge_shared_disks(&node.host);
+        }
+    }
+
+    /// Returns a datanode's failure domain, even if it has not registered with this process.
+    pub fn failure_domain(&mut self, node: &Node, topology: &Topology) -> FailureDomain {
+        match self.by_id.get(&node.id) {
+            Some(observed) => observed.failure_domain,
+            None => topology.failure_domain(node, &mut self.domain_ids),
+        }
+    }
+
+    /// Stores the disk volumes that a datanode has reported on its current stream.
+    pub fn set_volumes(&mut self, id: DatanodeId, stream: u64, volumes: Vec<DiskVolumeReport>) {
+        let Some(node) = self.by_id.get_mut(&id).filter(|node| node.stream == stream) else { return };
+        let before = std::mem::replace(&mut node.volumes, volumes);
+        if !devices(&before).eq(devices(&node.volumes)) {
+            let host = node.own_disk.0.clone();
+            self.merge_shared_disks(&host);
+        }
+    }
+
+    /// Gives the same disk id to the datanodes of a host that are linked by shared devices. The SCM does not know which
+    /// volume holds a replica, so one shared device is enough.
+    fn merge_shared_disks(&mut self, host: &str) {
+        let mut nodes = Vec::from_iter(self.by_id.values_mut().filter(|node| node.own_disk.0 == host));
+        nodes.iter_mut().for_each(|node| node.failure_domain.disk = node.own_disk.1);
+        let mut first_users = BTreeMap::new();
+        for index in 0..nodes.len() {
+            for device in Vec::from_iter(devices(&nodes[index].volumes)) {
+                // The topology may put a host's datanodes on different machines, and then has the last word.
+                let first = *first_users.entry((nodes[index].failure_domain.machine, device)).or_insert(index);
+                let (from, to) = (nodes[index].failure_domain.disk, nodes[first].failure_domain.disk);
+                let linked = nodes.iter_mut().filter(|node| node.failure_domain.disk == from);
+                linked.for_each(|node| node.failure_domain.disk = to);
+            }
         }
     }
 
@@ -244,7 +289,7 @@ impl Nodes {
         count_open: impl Fn(DatanodeId) -> usize,
     ) -> Vec<Candidate> {
         let to_candidate = |(id, node): (&DatanodeId, &ObservedNode)| {
-            let Usage { available, available_on, capacity, .. } = Usage::from_volumes(&node.volumes);
+            let Usage { available, available_on, capacity, capacity_on, .. } = Usage::from_volumes(&node.volumes);
             Candidate {
                 id: *id,
                 healthy: node.health(now, timeouts) == NodeHealth::Healthy,
@@ -253,6 +298,7 @@ impl Nodes {
                 available,
                 available_on,
                 capacity,
+                capacity_on,
                 failure_domain: node.failure_domain,
                 open_replicas: count_open(*id),
             }
@@ -321,6 +367,25 @@ mod tests {
         assert_eq!(suspects(&nodes, at(100)), [false, false, false]);
         let excluded = nodes.candidates(at(100), &TIMEOUTS, &[id(3)], |_| 0);
         assert_eq!(excluded.iter().map(|c| c.excluded).collect::<Vec<_>>(), [false, false, true]);
+    }
+
+    #[test]
+    fn datanodes_of_a_host_that_share_a_device_are_one_disk() {
+        let mut nodes = Nodes::default();
+        let mut report = |n: u8, host: &str, devices: &[u64]| {
+            let stream = nodes.register(id(n), [n; 16], at(0));
+            let (host, incarnation, version) = (host.to_owned(), [n; 16], String::new());
+            let node = Node { id: id(n), host, data_port: 1, http_port: 1, incarnation, version, registered_ms: 0 };
+            nodes.update_failure_domain(&node, &Topology::default());
+            let volume = |device: &u64| DiskVolumeReport { device: *device, ..Default::default() };
+            nodes.set_volumes(id(n), stream, devices.iter().map(volume).collect());
+            Vec::from_iter(nodes.iter().map(|(_, node)| node.failure_domain.disk))
+        };
+        for (n, host, devices) in [(1, "a", &[7]), (2, "a", &[8]), (3, "b", &[7]), (4, "a", &[0]), (5, "a", &[0])] {
+            assert_eq!(report(n, host, devices), Vec::from_iter(0..n.into()));
+        }
+        assert_eq!(report(6, "a", &[7, 8]), [1, 1, 2, 3, 4, 1]);
+        assert_eq!(report(6, "a", &[9]), [0, 1, 2, 3, 4, 5]);
     }
 
     #[test]

@@ -193,22 +193,25 @@ impl Topology {
     }
 
     /// Returns the failure domain of a datanode. Two results are comparable only if they were created with the same
-    /// `ids`.
+    /// `ids`. The datanode has a disk of its own, because only its reports can show that it shares one.
     pub fn failure_domain(&self, node: &Node, ids: &mut DomainIds) -> FailureDomain {
         let machine = self.location(node).and_then(|location| location.machine.as_deref()).unwrap_or(&node.host);
         let (rack, machine) = (self.rack(node).to_owned(), canonical_host(machine));
         let next = ids.racks.len() as u32;
         let rack_number = *ids.racks.entry(rack.clone()).or_insert(next);
         let next = ids.machines.len() as u32;
-        FailureDomain { rack: rack_number, machine: *ids.machines.entry((rack, machine)).or_insert(next) }
+        let machine = *ids.machines.entry((rack, machine)).or_insert(next);
+        let next = ids.disks.len() as u32;
+        FailureDomain { rack: rack_number, machine, disk: *ids.disks.entry(node.id).or_insert(next) }
     }
 }
 
-/// The numeric ids assigned to racks, and to the machines in each rack.
+/// The numeric ids assigned to racks, to the machines in each rack, and to the disks of each datanode.
 #[derive(Debug, Default)]
 pub struct DomainIds {
     racks: BTreeMap<String, u32>,
     machines: BTreeMap<(String, String), u32>,
+    disks: BTreeMap<DatanodeId, u32>,
 }
 
 #[cfg(test)]

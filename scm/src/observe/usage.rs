@@ -8,6 +8,8 @@ use ozone_proto::scm::v1::DiskVolumeReport;
 pub struct Usage {
     /// Total capacity.
     pub capacity: u64,
+    /// Capacity of each media type, in the order of [`Media::ALL`].
+    pub capacity_on: [u64; 2],
     /// Space used by containers.
     pub used: u64,
     /// The part of `used` that waits for compaction.
@@ -34,10 +36,9 @@ impl Usage {
             sum.dead = sum.dead.saturating_add(volume.dead_bytes);
             sum.available = sum.available.saturating_add(volume.available);
             let media: Option<Media> = volume.media().into();
-            for (_, available) in
-                Media::ALL.iter().zip(&mut sum.available_on).filter(|(candidate, _)| media == Some(**candidate))
-            {
-                *available = available.saturating_add(volume.available);
+            if let Some(index) = Media::ALL.iter().position(|candidate| media == Some(*candidate)) {
+                sum.available_on[index] = sum.available_on[index].saturating_add(volume.available);
+                sum.capacity_on[index] = sum.capacity_on[index].saturating_add(volume.capacity);
             }
         }
         sum
@@ -66,8 +67,15 @@ mod tests {
             with_media(wire::Media::Ssd, volume(7, true)),
             volume(u64::MAX, false),
         ];
-        let expected =
-            Usage { capacity: 20, used: 4, dead: 2, available: u64::MAX, available_on: [0, 5], failed_volumes: 1 };
+        let expected = Usage {
+            capacity: 20,
+            capacity_on: [0, 10],
+            used: 4,
+            dead: 2,
+            available: u64::MAX,
+            available_on: [0, 5],
+            failed_volumes: 1,
+        };
         assert_eq!(Usage::from_volumes(&all), expected);
     }
 }

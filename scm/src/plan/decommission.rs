@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ozone_common::id::DatanodeId;
 
 use super::compare::is_writable;
-use super::rack_outage::RackOutages;
+use super::outage::Outages;
 use super::replication::{Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
 use crate::tables::container::{Container, ContainerState};
 use crate::tables::operational_state::OperationalState;
@@ -39,7 +39,7 @@ pub enum WaitReason {
     Closing,
     /// A datanode that may have a replica has not reported. The wait ends when it reports or becomes DEAD.
     DatanodeUnresponsive,
-    /// The missing replicas are in an offline rack, which may return.
+    /// The missing replicas are in an offline rack or host, which may return.
     RackOffline,
     /// The container is queued for replication.
     Queued,
@@ -88,7 +88,7 @@ impl WaitReason {
             Self::Counting => "the replication manager is still checking containers",
             Self::Closing => "waiting for replicas to close",
             Self::DatanodeUnresponsive => "waiting until a datanode that may have a replica reports or becomes DEAD",
-            Self::RackOffline => "waiting for an offline rack to return, at most for `scm.rack_dead_after`",
+            Self::RackOffline => "waiting for an offline rack or host to return, at most for `scm.rack_dead_after`",
             Self::Queued => "queued for replication",
             Self::Replicating => "replication is in progress",
             Self::Merging => "replicas differ and are being merged; if this persists, see the datanode logs",
@@ -123,8 +123,8 @@ pub struct WaitContext<'a> {
     pub targets: &'a [(DatanodeId, bool)],
     /// The DEAD datanodes, whose replicas count as lost.
     pub dead: &'a BTreeSet<DatanodeId>,
-    /// The datanodes that are offline together with their rack.
-    pub rack_outages: &'a RackOutages,
+    /// The datanodes that are offline together with their rack or host.
+    pub outages: &'a Outages,
 }
 
 /// Returns why a container still needs a member that is leaving service, and the datanodes that the container is
@@ -179,8 +179,8 @@ pub fn wait_reason(
         () if !context.repair_enabled => WaitReason::ManagerStopped,
         () if changed.is_some() || missing.is_empty() => WaitReason::UpdatingMembers,
         () if context.is_replicating => WaitReason::Replicating,
-        () if context.rack_outages.due(container, &missing, sound).is_empty() => {
-            return (WaitReason::RackOffline, context.rack_outages.awaited_members(container).collect());
+        () if context.outages.due(container, &missing, sound).is_empty() => {
+            return (WaitReason::RackOffline, context.outages.awaited_members(container).collect());
         }
         () if context.failures >= FAILURE_THRESHOLD => WaitReason::ReplicationFails,
         () if has_target(true) => WaitReason::Queued,
@@ -250,7 +250,7 @@ mod tests {
             failures: 0,
             targets: &others,
             dead: &dead,
-            rack_outages: &RackOutages::default(),
+            outages: &Outages::default(),
         };
         let (reason, awaited) = wait_reason(&container, &holders, &context);
         for (expected, context) in [
@@ -322,7 +322,7 @@ mod tests {
             failures: 0,
             targets: &others,
             dead: &dead,
-            rack_outages: &RackOutages::default(),
+            outages: &Outages::default(),
         };
         for (dropped, expected) in [
             (OPEN, (WaitReason::Closing, vec![node(3)])),

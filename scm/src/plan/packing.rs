@@ -1,7 +1,8 @@
 //! Chooses the datanodes for a packed container, and decides which shards of one can still be used.
 //!
-//! A packed container goes to any datanodes with enough free space. If there are too few, a repacking stays on its
-//! current members. Each of them frees its old shard afterwards, and so may use the space that it keeps for repacking.
+//! A packed container goes to any datanodes with enough free space. If there are too few, or too few hosts, a repacking
+//! stays on its current members. Each of them frees its old shard afterwards, and so may use the space that it keeps
+//! for repacking.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,7 @@ use ozone_common::replication::Replication;
 use super::compare::{Comparison, ReplicaSummary};
 use super::marks;
 use super::placement::{Candidate, choose_members, select_usable};
+use super::spread::{Level, Limits};
 
 /// The most free space that one disk volume of a datanode has, in bytes. A shard cannot span volumes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -26,7 +28,7 @@ pub struct ShardSpace {
 pub enum Obstacle {
     /// A shard is lost, incomplete or offline.
     ShardMissing,
-    /// Fewer datanodes are healthy and in service than the container has shards.
+    /// Too few datanodes or hosts are healthy and in service for the shards.
     TooFewDatanodes,
     /// Too few datanodes have space for a shard.
     NoSpace,
@@ -45,6 +47,8 @@ pub struct Request<'a> {
     pub replaces: Option<&'a [DatanodeId]>,
     /// The setting `scm.min_free_space`.
     pub min_free_space: u64,
+    /// The failure that the container must survive ([`super::placement::required_level`]).
+    pub must_survive: Option<Level>,
 }
 
 /// Returns the disk space of a shard with `bytes` in about `blocks` blocks, including record headers and padding.
@@ -62,13 +66,15 @@ pub fn place(
     promised: &BTreeMap<DatanodeId, u64>,
     random_below: &mut dyn FnMut(u64) -> u64,
 ) -> Result<Vec<DatanodeId>, Obstacle> {
-    let Request { replication, shard_bytes, replaces, min_free_space } = request;
+    let Request { replication, shard_bytes, replaces, min_free_space, must_survive } = request;
     let healthy = || nodes.iter().filter(|(node, _)| node.healthy);
     let needed = |node: &Candidate| shard_bytes.saturating_add(promised.get(&node.id).copied().unwrap_or(0));
     // The reports do not show the running packings yet, so a burst of them would choose the same datanodes.
     let spacious = healthy().filter(|(node, space)| space.new > needed(node));
     let spacious: Vec<Candidate> = spacious.map(|(node, _)| Candidate { open_replicas: 0, ..*node }).collect();
-    if let Ok(usable) = select_usable(replication, replication.replicas(), min_free_space, &spacious) {
+    if let Ok(usable) = select_usable(replication, replication.replicas(), min_free_space, &spacious)
+        && Limits::new(replication, usable.iter().map(|node| node.failure_domain)).survives >= must_survive
+    {
         return Ok(choose_members(replication, &usable, random_below));
     }
     let can_replace = |member: &DatanodeId| {
@@ -77,6 +83,9 @@ pub fn place(
     match replaces {
         Some(members) if members.iter().all(can_replace) => Ok(members.to_vec()),
         _ if healthy().count() < replication.replicas() => Err(Obstacle::TooFewDatanodes),
+        _ if Limits::new(replication, healthy().map(|(node, _)| node.failure_domain)).survives < must_survive => {
+            Err(Obstacle::TooFewDatanodes)
+        }
         _ => Err(Obstacle::NoSpace),
     }
 }
@@ -146,7 +155,8 @@ mod tests {
                     available: new,
                     available_on: [0, new],
                     capacity: 100,
-                    failure_domain: FailureDomain { rack: 0, machine: n as u32 },
+                    capacity_on: [0, 100],
+                    failure_domain: FailureDomain { rack: 0, machine: n as u32, disk: n as u32 },
                     open_replicas: 0,
                 };
                 (node, ShardSpace { new, replacing: new + reserve })
@@ -154,7 +164,7 @@ mod tests {
             let promised = states.iter().enumerate().map(|(n, state)| (id(n), state.3)).collect();
             let (replication, current) = ("EC-PACKED/xor-2-1-1024k".parse().unwrap(), [id(2), id(0), id(1)]);
             let replaces = is_repacking.then_some(&current[..]);
-            let request = Request { replication, shard_bytes: SHARD, replaces, min_free_space: 1 };
+            let request = Request { replication, shard_bytes: SHARD, replaces, min_free_space: 1, must_survive: None };
 
             let fitting = (0..states.len()).filter(|n| states[*n].0 && states[*n].1 > SHARD + states[*n].3);
             let fitting = BTreeSet::from_iter(fitting.map(id));

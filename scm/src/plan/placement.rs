@@ -6,6 +6,8 @@
 //! Members are spread over failure domains ([`super::spread`]). Among equally well spread datanodes, placement takes
 //! those with the fewest open replicas, because the busiest link limits a cluster's write rate. Of these it picks two at
 //! random, and takes the one with more free space.
+//!
+//! Shards are not crowded onto the disks and machines that happen to be usable, if full replicas survive more there.
 
 use std::fmt;
 
@@ -14,7 +16,7 @@ use ozone_common::media::Media;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, RetryClass};
 
-use super::spread::{FailureDomain, count_colocated};
+use super::spread::{FailureDomain, Level, Limits, count_colocated};
 
 /// The properties of a datanode that placement uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +35,9 @@ pub struct Candidate {
     pub available_on: [u64; 2],
     /// Total capacity of its disk volumes in bytes.
     pub capacity: u64,
-    /// The datanode's rack and machine.
+    /// Capacity in bytes of each media type, in the order of [`Media::ALL`].
+    pub capacity_on: [u64; 2],
+    /// The datanode's rack, machine and disk.
     pub failure_domain: FailureDomain,
     /// Number of its replicas that accept writes.
     pub open_replicas: usize,
@@ -46,9 +50,20 @@ impl Candidate {
         matching.map_or(self.available, |(_, available)| available)
     }
 
+    /// Returns the capacity of the disk volumes of type `media`, or of all disk volumes if `media` is `None`.
+    pub fn capacity_of(&self, media: Option<Media>) -> u64 {
+        let matching = Media::ALL.iter().zip(self.capacity_on).find(|(kind, _)| media == Some(**kind));
+        matching.map_or(self.capacity, |(_, capacity)| capacity)
+    }
+
     /// Returns the fraction of the datanode's capacity that is not free.
     pub fn utilization(&self) -> f64 {
-        1.0 - self.available as f64 / self.capacity.max(1) as f64
+        self.utilization_on(None)
+    }
+
+    /// Returns the fraction of [`Self::capacity_of`] that is not free.
+    pub fn utilization_on(&self, media: Option<Media>) -> f64 {
+        1.0 - self.free_space(media) as f64 / self.capacity_of(media).max(1) as f64
     }
 }
 
@@ -60,8 +75,47 @@ pub fn utilizations(candidates: &[Candidate]) -> impl Iterator<Item = f64> + Clo
 
 /// Returns the mean of [`utilizations`].
 pub fn mean_utilization(candidates: &[Candidate]) -> f64 {
-    let values = utilizations(candidates);
-    values.clone().sum::<f64>() / values.count().max(1) as f64
+    mean_utilization_on(candidates, None)
+}
+
+/// Returns the same mean for the disk volumes of type `media`.
+pub fn mean_utilization_on(candidates: &[Candidate], media: Option<Media>) -> f64 {
+    let matching = candidates.iter().filter(|candidate| candidate.healthy && candidate.capacity_of(media) > 0);
+    matching.clone().map(|candidate| candidate.utilization_on(media)).sum::<f64>() / matching.count().max(1) as f64
+}
+
+/// Where the replicas of a container belong.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Policy {
+    /// The replication's media type, unless the container would lack replicas or survive less on it.
+    pub media: Option<Media>,
+    /// The limits on the datanodes that have space on `media`.
+    pub limits: Limits,
+}
+
+impl Policy {
+    /// Returns the policy on the datanodes that a writer without exclusions would get. While there are too few of
+    /// them, it is the policy on all healthy datanodes that have a disk.
+    pub fn current(replication: Replication, min_available: u64, candidates: &[Candidate]) -> Self {
+        match select_usable(replication, replication.replicas(), min_available, candidates) {
+            Ok(usable) => Self::on(replication, min_available, &usable),
+            Err(_) => {
+                let with_disks = candidates.iter().filter(|node| node.healthy && node.capacity > 0);
+                Self { media: None, limits: Limits::new(replication, with_disks.map(|node| node.failure_domain)) }
+            }
+        }
+    }
+
+    fn on(replication: Replication, min_available: u64, usable: &[Candidate]) -> Self {
+        let anywhere = Limits::new(replication, usable.iter().map(|node| node.failure_domain));
+        let matching = || usable.iter().filter(|node| node.free_space(replication.media) >= min_available.max(1));
+        let is_enough = replication.media.is_some() && matching().count() >= replication.replicas();
+        let on_media = is_enough.then(|| Limits::new(replication, matching().map(|node| node.failure_domain)));
+        match on_media.filter(|limits| limits.survives >= anywhere.survives) {
+            Some(limits) => Self { media: replication.media, limits },
+            None => Self { media: None, limits: anywhere },
+        }
+    }
 }
 
 /// The datanode counts that explain why no container can be placed.
@@ -79,22 +133,36 @@ pub struct InsufficientDatanodes {
     pub excluded: usize,
     /// Number of the remaining healthy datanodes that lack free space.
     pub full: usize,
+    /// The failure that the shards should survive, if they cannot on the usable datanodes although full replicas can.
+    pub crowded: Option<Level>,
+}
+
+impl InsufficientDatanodes {
+    /// Returns whether only free space is lacking, and full replicas are no alternative.
+    pub const fn is_only_space(&self) -> bool {
+        self.healthy - self.excluded >= self.needed && self.crowded.is_none()
+    }
 }
 
 impl fmt::Display for InsufficientDatanodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { replication, needed, known, healthy, excluded, full } = self;
+        let Self { replication, needed, known, healthy, excluded, full, crowded } = self;
         write!(
             f,
             "{replication} needs {needed} datanodes; {known} are known, {healthy} healthy, {excluded} excluded by the caller, \
              {full} out of space"
-        )
+        )?;
+        match crowded {
+            None => Ok(()),
+            Some(Level::Disk) => f.write_str("; on the others, it would not survive the loss of a disk"),
+            Some(_) => f.write_str("; on the others, it would not survive the loss of a host"),
+        }
     }
 }
 
 impl From<InsufficientDatanodes> for Error {
     fn from(error: InsufficientDatanodes) -> Self {
-        if error.healthy - error.excluded >= error.needed {
+        if error.is_only_space() {
             // Only free space is lacking. An admin has to fix that, so callers should not retry.
             return Error::new(ErrorCode::DiskFull, error.to_string()).with_retry(RetryClass::Never);
         }
@@ -109,8 +177,8 @@ pub const RETRY_AFTER_MS: u32 = 200;
 
 /// Returns the datanodes on which containers can be opened or written now, sorted by id.
 ///
-/// If the replication names a media type, and enough datanodes for all replicas have free space on it, only those
-/// datanodes are returned.
+/// If the replication names a media type and the [`Policy`] allows it, only the datanodes with free space on it are
+/// returned.
 ///
 /// # Errors
 /// Fails if fewer than `needed` datanodes are usable.
@@ -120,30 +188,98 @@ pub fn select_usable(
     min_available: u64,
     candidates: &[Candidate],
 ) -> Result<Vec<Candidate>, InsufficientDatanodes> {
-    let healthy = || candidates.iter().filter(|c| c.healthy);
-    let allowed = || healthy().filter(|c| !c.excluded);
-    let with_space = |media| allowed().filter(move |c| c.free_space(media) >= min_available);
-    let enough = with_space(replication.media).count() >= replication.replicas();
-    let media = replication.media.filter(|_| enough);
-    let mut pool: Vec<Candidate> = with_space(None).copied().collect();
-    let error = InsufficientDatanodes {
-        replication,
-        needed,
-        known: candidates.len(),
-        healthy: healthy().count(),
-        excluded: healthy().count() - allowed().count(),
-        full: allowed().count() - pool.len(),
-    };
+    let mut pool = Vec::from_iter(with_space(min_available, candidates).copied());
     if pool.len() < needed {
-        return Err(error);
+        return Err(insufficient(replication, needed, min_available, candidates));
     }
-    pool.retain(|c| c.free_space(media) >= min_available);
+    if replication.media.is_some() && Policy::on(replication, min_available, &pool).media.is_some() {
+        pool.retain(|c| c.free_space(replication.media) >= min_available.max(1));
+    }
     // Sort suspect datanodes last, and keep only as many of them as are needed.
     pool.sort_by_key(|c| (c.suspect, c.id));
     let trusted = pool.iter().filter(|c| !c.suspect).count();
     pool.truncate(trusted.max(needed));
     pool.sort_by_key(|c| c.id);
     Ok(pool)
+}
+
+fn with_space(min_available: u64, candidates: &[Candidate]) -> impl Iterator<Item = &Candidate> {
+    candidates.iter().filter(move |c| c.healthy && !c.excluded && c.available >= min_available)
+}
+
+fn insufficient(
+    replication: Replication,
+    needed: usize,
+    min_available: u64,
+    candidates: &[Candidate],
+) -> InsufficientDatanodes {
+    let healthy = candidates.iter().filter(|c| c.healthy).count();
+    let excluded = candidates.iter().filter(|c| c.healthy && c.excluded).count();
+    let full = healthy - excluded - with_space(min_available, candidates).count();
+    InsufficientDatanodes { replication, needed, known: candidates.len(), healthy, excluded, full, crowded: None }
+}
+
+/// Returns the failure that shards must survive when they are written to a cluster of the `installed` datanodes. An
+/// outage of a rack does not hold writes back, because it would multiply the size of a large cluster's new data.
+pub fn required_level(replication: Replication, installed: Vec<FailureDomain>) -> Option<Level> {
+    Limits::new(replication, installed).survives.min(Some(Level::Machine))
+}
+
+/// Like [`select_usable`], but refuses shards in favor of full replicas if these survive more. `installed` returns all
+/// datanodes that are expected to work, including those that are down now; it is called only if a host is in question.
+///
+/// # Errors
+/// The outer error is that of `installed`.
+pub fn select_writable<E>(
+    replication: Replication,
+    needed: usize,
+    min_available: u64,
+    candidates: &[Candidate],
+    installed: impl FnOnce() -> Result<Vec<FailureDomain>, E>,
+) -> Result<Result<Vec<Candidate>, InsufficientDatanodes>, E> {
+    let selected = select_usable(replication, needed, min_available, candidates);
+    let survives = |replication: Replication, usable: &Result<Vec<Candidate>, _>| {
+        Limits::new(replication, usable.as_ref().ok()?.iter().map(|node| node.failure_domain)).survives
+    };
+    if replication.scheme().is_none() || selected.as_ref().is_err_and(|lack| !lack.is_only_space()) {
+        return Ok(selected);
+    }
+    // Replicas would only fill a full cluster faster. They stand in for lost disks, and for a full host.
+    let is_full_host = |machine: u32| {
+        let on_it = || candidates.iter().filter(move |node| node.failure_domain.machine == machine);
+        on_it().count() > 1 && on_it().all(|node| node.available < min_available)
+    };
+    let has_lost_disks = || candidates.iter().filter(|node| node.healthy && node.capacity > 0).count() < needed;
+    let may_fall_back = match &selected {
+        Ok(_) => survives(replication, &selected) < Some(Level::Machine),
+        Err(_) => has_lost_disks() || candidates.iter().any(|node| is_full_host(node.failure_domain.machine)),
+    };
+    if !may_fall_back {
+        return Ok(selected);
+    }
+    let small = replication.small();
+    let as_replicas = survives(small, &select_usable(small, small.replicas(), min_available, candidates));
+    let crowded = required_level(replication, installed()?).min(as_replicas);
+    Ok(match survives(replication, &selected) < crowded {
+        true => Err(InsufficientDatanodes { crowded, ..insufficient(replication, needed, min_available, candidates) }),
+        false => selected,
+    })
+}
+
+/// Ranks a datanode for a new replica of a container that has `others`. The lowest rank spreads it best.
+pub fn spread_rank(limits: &Limits, domain: FailureDomain, others: &[FailureDomain]) -> (bool, [usize; 3]) {
+    (!limits.fits(domain, others), count_colocated(domain, others))
+}
+
+/// Returns the failure domains of a container that is placed on some of `datanodes`.
+pub fn choose_domains(replication: Replication, mut datanodes: Vec<FailureDomain>) -> Vec<FailureDomain> {
+    let (limits, mut chosen) = (Limits::new(replication, datanodes.iter().copied()), Vec::new());
+    while chosen.len() < replication.replicas()
+        && let Some(best) = (0..datanodes.len()).min_by_key(|at| spread_rank(&limits, datanodes[*at], &chosen))
+    {
+        chosen.push(datanodes.swap_remove(best));
+    }
+    chosen
 }
 
 /// Chooses the members of a new container from the result of [`select_usable`]. If there are fewer usable datanodes
@@ -154,11 +290,13 @@ pub fn choose_members(
     random_below: &mut dyn FnMut(u64) -> u64,
 ) -> Vec<DatanodeId> {
     let mut pool = usable.to_vec();
+    let limits = Limits::new(replication, usable.iter().map(|node| node.failure_domain));
     let (mut members, mut used_domains) = (Vec::with_capacity(replication.replicas()), Vec::new());
     while members.len() < replication.replicas() {
-        let rank = |node: &Candidate| (count_colocated(node.failure_domain, &used_domains), node.open_replicas);
-        let Some(least) = pool.iter().map(rank).min() else { break };
-        let best: Vec<usize> = (0..pool.len()).filter(|at| rank(&pool[*at]) == least).collect();
+        let rank = |node: &Candidate| (spread_rank(&limits, node.failure_domain, &used_domains), node.open_replicas);
+        let ranks = Vec::from_iter(pool.iter().map(rank));
+        let Some(least) = ranks.iter().min() else { break };
+        let best: Vec<usize> = (0..pool.len()).filter(|at| ranks[*at] == *least).collect();
         let mut pick = || best[random_below(best.len() as u64) as usize % best.len()];
         let (first, second) = (pick(), pick());
         let better = if pool[first].available < pool[second].available { second } else { first };
@@ -177,7 +315,7 @@ mod tests {
 
     fn node(n: u8) -> Candidate {
         let id = DatanodeId::from_bytes([n; 16]);
-        let failure_domain = FailureDomain { rack: 0, machine: n.into() };
+        let failure_domain = FailureDomain { rack: 0, machine: n.into(), disk: n.into() };
         let (healthy, suspect, excluded) = (true, false, false);
         Candidate {
             id,
@@ -187,6 +325,7 @@ mod tests {
             available: 100,
             available_on: [0, 100],
             capacity: 1000,
+            capacity_on: [0, 1000],
             failure_domain,
             open_replicas: 0,
         }
@@ -291,7 +430,11 @@ mod tests {
     fn spreads_replicas_evenly_over_racks() {
         let nodes: Vec<Candidate> = (0..9)
             .map(|n| Candidate {
-                failure_domain: FailureDomain { rack: u32::from(n) / 3, machine: u32::from(n) / 2 },
+                failure_domain: FailureDomain {
+                    rack: u32::from(n) / 3,
+                    machine: u32::from(n) / 3 * 2 + u32::from(n) % 2,
+                    disk: n.into(),
+                },
                 ..node(n)
             })
             .collect();

@@ -228,7 +228,7 @@ async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
             (Some(wire::Marks { om, ..Default::default() }), witnessed.into_iter().collect());
         let reply = super::calls::compare(
             &fixture.scm,
-            &wire::CompareMarks { marks, om_verified, witnessed_verified, om_leader_term: 0 },
+            &wire::CompareMarks { marks, om_verified, witnessed_verified, ..Default::default() },
         )
         .await;
         reply.map(|reply| (reply.marks.unwrap().om, reply.om_witnessed.first().copied())).unwrap()

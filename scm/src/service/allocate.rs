@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use ozone_common::id::DatanodeId;
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::media::Media;
-use ozone_common::replication::{Redundancy, Replication};
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, Result, RetryClass};
 use ozone_proto::scm::v1::{self as wire, DiskVolumeReport};
 
 use crate::core::{self, Command};
 use crate::plan::allocation::Capacity;
 use crate::plan::placement::{Candidate, InsufficientDatanodes, choose_members};
+use crate::plan::spread::Limits;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Phase};
-use crate::tables::{node, operational_state};
 
 /// Number of containers that one allocation may open beyond the target, to replace the containers that it fills.
 const SPARE_PLACEMENTS: usize = 2;
@@ -36,6 +36,14 @@ pub(super) fn command(
         let text = format!("only {} datanodes are left for {replication} without the slow ones", usable.len());
         return Err(Error::new(ErrorCode::InsufficientDatanodes, text).with_retry(RetryClass::Never));
     }
+    if !request.avoid.is_empty() {
+        let survives =
+            |nodes: &[Candidate]| Limits::new(replication, nodes.iter().map(|it| it.failure_domain)).survives;
+        if scm.usable_datanodes(replication, &[])?.is_ok_and(|all| survives(&usable) < survives(&all)) {
+            let text = format!("{replication} would survive fewer failures without the slow datanodes");
+            return Err(Error::new(ErrorCode::InsufficientDatanodes, text).with_retry(RetryClass::Never));
+        }
+    }
     let disks: BTreeMap<DatanodeId, usize> = {
         let observed = scm.observed.lock();
         let disks_of = |id| observed.nodes.get(id).map_or(1, |node| disk_count(&node.volumes, replication.media));
@@ -55,7 +63,7 @@ pub(super) fn command(
     let block_bytes = block_bytes.div_ceil(replication.readable_from() as u64);
     let mut count = capacity.block_count(request.count, block_bytes);
     let is_large = request.max_block_length > SMALL_BLOCK_MAX as u64;
-    let large_blocks = matches!(replication.redundancy, Redundancy::EcSmall(_)) && is_large;
+    let large_blocks = replication.small_of().is_some() && is_large;
     // Large blocks are limited by links, and small ones by syncs. One writer's exclusions do not justify many
     // containers.
     let even = if is_large && exclude.is_empty() { capacity.even_count(usable.len()) } else { 1 };
@@ -134,18 +142,14 @@ fn placements<'a>(
 /// | --- | --- | --- | --- |
 /// | the SCM has just started and awaits datanodes | `Same` | set | waits until its deadline |
 /// | datanodes are excluded, or STALE but connected | `Same` | none | probes them, and waits briefly |
-/// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full replicas |
+/// | datanodes are down or would crowd the shards of erasure-coded blocks | `Same` | none | writes full replicas |
 /// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
 fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) -> Result<Error> {
     let mut error = Error::from(insufficient);
     if error.code != ErrorCode::InsufficientDatanodes {
         return Ok(error);
     }
-    let view = scm.log.view();
-    let out_of_service = operational_state::all(&view).map_err(storage_error)?;
-    let mut registered = node::all(&view).map_err(storage_error)?;
-    registered
-        .retain(|node| !out_of_service.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
+    let registered = scm.installed_datanodes()?;
     let (is_any_awaited, connected) = {
         let observed = scm.observed.lock();
         let nodes = || registered.iter().map(|node| observed.nodes.get(node.id));

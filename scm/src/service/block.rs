@@ -42,7 +42,8 @@ pub(super) async fn allocate(scm: &Scm, call: Call, request: &wire::AllocateBloc
     if request.avoid.is_empty() && result.as_ref().is_err_and(|error| error.code != ErrorCode::NotLeader) {
         scm.metrics.allocations_refused.increment(1);
         if let Ok(replication) = request.replication.parse::<Replication>() {
-            *scm.observations.refused_allocation.lock() = Some((scm.env.clock.boot(), replication));
+            let requested = replication.small_of().unwrap_or(replication);
+            scm.observations.refused_allocations.lock().insert(requested, scm.env.clock.boot());
         }
     }
     result

@@ -8,8 +8,11 @@ mod events;
 pub(crate) mod overview;
 pub(crate) mod progress;
 pub(crate) mod recorder;
+pub(crate) mod tolerance;
+pub(crate) mod settings;
+pub(crate) mod refusals;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,12 +28,15 @@ pub(crate) struct Observations {
     pub activity: Mutex<activity::Reports>,
     /// The term and the address of the last OM that called as the leader.
     pub om_leader: Mutex<(u64, Option<IpAddr>)>,
-    /// The boot time and the replication of the last allocation that failed.
-    pub refused_allocation: Mutex<Option<(Duration, Replication)>>,
+    /// The boot time of the last failed allocation for each bucket replication. LIMIT: there are about 50 of those.
+    pub refused_allocations: Mutex<BTreeMap<Replication, Duration>>,
+    /// The setting `om.replication` of the last OM that called as the leader.
+    pub default_replication: Mutex<Option<Replication>>,
     /// See [`ozone_proto::scm::v1::Overview::repack_obstacles`].
     pub repack_obstacles: Mutex<Vec<String>>,
-    /// The time of the last backup, in UTC milliseconds, if the schedule knows it.
-    pub last_backup_ms: Mutex<Option<u64>>,
+    pub refusals: Mutex<refusals::Refusals>,
+    /// What the backup schedule beside this SCM knows.
+    pub backups: Mutex<ozone_proto::scm::v1::BackupList>,
 }
 
 impl Observations {

@@ -24,8 +24,6 @@ use crate::{rollback, tables};
 
 /// A health check is outdated if the next one is this much overdue.
 const CHECK_DELAY_MAX: Duration = Duration::from_secs(10);
-/// How long a failed allocation is reported if its cause persists.
-const ALLOCATION_ERROR_TTL: Duration = Duration::from_secs(5 * 60);
 /// How long a datanode's corrupt blocks are reported after it found the last one.
 const CORRUPT_BLOCKS_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The number of hourly samples from which the growth is estimated.
@@ -100,8 +98,10 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
     let repack_obstacles = scm.observations.repack_obstacles.lock().clone();
     let now = scm.env.clock.boot();
     let backup_warning = scm.backup_warning.lock().clone().unwrap_or_default();
+    let backups = scm.observations.backups.lock().schedule.clone();
     let topology_warning = scm.topology_error.lock().clone().unwrap_or_default();
     let activity = scm.observations.activity.lock().summarize(now);
+    let (tolerance, allocation_error) = super::tolerance::overview(scm)?;
     Ok(wire::Overview {
         now_ms: scm.now_ms(),
         containers: Some(containers),
@@ -113,13 +113,18 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
         safe_mode: scm.safe_mode_reasons(),
         behind,
         rolled_back,
+        refused: super::refusals::list(scm, knowledge.nodes.iter().map(|(node, _)| node)),
         repack_obstacles,
-        allocation_error: allocation_error(scm, now)?,
+        allocation_error,
+        tolerance: Some(tolerance),
         backup_warning,
+        backups,
+        setting_differences: super::settings::differences(scm, &crate::service::settings::read(scm)?),
         topology_warning,
         expiring: expiring_certificates(scm)?,
         capacity: capacity_samples(scm, &knowledge, TREND_SAMPLES)?,
         activity: Some(activity),
+        hosts: crate::hosts::list::all(scm)?,
         dead_after_ms: scm.config.dead_after.as_millis(),
     })
 }
@@ -148,20 +153,11 @@ fn rolled_back_datanodes(scm: &Scm, knowledge: &Knowledge, affects_containers: b
     Ok(addresses)
 }
 
-/// Returns why the last refused allocation would still be refused, or an empty string.
-fn allocation_error(scm: &Scm, now: Duration) -> Result<String> {
-    let refused = *scm.observations.refused_allocation.lock();
-    let Some((_, replication)) = refused.filter(|(at, _)| now.saturating_sub(*at) < ALLOCATION_ERROR_TTL) else {
-        return Ok(String::new());
-    };
-    Ok(scm.usable_datanodes(replication, &[])?.err().map(|lack| lack.to_string()).unwrap_or_default())
-}
-
 fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
     let condition = Condition::get(&scm.log.view(), events::REPAIR).map_err(storage_error)?;
     let (progress, rack_deadline) = {
         let report = scm.replication_report.lock();
-        (report.progress, report.rack_outages.first_deadline())
+        (report.progress, report.outages.first_deadline())
     };
     Ok(wire::RepairProgress {
         since_ms: condition.filter(|repair| repair.state == events::ON).map_or(0, |repair| repair.since_ms),

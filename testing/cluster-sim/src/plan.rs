@@ -83,6 +83,8 @@ pub struct Plan {
     pub datanodes: u32,
     /// The number of racks, to which the nodes are assigned in turn.
     pub racks: u32,
+    /// The machine of each datanode, including those that are added later. If empty, each has its own.
+    pub machines: Vec<u32>,
     /// The number of disk volumes of each datanode.
     pub volumes: u32,
     /// The size of each disk volume, in bytes.
@@ -112,6 +114,7 @@ impl Plan {
             scms: 3,
             datanodes: 5,
             racks: 1,
+            machines: Vec::new(),
             volumes: 2,
             volume_capacity: ByteSize::gib(64).get(),
             has_rotational_volumes: false,

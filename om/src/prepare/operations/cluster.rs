@@ -8,6 +8,7 @@ use super::Resource::{Backup, Cluster};
 declare! { |r|
     Status = "STATUS", Probe, Status, Cluster, NO_LIST => rule_only
     RollbackStatus = "STATUS", Probe, Status, Cluster, NO_LIST => rule_only
+    CheckReplication = "CHECK_REPLICATION", Read, User, Cluster, NO_LIST => rule_only
     GetCapacity = "GET_CAPACITY", Read, User, Cluster, NO_LIST => rule_only
     // The response names the backups and sums the data of all tenants.
     GetSpace = "GET_SPACE", Probe, Operator, Cluster, NO_LIST => rule_only

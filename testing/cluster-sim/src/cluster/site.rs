@@ -131,7 +131,11 @@ impl Site {
     fn write_topology(&self) -> anyhow::Result<()> {
         let racks = self.racks.lock().clone();
         let datanodes = racks.into_iter().filter(|(role, _)| matches!(role, Role::Datanode(_)));
-        let table: String = datanodes.map(|(role, rack)| format!("{} /rack{rack}\n", ip(role))).collect();
+        let on_machine = |(n, machine)| format!("{} /rack0 machine{machine}\n", ip(Role::Datanode(n)));
+        let table: String = match self.plan.machines.is_empty() {
+            true => datanodes.map(|(role, rack)| format!("{} /rack{rack}\n", ip(role))).collect(),
+            false => (1..).zip(&self.plan.machines).map(on_machine).collect(),
+        };
         Ok(write_private(&self.directory.join(TOPOLOGY_FILE), table.as_bytes())?)
     }
 
@@ -159,7 +163,8 @@ impl Site {
             Role::Scm(_) => {
                 flags.push(("scm.members", scms));
                 let table = text(&self.directory.join(TOPOLOGY_FILE));
-                flags.extend((self.plan.racks > 1).then_some(("scm.topology_table", table)));
+                let is_needed = self.plan.racks > 1 || !self.plan.machines.is_empty();
+                flags.extend(is_needed.then_some(("scm.topology_table", table)));
             }
             Role::Om(_) => flags.extend([
                 ("om.members", self.om_addresses().join(",")),

@@ -1,59 +1,64 @@
-//! Postpones the repair of replicas in a rack that is offline.
+//! Postpones the repair of replicas in a rack that is offline, or on an offline host that has several datanodes.
 //!
-//! Datanodes that stop together have probably lost a switch or their power, and return with their data. Copying a whole
-//! rack takes hours, competes with clients, and is undone when the rack returns. Repair therefore waits longer for a
-//! rack than for one datanode, except with containers that the next failure would make unreadable.
+//! Datanodes that stop together have probably lost a switch or their power, and return with their data. Copying all of
+//! it takes hours, competes with clients, and is undone when they return. Repair therefore waits longer for them than
+//! for one datanode, except with containers that the next failure would make unreadable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ozone_common::id::DatanodeId;
 
 use super::replication::MissingReplica;
+use super::spread::{FailureDomain, Level};
 use crate::observe::node_health::HealthTimeouts;
 use crate::tables::container::Container;
 
 /// A datanode that is in service.
 #[derive(Clone, Copy, Debug)]
-pub struct RackMember<'a> {
+pub struct Member {
     /// The datanode's id.
     pub id: DatanodeId,
-    /// The name of its rack.
-    pub rack: &'a str,
+    /// Its rack and machine.
+    pub domain: FailureDomain,
     /// The time since its last heartbeat.
     pub silence: Duration,
 }
 
-/// The datanodes that are offline together with their rack.
+/// The datanodes that are offline together with their rack or host.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct RackOutages {
+pub struct Outages {
     /// The boot time at which repair stops waiting for each datanode.
     deadlines: BTreeMap<DatanodeId, Duration>,
 }
 
-impl RackOutages {
+impl Outages {
     /// Updates the outages at the boot time `now`. Repair waits for a datanode until it has been silent for `wait_max`.
     ///
-    /// A rack is offline if more than half of its datanodes, and at least two, are STALE or DEAD. Datanodes that have
-    /// been silent for longer than `wait_max` do not count, and neither does the only rack of a cluster.
-    pub fn update(&mut self, now: Duration, nodes: &[RackMember<'_>], timeouts: HealthTimeouts, wait_max: Duration) {
-        let mut racks = BTreeMap::<&str, Vec<&RackMember<'_>>>::new();
-        for node in nodes.iter().filter(|node| node.silence < wait_max && wait_max > timeouts.dead) {
-            racks.entry(node.rack).or_default().push(node);
+    /// A rack or host is offline if more than half of its datanodes, and at least two, are STALE or DEAD. Datanodes
+    /// that have been silent for longer than `wait_max` do not count, and neither does a cluster's only rack or host.
+    pub fn update(&mut self, now: Duration, nodes: &[Member], timeouts: HealthTimeouts, wait_max: Duration) {
+        let nodes = || nodes.iter().filter(|node| node.silence < wait_max && wait_max > timeouts.dead);
+        let is_silent = |node: &Member| node.silence >= timeouts.stale;
+        let mut offline = BTreeSet::new();
+        for level in [Level::Machine, Level::Rack] {
+            let mut domains = BTreeMap::<u32, (usize, usize)>::new();
+            for node in nodes() {
+                let (silent, all) = domains.entry(node.domain.at(level)).or_default();
+                (*silent, *all) = (*silent + usize::from(is_silent(node)), *all + 1);
+            }
+            let found =
+                domains.iter().filter(|(_, (silent, all))| domains.len() > 1 && *silent >= 2 && 2 * silent > *all);
+            offline.extend(found.map(|(id, _)| (level, *id)));
         }
         let before = std::mem::take(&mut self.deadlines);
-        for members in racks.values() {
-            let silent = || members.iter().filter(|node| node.silence >= timeouts.stale);
-            let count = silent().count();
-            let is_offline = racks.len() > 1 && count >= 2 && 2 * count > members.len();
-            for node in silent() {
-                let deadline = match is_offline {
-                    true => Some(now + (wait_max - node.silence)),
-                    // The datanodes of a rack return one by one, so the last ones get the usual time from then on.
-                    false => before.get(&node.id).map(|deadline| (*deadline).min(now + timeouts.dead)),
-                };
-                self.deadlines.extend(deadline.filter(|deadline| *deadline > now).map(|deadline| (node.id, deadline)));
-            }
+        for node in nodes().filter(|node| is_silent(node)) {
+            let deadline = match Level::ALL.iter().any(|level| offline.contains(&(*level, node.domain.at(*level)))) {
+                true => Some(now + (wait_max - node.silence)),
+                // The datanodes return one by one, so the last ones get the usual time from then on.
+                false => before.get(&node.id).map(|deadline| (*deadline).min(now + timeouts.dead)),
+            };
+            self.deadlines.extend(deadline.filter(|deadline| *deadline > now).map(|deadline| (node.id, deadline)));
         }
     }
 
@@ -105,16 +110,25 @@ mod tests {
     }
 
     /// Updates `outages` from the seconds of silence of each rack's datanodes. Returns the number of awaited ones.
-    fn update(outages: &mut RackOutages, now: u64, racks: &[&[u64]]) -> usize {
-        let silences = racks.iter().zip(["/a", "/b"]).flat_map(|(rack, name)| rack.iter().map(move |it| (name, *it)));
-        let member = |(n, (rack, silence))| RackMember { id: node(n), rack, silence: Duration::from_secs(silence) };
-        let nodes: Vec<_> = silences.enumerate().map(member).collect();
+    fn update(outages: &mut Outages, now: u64, racks: &[&[u64]]) -> usize {
+        update_at(Level::Rack, outages, now, racks)
+    }
+
+    /// Like [`update`], for the datanodes of each domain of `level`.
+    fn update_at(level: Level, outages: &mut Outages, now: u64, domains: &[&[u64]]) -> usize {
+        let silences = domains.iter().zip(0..).flat_map(|(domain, id)| domain.iter().map(move |it| (id, *it)));
+        let member = |(disk, (id, silence)): (u32, (u32, u64))| {
+            let (rack, machine) = if level == Level::Rack { (id, disk) } else { (0, id) };
+            let (domain, silence) = (FailureDomain { rack, machine, disk }, Duration::from_secs(silence));
+            Member { id: node(disk as usize), domain, silence }
+        };
+        let nodes: Vec<_> = (0..).zip(silences).map(member).collect();
         outages.update(Duration::from_secs(now), &nodes, TIMEOUTS, WAIT_MAX);
         outages.datanode_count()
     }
 
     #[test]
-    fn a_rack_is_offline_if_most_of_its_datanodes_stopped_recently() {
+    fn a_rack_or_host_is_offline_if_most_of_its_datanodes_stopped_recently() {
         let cases: [(&[&[u64]], usize); 9] = [
             (&[&[400, 400, 400], &[0]], 3),
             (&[&[400, 15, 0], &[0, 400]], 2),
@@ -127,13 +141,15 @@ mod tests {
             (&[&[9000, 9000, 400], &[0]], 0),
         ];
         for (racks, expected) in cases {
-            assert_eq!(update(&mut RackOutages::default(), 10_000, racks), expected, "{racks:?}");
+            for level in [Level::Rack, Level::Machine] {
+                assert_eq!(update_at(level, &mut Outages::default(), 10_000, racks), expected, "{level:?} {racks:?}");
+            }
         }
     }
 
     #[test]
     fn the_last_datanode_of_a_returning_rack_gets_the_usual_time() {
-        let mut outages = RackOutages::default();
+        let mut outages = Outages::default();
         assert_eq!(update(&mut outages, 600, &[&[600, 600, 600], &[0]]), 3);
         assert_eq!(outages.first_deadline(), Some(WAIT_MAX));
         for (now, expected) in [(700, 1), (999, 1), (1000, 0)] {
@@ -172,7 +188,7 @@ mod tests {
             };
             let (missing, lost_elsewhere) = (missing_if(|state| state < 2), missing_if(|state| state == 1));
             let offline = members().filter(|(_, state)| *state == 0);
-            let outages = RackOutages { deadlines: offline.map(|(n, _)| (node(n), WAIT_MAX)).collect() };
+            let outages = Outages { deadlines: offline.map(|(n, _)| (node(n), WAIT_MAX)).collect() };
             let readable = replication.replicas() - missing.len();
             let due = outages.due(&container, &missing, readable);
             if lost_elsewhere.is_empty() && readable <= replication.readable_from() {

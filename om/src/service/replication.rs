@@ -1,0 +1,46 @@
+//! Asks the SCM whether the cluster can store a replication.
+
+use bytes::Bytes;
+use ozone_common::replication::{Redundancy, Replication};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+
+use super::{Om, reply};
+use crate::blocks::scm_client::unexpected_response;
+use crate::log::Log;
+
+impl<L: Log> Om<L> {
+    /// Returns what the cluster lacks for a replication to users, who cannot query the SCM themselves.
+    pub(super) async fn check_replication(&self, request: om::CheckReplication) -> Result<Bytes, Error> {
+        let found = self.write_tolerance(self.config.bucket_replication(&request.replication)?).await?;
+        let obstacle = match (found.too_few_datanodes, found.fallback) {
+            (true, _) => found.warnings.join("; "),
+            (_, true) => format!("{} cannot be written while datanodes are down or full", found.replication),
+            _ => found.refusal,
+        };
+        let survival = found.survives_when_healthy.filter(|_| !found.too_few_datanodes);
+        let survives = survival.map(|it| vec![it.racks, it.hosts, it.disks]).unwrap_or_default();
+        Ok(reply(Op::ReplicationWarnings(om::ReplicationWarnings { warnings: found.warnings, obstacle, survives })))
+    }
+
+    /// Returns the replication that a bucket gets if `requested` is asked for, unless the SCM cannot store it yet.
+    pub(super) async fn bucket_replication(&self, requested: &str) -> Result<Replication, Error> {
+        let replication = self.config.bucket_replication(requested)?;
+        if replication.redundancy == Redundancy::TWO {
+            self.write_tolerance(replication).await.map_err(|error| match error.code {
+                ErrorCode::NotSupported => error.context(format_args!("cannot use {replication} during an upgrade")),
+                _ => error,
+            })?;
+        }
+        Ok(replication)
+    }
+
+    async fn write_tolerance(&self, replication: Replication) -> Result<scm::WriteTolerance, Error> {
+        let request = scm::CheckReplication { replication: replication.to_string() };
+        match self.scm.call(scm_request::Op::CheckReplication(request)).await? {
+            scm_response::Op::WriteTolerance(tolerance) => Ok(tolerance),
+            _ => Err(unexpected_response("CheckReplication")),
+        }
+    }
+}
