@@ -17,6 +17,8 @@ use crate::core::{EntryId, MemberId};
 pub(super) const FIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between two rounds of requests.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The longest delay between two rounds of join requests.
+const JOIN_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The timeout of one request. It is long because a membership change waits for a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -115,6 +117,7 @@ pub(super) async fn join(local: &LocalMember, seeds: &[String]) {
     let mut leader: Option<String> = None;
     let mut logged_code = None;
     loop {
+        let started = Instant::now();
         for address in leader.take().iter().chain(seeds).filter(|address| **address != local.address) {
             match send_request(local, address, RequestKind::Join).await {
                 Ok(group) if has_joined(&group) => {
@@ -136,6 +139,7 @@ pub(super) async fn join(local: &LocalMember, seeds: &[String]) {
                 }
             }
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        // Each request needs a new handshake, which must not keep an overloaded group from electing a leader.
+        tokio::time::sleep(started.elapsed().clamp(RETRY_DELAY, JOIN_DELAY_MAX)).await;
     }
 }
