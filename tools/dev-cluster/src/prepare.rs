@@ -93,7 +93,11 @@ fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec, home: &Home) -> Resu
     if !origins.is_set("backup.key_file") {
         settings.backup.key_file = home.file("backup.key");
     }
-    settings.backup.warn_if_missing &= origins.is_set("backup.warn_if_missing");
+    if !origins.is_set("backup.warn_if_missing") {
+        settings.backup.warn_if_missing = false;
+        // The saved file will name it.
+        settings.named.insert("backup.warn_if_missing");
+    }
     if !origins.is_set("fs.root_mode") {
         (settings.fs.root_mode, settings.om.filesystem_root_mode) = (1777, 0o1777);
     }
