@@ -16,7 +16,9 @@ use ozone_common::checksum::{crc32c, crc32c_combine, windows};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_encryption::FrameDecryptor;
-use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey};
+use ozone_proto::common::v1::LocatedBlock;
+use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey, LookupWork};
+use ozone_rpc::data::Target;
 use tokio::time::{Instant, timeout_at};
 
 use super::decrypt::{self, LastSegment};
@@ -34,6 +36,8 @@ const START_WITHIN_MS: u64 = 2_000;
 /// Maximum number of lookups without progress, after which the reader returns the last error.
 const REFRESHES_MAX: u32 = 3;
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
+/// How long a reader waits for the first byte before it checks whether the replicas have moved.
+const MOVE_CHECK_AFTER: Duration = Duration::from_secs(3);
 /// After its deadline, the wait for the first byte continues while data crosses the links at least this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A request for up to this many bytes is answered whether or not the reader is polled, so it needs no read lease.
@@ -67,6 +71,13 @@ struct RefreshedLocations {
     found: KeyFound,
     /// The key could not be looked up, so the blocks were located through the read lease.
     is_leased: bool,
+}
+
+impl RefreshedLocations {
+    fn leased(content: u64, blocks: Vec<LocatedBlock>) -> Self {
+        let info = Some(KeyInfo { content, ..KeyInfo::default() });
+        Self { found: KeyFound { info, blocks, ..KeyFound::default() }, is_leased: true }
+    }
 }
 
 /// A read of one range of a block that is in flight.
@@ -116,6 +127,8 @@ pub struct KeyReader {
     content: u64,
     /// The version id in a versioned bucket, with which the key can be looked up after it is overwritten.
     version: String,
+    /// The lookup of a worker's copy, which has no user who could look up the key.
+    work: Option<Box<LookupWork>>,
     /// Present for an encrypted key. The offsets in the other fields count stored bytes.
     decryptor: Option<Box<FrameDecryptor>>,
     last_segment: Option<LastSegment>,
@@ -244,6 +257,7 @@ impl Client {
             key: info.key.clone(),
             content: info.content,
             version: info.version.clone(),
+            work: None,
             decryptor,
             last_segment: LastSegment::find(found, range.end),
             sources: Vec::new(),
@@ -284,6 +298,27 @@ impl KeyReader {
         }
         let (started, mut deadline) = (Instant::now(), self.ctx.deadline);
         let time = deadline.saturating_duration_since(started).min(PROGRESS_INTERVAL);
+        if started + MOVE_CHECK_AFTER < deadline {
+            let first = timeout_at(started + MOVE_CHECK_AFTER, std::future::poll_fn(|cx| self.poll_next(cx))).await;
+            if let Ok(outcome) = first {
+                return outcome;
+            }
+            // The OM's cache may name only datanodes of a host that has lost power, and requests to those hang. The
+            // reads continue during the lookup, because the datanodes may just be slow.
+            let lookup = self.look_up_again(Duration::ZERO);
+            tokio::select! {
+                biased;
+                outcome = std::future::poll_fn(|cx| self.poll_next(cx)) => return outcome,
+                () = tokio::time::sleep_until(deadline) => {}
+                found = lookup => match found {
+                    Ok(refreshed) if self.has_moved(&refreshed.found) => {
+                        self.relocate(&refreshed).map_err(|error| self.final_error(error))?;
+                    }
+                    Ok(_) => {}
+                    Err(error) => tracing::debug!(%error, "failed to check whether a slow block has moved"),
+                },
+            }
+        }
         loop {
             if let Ok(outcome) = timeout_at(deadline, std::future::poll_fn(|cx| self.poll_next(cx))).await {
                 return outcome;
@@ -539,11 +574,46 @@ impl KeyReader {
         Ok(())
     }
 
+    /// Makes the reader get new locations and tokens as the worker that has leased the object.
+    pub(crate) fn set_work(&mut self, lookup: LookupWork) {
+        self.work = Some(Box::new(lookup));
+    }
+
     /// Starts to look up the key again after `pause`, to get current locations and tokens.
     fn refresh(&mut self, pause: Duration) {
         self.refreshes += 1;
+        self.refreshing = Some(self.look_up_again(pause));
+    }
+
+    /// Returns whether `found` has a replica of the block that is being read on a datanode that the read does not know.
+    fn has_moved(&self, found: &KeyFound) -> bool {
+        let Some(source) = self.fetches.front().map(RangeRead::source) else { return false };
+        let located = found.blocks.iter().find(|located| located.offset == source.offset);
+        let is_known = |new: &Target| source.replicas.iter().any(|old| old.datanode == new.datanode);
+        located.is_some_and(|located| BlockSource::new(located).is_ok_and(|now| !now.replicas.iter().all(is_known)))
+    }
+
+    fn look_up_again(&self, pause: Duration) -> BoxFuture<'static, Result<RefreshedLocations, Error>> {
         let client = self.client.clone();
         let ctx = self.ctx.renewed(client.inner.tuning.step_timeout.duration());
+        if let Some(lookup) = self.work.clone() {
+            let leased = self.lease.as_ref().map(|lease| lease.blocks(&(self.position..self.end)));
+            let content = self.content;
+            return async move {
+                tokio::time::sleep(pause).await;
+                // The read lease comes first, because it bypasses the OM's cache of locations.
+                if let Some(leased) = leased {
+                    match client.locate_blocks(&ctx, &leased).await {
+                        Ok(blocks) => return Ok(RefreshedLocations::leased(content, blocks)),
+                        // A copy can take longer than `om.read_lease_max`. The lookup starts a new lease.
+                        Err(error) if error.code == ErrorCode::InvalidToken => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+                Ok(RefreshedLocations { found: client.lookup_work(&ctx, *lookup).await?, is_leased: false })
+            }
+            .boxed();
+        }
         let request = LookupKey {
             bucket: Some(self.bucket.clone()),
             key: self.key.clone(),
@@ -561,25 +631,22 @@ impl KeyReader {
         // Before the first byte the caller can start again with the key's new content.
         let lease = self.lease.clone().filter(|_| self.has_started || self.is_lease_shared);
         let (remaining, content, last_segment) = (self.position..self.end, self.content, self.last_segment.clone());
-        self.refreshing = Some(
-            async move {
-                tokio::time::sleep(pause).await;
-                let found = match (client.lookup_key(&ctx, request).await, last_segment) {
-                    (Ok(found), Some(segment)) => segment.require(found),
-                    (found, _) => found,
-                };
-                let (error, lease) = match (found, lease) {
-                    (Err(error), Some(lease)) => (error, lease),
-                    (found, _) => return found.map(|found| RefreshedLocations { found, is_leased: false }),
-                };
-                let blocks = client.locate_blocks(&ctx, &lease.blocks(&remaining)).await.map_err(|lease_error| {
-                    error.context(format_args!("the download cannot continue under its read lease ({lease_error})"))
-                })?;
-                let info = Some(KeyInfo { content, ..KeyInfo::default() });
-                Ok(RefreshedLocations { found: KeyFound { info, blocks, ..KeyFound::default() }, is_leased: true })
-            }
-            .boxed(),
-        );
+        async move {
+            tokio::time::sleep(pause).await;
+            let found = match (client.lookup_key(&ctx, request).await, last_segment) {
+                (Ok(found), Some(segment)) => segment.require(found),
+                (found, _) => found,
+            };
+            let (error, lease) = match (found, lease) {
+                (Err(error), Some(lease)) => (error, lease),
+                (found, _) => return found.map(|found| RefreshedLocations { found, is_leased: false }),
+            };
+            let blocks = client.locate_blocks(&ctx, &lease.blocks(&remaining)).await.map_err(|lease_error| {
+                error.context(format_args!("the download cannot continue under its read lease ({lease_error})"))
+            })?;
+            Ok(RefreshedLocations::leased(content, blocks))
+        }
+        .boxed()
     }
 
     fn relocate(&mut self, RefreshedLocations { found, is_leased }: &RefreshedLocations) -> Result<(), Error> {
@@ -649,7 +716,7 @@ impl KeyReader {
 
 #[cfg(test)]
 mod tests {
-    use ozone_proto::common::v1::{LocatedBlock, Token};
+    use ozone_proto::common::v1::Token;
 
     use super::*;
 
