@@ -21,7 +21,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
-use ozone_server::ClientConfig;
+use ozone_server::{ClientConfig, find_other_members};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -189,6 +189,7 @@ impl ClusterArgs {
         let settings = self.settings()?;
         let service_ids = ServiceIds::new(&settings);
         let ca_setting = settings.ca_file.clone();
+        let settings = settings.with_learned_managers(&Sources::of_process(self.settings_file()))?;
         let mut config = self.config_for(settings, manager, om)?;
         self.check_addresses(manager, &config)?;
         let credential = self.credential.select(ca_setting.as_deref(), self.host_admin()?.as_deref())?.map(Arc::new);
@@ -207,9 +208,16 @@ impl ClusterArgs {
             ));
         }
         let host = om.filter(|name| address::split_port(name).1.is_none() && !service_ids.contains(name));
-        let addresses = addresses.to_vec();
+        let configured = addresses.len();
         block_on(async {
-            let probed = if must_be_up { probe(role, &addresses).await } else { Ok(()) };
+            let mut probed = if must_be_up { probe(role, manager.select(&config).1).await } else { Ok(()) };
+            if probed.is_err() || !must_be_up {
+                find_other_members(&mut config.om_addresses).await;
+                find_other_members(&mut config.scm_addresses).await;
+            }
+            if probed.is_err() && manager.select(&config).1.len() > configured {
+                probed = Ok(());
+            }
             probed.map_err(|error| match host {
                 Some(host) => {
                     error.context(format!("`{host}` is not in `client.service_ids`, so it is taken as a host"))
