@@ -114,7 +114,8 @@ fn warning(replication: Replication, installed: &[FailureDomain], hosts: &[wire:
         let usable: usize = hosts.iter().map(|host| spare.min(host.datanodes as usize)).sum();
         format!(
             "{replication} does not survive the loss of a host: each host may hold {spare} of its {needed} shards, so \
-             the cluster's {} hosts can hold only {usable}; add hosts or disks, or choose a replication that needs fewer",
+             the cluster's {} hosts can hold only {usable}; add hosts or disks, or choose a replication that \
+             needs fewer",
             hosts.len()
         )
     })
