@@ -205,7 +205,7 @@ test("names stay text, and content runs neither in a preview nor in a download",
   await page.getByLabel("Valid for").selectOption("15 minutes");
   await submit(page, "Create link");
   const url = await page.getByRole("textbox", { name: "Share link" }).inputValue();
-  await expect(page.getByRole("dialog")).toContainText("works only on the S3 gateway's own host");
+  await expect(page.getByText("works only on the S3 gateway's own host")).toBeVisible();
   await checkPage(page, "object-share");
   expect(new URL(url).searchParams.get("X-Amz-Expires")).toBe("900");
   expect((await fetch(url)).headers.get("content-disposition")).toMatch(/^attachment; filename="image.png"/);
