@@ -7,6 +7,7 @@ use ozone_client::proto::om::v1::lifecycle::{Rule, Transition};
 use ozone_client::proto::om::v1::{self as om, ConversionState};
 use ozone_common::ErrorCode;
 use ozone_common::config::ByteSize;
+use ozone_common::replication::Replication;
 use prost::Message;
 
 use super::idle_cost::no_workload;
@@ -39,8 +40,8 @@ pub fn one_worker(workload: &mut workload::Plan) {
     workload.workers = WorkerPlan { count: 1, bandwidth: ByteSize::mib(1), kills: 0 };
 }
 
-/// Buckets are converted under clients while workers, the OM's leader and a datanode die. As soon as a conversion has
-/// finished, all datanodes lose power.
+/// Buckets are converted under clients while workers, the OM's leader and a datanode die. Right after a last rewrite,
+/// all datanodes lose power.
 pub async fn conversion_under_crashes(context: &Context) -> Result<()> {
     let cluster = &context.cluster;
     let (bucket, objects) = versioned_bucket(cluster, "ONE", &[3000, 200_000, LARGE]).await?;
@@ -64,12 +65,15 @@ pub async fn conversion_under_crashes(context: &Context) -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.datanodes().iter().for_each(Node::power_off);
-    cluster.datanodes().iter().for_each(Node::start);
-
     let expected = Vec::from_iter(before.into_iter().map(|info| om::KeyInfo { replication: CODE.into(), ..info }));
     let after = describe(cluster, &bucket).await?;
     ensure!(after == expected, "I2: the versions are {after:?} instead of {expected:?}");
+
+    // The time of a worker's commit is unknown, but this rewrite copies the data in the same way.
+    let address = bucket.address().unwrap_or_default();
+    cluster.admin().rewrite_key(&call(), &address, key(objects[1]).into(), Replication::THREE).await?;
+    cluster.datanodes().iter().for_each(Node::power_off);
+    cluster.datanodes().iter().for_each(Node::start);
     for content in objects {
         within(RESTART, "read a converted object (I1)", async || bucket.get(cluster.admin(), content).await).await?;
     }
