@@ -75,7 +75,10 @@ impl ConvertArgs {
     async fn start(&self, connection: &Connection, bucket: Option<om::BucketAddress>) -> Result<om::BucketWork> {
         let client = &connection.client;
         let info = client.info_bucket(&connection.context(), om::InfoBucket { address: bucket.clone() }).await?;
-        let work = fetch(connection, bucket.clone()).await?;
+        let work = fetch(connection, bucket.clone()).await.map_err(|error| match error.code {
+            ErrorCode::NotSupported => error.context("conversions require that the cluster's upgrade is finalized"),
+            _ => error,
+        })?;
         let current: Replication = info.replication.parse()?;
         let target = self.replication.in_bucket(current)?.unwrap_or(current);
         if target == current && work.conversion() == ConversionState::Running && !self.copy_retained {

@@ -79,7 +79,7 @@ impl Client {
     /// Copies the stored bytes of a version to new blocks, and verifies them. Returns the request that commits the copy,
     /// and the holds to keep until that commit returns.
     ///
-    /// A copy with a `pacer` is background work. It fails if it cannot write shards, because replicas would only be
+    /// A copy for leased `work` is paced. It fails if it cannot write shards, because replicas would only be
     /// queued for another rewrite.
     pub(crate) async fn copy_stored(
         &self,
@@ -87,14 +87,16 @@ impl Client {
         address: &om::BucketAddress,
         found: &om::KeyFound,
         replication: Replication,
-        pacer: Option<&Pacer>,
+        work: Option<(&om::LookupWork, &Pacer)>,
     ) -> Result<(om::RewriteKey, Vec<Hold>), Error> {
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         let step_context = || ctx.renewed(self.inner.tuning.step_timeout.duration());
         let mut reader = self.reader(ctx, address, found, 0..info.length)?;
-        if pacer.is_some() {
+        if let Some((lookup, _)) = work {
             reader.set_window(PACED_WINDOW);
+            reader.set_work(lookup.clone());
         }
+        let pacer = work.map(|(_, pacer)| pacer);
         let mut source = Source { reader, unread: Bytes::new() };
         // Each part gets its own blocks.
         let mut copies: Vec<Written> = Vec::new();
