@@ -131,6 +131,24 @@ def test_conversion_survives_kills_and_keeps_every_version(directory):
         assert json.loads(bucket.cluster.ozone("admin", "fsck", "--json"))["healthy"]
 
 
+def test_copy_outlasts_its_read_lease_in_a_secure_cluster(directory):
+    settings = ("limits.rewrite_bandwidth=1MiB", "om.read_token_ttl=2s", "om.read_lease_max=1s")
+    with dev_cluster(directory, "--secure", settings=settings) as cluster:
+        body = random.Random(0).randbytes(12 * MIB)
+        (directory / "in").write_bytes(body)
+        cluster.ozone("sh", "bucket", "create", ADDRESS, "-r", "ONE")
+        cluster.ozone("sh", "key", "put", f"{ADDRESS}/key", "in")
+        cluster.ozone("sh", "bucket", "convert", ADDRESS, "-r", "THREE")
+
+        def conversion():
+            return json.loads(cluster.ozone("sh", "bucket", "info", ADDRESS, "--json"))["conversion"]
+
+        wait_for("the copy ends", lambda: conversion()["state"] != "RUNNING", 120)
+        assert (conversion()["state"], conversion()["problems"]) == ("DONE", [])
+        cluster.ozone("sh", "key", "get", f"{ADDRESS}/key", "out")
+        assert (directory / "out").read_bytes() == body
+
+
 def test_conversion_asks_before_it_weakens_data_or_cannot_finish(directory):
     with new_bucket(directory) as bucket:
         bucket.put("key", 2 * MIB)

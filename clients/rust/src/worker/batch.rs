@@ -89,8 +89,10 @@ impl<'a> Batch<'a> {
         let (client, address) = (self.client, item.bucket.clone().unwrap_or_default());
         let replication: Replication = item.replication.parse()?;
         self.pacer.before_object(item.length).await;
-        let found = as_stored(client.lookup_work(&context(), om::LookupWork { id: item.id.clone() }).await?);
-        let (request, _holds) = client.copy_stored(&context(), &address, &found, replication, Some(self.pacer)).await?;
+        let lookup = om::LookupWork { id: item.id.clone() };
+        let found = as_stored(client.lookup_work(&context(), lookup.clone()).await?);
+        let work = Some((&lookup, self.pacer));
+        let (request, _holds) = client.copy_stored(&context(), &address, &found, replication, work).await?;
         let ctx = context().renewed(client.inner.tuning.step_timeout.duration());
         client.commit_rewrite(&ctx, om::RewriteKey { work: item.id.clone(), ..request }).await.map(drop)
     }
