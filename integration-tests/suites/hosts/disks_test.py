@@ -108,7 +108,11 @@ def test_each_disk_in_turn_fails_and_is_replaced(site, count):
     for number in sorted({1, 2, count}):
         pull(host, number)
         wait_for_disks(host, healthy(*numbers) | {f"/data{number}/ozone": "FAILED"})
-        write(objects)
+        if count == 2:
+            assert "takes no writes until that is replaced" in said
+            objects.check()
+        else:
+            write(objects)
         assert f"its disk `/data{number}/ozone` has failed" in host.run("health --wait 1min")
         assert not host.shell(f"ls -A /data{number}")
         replace(host, number)
@@ -137,11 +141,26 @@ def test_a_restart_with_a_reordered_list_and_without_the_first_disk_changes_noth
     assert identities[0] == identities[1]
 
 
+def test_a_pair_whose_certificate_was_revoked_joins_again_with_its_files(site):
+    host, _ = create(site, 3)
+    host.wait_for_voters(3, TIMEOUT)
+    objects = fill(host)
+    host.run("admin cert revoke om2-h1 --yes")
+    token = re.search(r"o3join-\S+", host.run("admin token create --role manager"))[0]
+    assert "with certificates for om2." in host.run(f"join h1 {token}")
+    host.shell("systemctl restart ozone")
+    host.wait_until_ready()
+    host.wait_for_voters(3, TIMEOUT)
+    pull(host, 1)
+    wait_for_disks(host, healthy(2, 3) | {"/data1/ozone": "FAILED"})
+    write(objects)
+
+
 def test_two_paths_on_one_device_are_one_disk(site):
     host, said = create(site, 3, [*paths(1, 2, 3), "/data1/second"])
     assert "`/data1/second` and `/data1/ozone` are on one device" in said and "on 3 disks" in said
     wait_for_disks(host, healthy(1, 2, 3) | {"/data1/second": "HEALTHY"})
-    usage = host.json("admin datanode usageinfo --all")
+    usage = host.json("admin datanode usageinfo")
     assert len(usage) == 3 and max(node["capacity"] for node in usage) <= 2 << 30
 
 
@@ -170,7 +189,7 @@ def test_disks_are_added_and_removed_on_any_host(site):
     other.shell("systemctl reload ozone")
     wait_for_disks(host, healthy(1, 2), "h2")
     (added,) = [it["id"] for it in host.json("admin cert list") if ".disk-" in it["id"]]
-    host.run(f"admin cert revoke {added.split('.disk-')[0]}")
+    host.run(f"admin cert revoke {added.split('.disk-')[0]} --yes")
     assert {it["status"] for it in host.json("admin cert list") if it["id"] == added} == {"REVOKED"}
 
 
@@ -188,11 +207,11 @@ def test_the_system_disk_is_lost_and_the_admin_forgets_a_disk(site):
 
 def test_a_standalone_server_gets_disks_later(site):
     host = install(site, "h1", 2)
-    host.start("server --standalone")
+    host.spawn("server --standalone")
     host.wait_until_ready()
     objects = fill(host)
     host.stop("server")
-    host.start(f"server --standalone --disks {','.join(paths(1, 2))}")
+    host.spawn(f"server --standalone --disks {','.join(paths(1, 2))}")
     host.wait_until_ready()
     host.wait_for_voters(3, TIMEOUT)
     assert len(host.json("admin datanode list")) == 3
@@ -211,3 +230,34 @@ def test_twelve_disks_idle_in_400_mib(site):
     total = sum(int(size) for size in re.findall(r"Pss: +(\d+) kB", rollups)) >> 10
     print(f"{used} MiB of data, and {total} MiB with the program")
     assert used < 350
+
+
+def test_an_ordinary_host_counts_a_device_once_and_remembers_its_disks_after_a_reinstallation(site):
+    host = site.add_host("h1", "current.deb", None, TIMERS)
+    host.configure("datanode", 'volumes = ["/data1/ozone"]')
+    assert "RATIS/ONE, so the loss of a disk loses data" in host.run("init --managers h1")
+    start(host)
+    objects = fill(host)
+    host.shell("install -d -o ozone -g ozone /data2/second")
+    host.run("admin datanode disk add h1 /data2/ozone")
+    assert "both count as one disk" in host.run("admin datanode disk add h1 /data2/second")
+
+    def capacity_in_gib():
+        return [round(node["capacity"] / (1 << 30)) for node in host.json("admin datanode usageinfo")]
+
+    wait_for("the datanode reports both devices", capacity_in_gib, TIMEOUT, [4])
+    wait_for("the first disk lists all", lambda: "/data2/second" in host.shell("cat /data1/ozone/DISKS"), TIMEOUT)
+    host.shell("systemctl stop ozone; rm -r /var/lib/ozone/datanode; umount /data2")
+    start(host)
+    wait_for_disks(host, healthy(1) | {"/data2/ozone": "FAILED", "/data2/second": "FAILED"})
+    objects.check()
+
+
+def test_appends_work_in_the_erasure_coded_default_while_a_disk_is_lost(site):
+    host, _ = create(site, 6)
+    host.run("sh bucket create /s3v/files --layout FILE_SYSTEM_OPTIMIZED")
+    host.shell("head -c 3M /dev/urandom >/tmp/part; ozone fs -put /tmp/part /s3v/files/log")
+    pull(host, 1)
+    wait_for_disks(host, healthy(2, 3, 4, 5, 6) | {"/data1/ozone": "FAILED"})
+    host.shell("ozone fs -appendToFile /tmp/part /s3v/files/log")
+    assert host.shell("ozone fs -cat /s3v/files/log | md5sum") == host.shell("cat /tmp/part /tmp/part | md5sum")

@@ -25,6 +25,11 @@ const fn is_scm(role: Role) -> bool {
     matches!(role, Role::Scm(_))
 }
 
+/// Returns whether `role` belongs to the host's second or third pair.
+fn is_extra_manager(role: Role) -> bool {
+    role.is_manager() && role.number() > 1
+}
+
 /// The certificate directories of the roles of this host. All methods block on disk I/O.
 pub struct HostCertificates<'a> {
     settings: &'a Settings,
@@ -307,7 +312,11 @@ impl<'a> HostCertificates<'a> {
         let identities = self.identities()?;
         let configured = identities.first().map(|(role, _)| self.settings.scm_addresses(*role)).unwrap_or_default();
         let addresses = if addresses.is_empty() { configured.as_slice() } else { addresses };
-        let held_ids = identities.iter().filter_map(|(_, it)| Some(it.as_ref()?.subject.id.clone())).collect();
+        let held_ids = identities.iter().flat_map(|(role, identity)| match identity {
+            Some(identity) => Some(identity.subject.id.clone()),
+            None => is_extra_manager(*role).then(|| self.id(*role)),
+        });
+        let held_ids = held_ids.collect();
         let described = join_host(addresses, token, JoinHostRequest { held_ids, ..Default::default() }).await?;
         let (roots, now_ms) = (Certificate::from_pem(&described.roots)?, self.env.clock.now_ms());
         let mut pending = Vec::new();
@@ -327,17 +336,30 @@ impl<'a> HostCertificates<'a> {
             }
             if described.revoked_ids.contains(&identity.subject.id) {
                 pending.push((role, None));
-            } else if !identity.is_valid(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer) {
+            } else if !identity.is_valid(now_ms) || !roots.iter().any(|root| root.name == identity.certificate().issuer)
+            {
                 pending.push((role, Some(identity.subject.id)));
             }
         }
-        // A token yields one OM and one SCM. The host issues the certificates of its other pairs, unless it was replaced.
-        for (role, id) in pending.extract_if(.., |(role, _)| role.is_manager() && role.number() > 1) {
-            if id.is_none() && self.ids(role).iter().any(|id| described.revoked_ids.contains(id)) {
-                self.settings.retire_pair(role.number(), self.env).map_err(|error| Error::internal(error.to_string()))?;
+        // One use of a token yields one OM and one SCM. The host issues the certificates of its other pairs, unless they
+        // were revoked.
+        let mut revoked: Vec<_> = pending.extract_if(.., |(role, _)| is_extra_manager(*role)).collect();
+        revoked
+            .retain(|(role, id)| id.is_none() && self.ids(*role).iter().any(|id| described.revoked_ids.contains(id)));
+        let mut requests = vec![pending];
+        for pair in self.settings.extra_pairs() {
+            let roles: Vec<_> = revoked.extract_if(.., |(role, _)| role.number() == pair).collect();
+            // The groups may need the files of a pair that is still a member. A pair leaves the SCM's group last.
+            if described.scm_members.contains(&self.settings.for_role(Role::Scm(pair)).scm.advertised_address()) {
+                requests.push(roles);
+            } else if !roles.is_empty() {
+                self.settings.retire_pair(pair, self.env).map_err(|error| Error::internal(error.to_string()))?;
             }
         }
-        let joined = if pending.is_empty() { Vec::new() } else { self.enroll(addresses, token, pending).await? };
+        let mut joined = Vec::new();
+        for roles in requests.into_iter().filter(|roles| !roles.is_empty()) {
+            joined.extend(self.enroll(addresses, token, roles).await?);
+        }
         known_managers::introduce(&described.scm_members, self.settings, self.env)?;
         Ok(joined)
     }

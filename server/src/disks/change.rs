@@ -91,14 +91,24 @@ impl DiskChange {
                 }
                 // The pair of a disk that has failed starts empty, and copies its groups' state.
                 let is_intact = settings.disk_for(Role::Scm(*number)).is_some_and(|it| offline::is_drained(it.0, env));
-                for (from, to) in old.zip(roles.iter().flat_map(|role| directories(*role, &moved))) {
-                    set_aside(&to, env)?;
-                    if is_intact && env.disk.exists(&from) {
-                        copy_directory(&from, &to, &moved.env_for(Role::Scm(*number), env)?)
-                            .map_err(io_error(&from))?;
+                let mut copies = Vec::new();
+                let copy = || {
+                    for (from, to) in old.zip(roles.iter().flat_map(|role| directories(*role, &moved))) {
+                        set_aside(&to, env)?;
+                        if is_intact && env.disk.exists(&from) {
+                            copies.push(to.clone());
+                            copy_directory(&from, &to, &moved.env_for(Role::Scm(*number), env)?)
+                                .map_err(io_error(&from))?;
+                        }
                     }
+                    Settings { disk_layout: settings.disk_layout.clone(), ..moved.clone() }.store_layout(layout, env)
+                };
+                let outcome = copy();
+                // Each retry would otherwise set another copy aside, until the disk is full.
+                for path in copies.iter().filter(|path| outcome.is_err() && env.disk.exists(path)) {
+                    env.disk.remove_dir_all(path).map_err(io_error(path))?;
                 }
-                Settings { disk_layout: settings.disk_layout.clone(), ..moved }.store_layout(layout, env)
+                outcome
             }
             Self::Remove(_, path) => {
                 layout.disks.iter_mut().for_each(|disk| disk.paths.retain(|folder| folder.path != *path));

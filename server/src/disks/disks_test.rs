@@ -248,6 +248,32 @@ fn a_pair_moves_off_a_removed_disk_and_a_retired_one_is_deleted() {
 }
 
 #[test]
+fn a_move_that_fails_leaves_no_copy_behind() {
+    let host = Host::new("");
+    let (settings, unreadable) = (host.found("a/o3 b/o3 c/o3 d/o3"), host.path("a/o3/manager/scm/unreadable"));
+    host.env.disk.write_atomic(&host.path("a/o3/DRAINED"), b"").unwrap();
+    std::os::unix::fs::symlink("missing", &unreadable).unwrap();
+    for _ in 0..2 {
+        assert!(DiskChange::Move(1).apply(&settings, &host.env).is_err());
+        assert_eq!(RealDisk.list(&host.path("d/o3/manager")).unwrap(), ["certificates"]);
+    }
+    RealDisk.remove_file(&unreadable).unwrap();
+    DiskChange::Move(1).apply(&settings, &host.env).unwrap();
+    assert!(host.path("d/o3/manager/scm/SCM").exists());
+}
+
+#[test]
+fn a_reinstalled_host_with_another_name_creates_no_cluster_on_its_disks() {
+    let mut host = Host::new("");
+    host.found("a/o3 b/o3 c/o3 d/o3");
+    host.unmount("system");
+    host.flags = "cluster.managers=192.0.2.2 cluster.host=192.0.2.2";
+    let founding = Founding { settings: &host.load("d/o3"), admin: None, env: &host.env };
+    let error = futures::executor::block_on(founding.check()).unwrap_err().to_string();
+    assert!(error.contains("has the data of an existing cluster"), "{error}");
+}
+
+#[test]
 fn a_directory_that_cannot_be_a_disk_is_named() {
     let (host, other) = (Host::new(""), Host::new(""));
     host.env.disk.write_atomic(&host.path("c/holiday.jpg"), b"").unwrap();
