@@ -77,6 +77,11 @@ pub(crate) fn left_without(scm: &Scm, node: &Node) -> Result<(String, Vec<String
     Ok((name, if is_used { Vec::new() } else { certificates.into_keys().collect() }))
 }
 
+/// Returns whether a revocation of `id` would stop the datanode of another disk.
+pub(crate) fn has_running_sibling(scm: &Scm, id: &str) -> bool {
+    scm.security.last_poll_of_siblings(id).is_some_and(|at| scm.env.clock.boot().saturating_sub(at) < silence(scm))
+}
+
 /// Returns whether a datanode is connected with a certificate that is not revoked, or in a cluster without any.
 pub(super) fn is_admitted(scm: &Scm, node: DatanodeId) -> Result<bool> {
     let view = scm.log.view();
@@ -105,6 +110,7 @@ pub(super) async fn revoke_replaced(scm: &Scm) -> Result<()> {
             if is_earlier
                 && silent.iter().any(|(first, _)| *first == origin(id))
                 && instance(origin(id), &new.host) == Some(own)
+                && !has_running_sibling(scm, id)
                 && !is_foreign(&current(scm)?, &new.host, id)
                 && connects_from(&new.host, new.peer).await?
             {

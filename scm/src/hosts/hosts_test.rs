@@ -1,12 +1,16 @@
 //! Tests of the calls about hosts, over TLS and with a real log.
 
+use ozone_common::id::DatanodeId;
 use ozone_common::{ErrorCode, Result};
 use ozone_proto::scm::v1::{self as wire, HostAction, HostState, scm_request::Op, scm_response::Op as Reply};
 use ozone_rpc::pki::CertificateRole;
 
+use crate::core::Command;
 use crate::security::test_cluster::{Member, TestCluster};
 use crate::tables::host::Host;
+use crate::tables::operational_state::OperationalState;
 use crate::tables::security::NamedRow;
+use crate::test_support::wait_until;
 
 async fn report(gateway: &Member, host: wire::HostReport) -> Result<()> {
     let report = wire::ReportActivity { service: "s3".into(), interval_ms: 1, host: Some(host), ..Default::default() };
@@ -64,6 +68,23 @@ async fn a_replaced_host_is_listed_until_its_successor_runs() {
     assert_eq!(list(&cluster).await[0], ("h1".into(), HostState::Replacing));
     start_gateway(&cluster, "s3g-h1-0a1b2c3d", "h1").await;
     assert_eq!(list(&cluster).await[0], ("h1".into(), HostState::Up));
+}
+
+#[tokio::test]
+async fn the_certificate_of_a_removed_datanode_is_not_offered_for_revocation_while_its_sibling_runs() {
+    let cluster = TestCluster::start().await;
+    cluster.register(&cluster.member(CertificateRole::Datanode, "datanode-h1").tls, 1).await.unwrap();
+    let node = DatanodeId::from_bytes([1; 16]);
+    let nodes = vec![(node, OperationalState::InService, OperationalState::Decommissioned)];
+    cluster.scm.log.propose(None, Command::SetOperationalState { nodes }).await.unwrap();
+    let is_stopped = || cluster.scm.observed.lock().nodes.get(node).is_none_or(|seen| seen.stream == 0);
+    wait_until("the datanode has disconnected", || async { is_stopped() }).await;
+    for (running, expected) in [("datanode-h10.disk-0a1b2c3d", "datanode-h1"), ("datanode-h1.disk-0a1b2c3d", "")] {
+        cluster.member(CertificateRole::Datanode, running).poll().await.unwrap();
+        let request = wire::RemoveNode { datanode: vec![1; 16].into(), force: true, dry_run: true };
+        let Reply::RemovedNode(removed) = cluster.admin.call(Op::RemoveNode(request)).await.unwrap() else { panic!() };
+        assert_eq!(removed.certificate_id, expected);
+    }
 }
 
 #[tokio::test]

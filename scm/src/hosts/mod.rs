@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ozone_common::id::DatanodeId;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
 use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
@@ -26,7 +27,7 @@ use ozone_rpc::pki::{CertificateRole, Subject};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::certificates::left_without;
+pub(crate) use self::certificates::{has_running_sibling, left_without};
 use self::reconcile::Facts;
 use crate::core::Command;
 use crate::scm::{Scm, storage_error};
@@ -103,6 +104,13 @@ fn datanodes(scm: &Scm, table: &Table) -> Result<BTreeMap<String, Vec<Node>>> {
 
 fn stored(scm: &Scm) -> Result<Table> {
     Ok(Host::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect())
+}
+
+/// Returns the datanodes that their hosts had when an admin replaced them, unless they have returned or were removed.
+pub(crate) fn replaced_datanodes(scm: &Scm) -> Result<BTreeSet<DatanodeId>> {
+    let mut table = scm.hosts.unstored.lock().clone();
+    table.extend(stored(scm)?);
+    table.values().flat_map(|host| &host.replaced).map(|id| id.parse()).collect()
 }
 
 /// Returns the records as they follow from the latest reports.

@@ -4,6 +4,7 @@
 //! The leader uses those acknowledgements to decide when a new key or root may be used ([`rotation`]). This module
 //! generates and signs; [`crate::core::security`] decides what is stored.
 
+mod addresses;
 pub(crate) mod certificates;
 #[cfg(test)]
 mod host_test;
@@ -57,6 +58,17 @@ impl Security {
     /// Returns whether the holder of a certificate ID has called this process.
     pub(crate) fn has_polled(&self, id: &str) -> bool {
         self.polls.lock().contains_key(id)
+    }
+
+    /// Returns the boot time of the last call from the holder of a certificate ID.
+    pub(crate) fn last_poll(&self, id: &str) -> Option<Duration> {
+        self.polls.lock().get(id).map(|poll| poll.at)
+    }
+
+    /// Returns the boot time of the last call from a sibling of `id`. A revocation of `id` includes its siblings.
+    pub(crate) fn last_poll_of_siblings(&self, id: &str) -> Option<Duration> {
+        let prefix = format!("{id}{}", crate::core::security::holders::SIBLING_SEPARATOR);
+        self.polls.lock().iter().filter(|(other, _)| other.starts_with(&prefix)).map(|(_, poll)| poll.at).max()
     }
 
     /// # Errors

@@ -185,6 +185,8 @@ pub(super) async fn remove(scm: &Arc<Scm>, request: &wire::RemoveNode) -> Result
         tracing::info!(datanode = %node, address = %scm.datanode_address(node), "an admin removed a datanode");
     }
     let binding = Binding::current(&scm.log.view(), node).map_err(storage_error)?;
+    // The admin is told to revoke this ID.
+    let binding = binding.filter(|binding| !crate::hosts::has_running_sibling(scm, &binding.id));
     let record = node::get(&scm.log.view(), node).map_err(storage_error)?;
     let left = record.map(|record| crate::hosts::left_without(scm, &record)).transpose()?;
     let (certificate_id, (host, host_certificates)) =

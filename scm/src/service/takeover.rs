@@ -23,7 +23,7 @@ struct Claim {
     is_from_host: bool,
     /// Whether the claimant's certificate ID is bound to another datanode.
     has_datanode: bool,
-    /// The time since the last heartbeat or poll of the owner, or since the SCM started.
+    /// The time since the last heartbeat or poll of the owner or its siblings, or since the SCM started.
     silence: Duration,
 }
 
@@ -65,7 +65,8 @@ pub(super) async fn bind(scm: &Scm, node: &Node, caller: &Subject, peer: Option<
     let is_from_host = stored.host == node.host && connects_from(&node.host, peer).await?;
     let bindings = Binding::all(&scm.log.view()).map_err(storage_error)?;
     let last_heartbeat = scm.observed.lock().nodes.get(node.id).map(|seen| seen.last_heartbeat);
-    let last_heard = last_heartbeat.max(scm.security.last_poll(&owner.id)).unwrap_or(scm.started);
+    let last_poll = scm.security.last_poll(&owner.id).max(scm.security.last_poll_of_siblings(&owner.id));
+    let last_heard = last_heartbeat.max(last_poll).unwrap_or(scm.started);
     let claim = Claim {
         is_from_host,
         has_datanode: bindings.iter().any(|(_, binding)| binding.id == caller.id),
