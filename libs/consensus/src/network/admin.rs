@@ -27,7 +27,9 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
     }
     let description = describe(group).await?;
     Ok(match group.disk_space().await {
-        Some(space) => Description { disk_capacity: space.capacity, disk_available: space.available, ..description },
+        Some((space, device)) => {
+            Description { disk_capacity: space.capacity, disk_available: space.available, device, ..description }
+        }
         None => description,
     })
 }
@@ -74,6 +76,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         responder: id.0,
         disk_capacity: 0,
         disk_available: 0,
+        device: 0,
         disk_full: Some(disk_full),
         directory,
     })
