@@ -137,7 +137,7 @@ def test_a_restart_with_a_reordered_list_and_without_the_first_disk_changes_noth
     host.shell("mount --bind /pulled1 /data1")
     wait_for_disks(host, healthy(1, 2, 3, 4))
     host.wait_for_voters(3, TIMEOUT)
-    identities = [sorted(node["uuid"] for node in nodes) for nodes in (before, host.json("admin datanode list"))]
+    identities = [sorted(node["id"] for node in nodes) for nodes in (before, host.json("admin datanode list"))]
     assert identities[0] == identities[1]
 
 
@@ -190,7 +190,7 @@ def test_disks_are_added_and_removed_on_any_host(site):
     wait_for_disks(host, healthy(1, 2), "h2")
     (added,) = [it["id"] for it in host.json("admin cert list") if ".disk-" in it["id"]]
     host.run(f"admin cert revoke {added.split('.disk-')[0]} --yes")
-    assert {it["status"] for it in host.json("admin cert list") if it["id"] == added} == {"REVOKED"}
+    assert {it["state"] for it in host.json("admin cert list") if it["id"] == added} == {"REVOKED"}
 
 
 def test_the_system_disk_is_lost_and_the_admin_forgets_a_disk(site):

@@ -10,8 +10,10 @@ use ozone_proto::scm::v1::{
 };
 use ozone_rpc::pki::{CertificateRole, SigningRequest, Subject};
 
-use super::{active_root, authority, generate_key, issued, read, roots_pem, rotation, secrets, submit, tokens, trust};
-use crate::core::security::holders::usable_token;
+use super::{
+    active_root, addresses, authority, generate_key, issued, read, roots_pem, rotation, secrets, submit, tokens, trust,
+};
+use crate::core::security::holders::{SIBLING_SEPARATOR, usable_token};
 use crate::core::security::{Enrollee, Revoke, SecurityChange};
 use crate::scm::Scm;
 use crate::tables::security::{Holder, Issued, NamedRow, Revocation, Secrets, Stage, Token};
@@ -29,18 +31,33 @@ pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, I
 /// Exchanges one use of a join token for the certificates of a host, and returns them with their IDs.
 pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(Vec<String>, JoinedHost)> {
     let token = find_token(scm, &request.secret)?;
-    let mut enrollees = Vec::new();
+    if !request.host.is_empty() {
+        ozone_rpc::address::check_host("cluster.host", &request.host)?;
+    }
+    let (mut enrollees, mut subjects) = (Vec::new(), Vec::new());
     for RoleRequest { signing_request, role, id } in &request.roles {
         let (subject, key) = parse_request(scm, &token, role, id, signing_request)?;
         enrollees.push(sign_for_joining_node(scm, &subject, &key, request.clock_ms)?);
+        subjects.push(subject);
     }
     let ids: Vec<String> = enrollees.iter().map(|enrollee| enrollee.id.clone()).collect();
     submit(scm, SecurityChange::EnrollHost { enrollees, token_hash: token.hash }).await?;
+    if !request.host.is_empty() && !subjects.is_empty() {
+        crate::hosts::joined(scm, &request.host, &subjects).await?;
+    }
+    let members = addresses::of_members(scm).await?;
+    let mut revoked_ids = Vec::new();
+    for id in &request.held_ids {
+        revoked_ids.extend(read(scm, |view| Ok(Revocation::get(view, id)?))?.map(|_| id.clone()));
+    }
     let joined = JoinedHost {
         certificates: ids.iter().map(|id| recorded(scm, id)).collect::<Result<_>>()?,
         cluster: scm.cluster.to_string(),
         roots: roots_pem(&secrets(scm)?),
-        scm_addresses: scm.config.members.clone(),
+        scm_addresses: addresses::one_per_host(scm.config.members.iter().chain(&members)),
+        scope: token.role,
+        scm_members: members,
+        revoked_ids,
     };
     Ok((ids, joined))
 }
@@ -97,10 +114,17 @@ fn recorded(scm: &Scm, id: &str) -> Result<IssuedCertificate> {
     Ok(with_chain(&holder.latest, &secrets))
 }
 
-/// Issues another certificate for the caller.
+/// Issues another certificate for the caller, or one for the datanode of a new disk on its host.
 pub(crate) async fn renew(scm: &Scm, caller: &Subject, request: &RenewCertificate) -> Result<IssuedCertificate> {
     let key = SigningRequest::from_der(&request.signing_request)?;
-    let enrollee = sign(scm, caller, &key, lifetime_ms(scm, caller.role))?;
+    let subject = match (request.sibling.as_str(), caller.role) {
+        ("", _) => caller.clone(),
+        (suffix, CertificateRole::Datanode) => {
+            Subject::new(scm.cluster, caller.role, &format!("{}{SIBLING_SEPARATOR}{suffix}", caller.id))?
+        }
+        _ => return Err(Error::new(ErrorCode::PermissionDenied, "only a datanode may add a datanode to its host")),
+    };
+    let enrollee = sign(scm, &subject, &key, lifetime_ms(scm, caller.role))?;
     let certificate = enrollee.certificate.clone();
     submit(scm, SecurityChange::Renew(enrollee)).await?;
     Ok(with_chain(&certificate, &secrets(scm)?))
@@ -149,6 +173,9 @@ pub(crate) async fn revoke(scm: &Scm, caller: &Subject, request: &RevokeCertific
         purposes = Purpose::ALL.to_vec();
         quorum = Some((trust::running_scms(scm)?, scm.log.status().voters as usize / 2 + 1));
         root = secrets(scm)?.root(Stage::Active).map(|active| rotation::successor(scm, active)).transpose()?;
+    }
+    if request.keeps_keys {
+        (purposes, root) = (Vec::new(), None);
     }
     let keys = purposes.into_iter().map(|purpose| generate_key(&scm.env, purpose)).collect();
     let revoke = Revoke { id: id.clone(), role: role.name().to_owned(), by: caller.id.clone(), quorum, keys, root };

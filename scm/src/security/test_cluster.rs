@@ -139,7 +139,7 @@ impl TestCluster {
         token: &JoinToken,
         roles: Vec<wire::RoleRequest>,
     ) -> Result<wire::JoinedHost> {
-        let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles, clock_ms: 0 };
+        let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles, ..Default::default() };
         let response = EnrollmentClient::new(self.channel(tls).await?).join_host(request).await;
         Ok(response.map_err(|status| from_status(&status))?.into_inner())
     }
@@ -164,7 +164,8 @@ impl TestCluster {
     }
 
     pub(crate) async fn revoke(&self, id: &str, role: &str) -> Result<wire::SecurityReport> {
-        self.admin.report(Op::RevokeCertificate(wire::RevokeCertificate { id: id.into(), role: role.into() })).await
+        let request = wire::RevokeCertificate { id: id.into(), role: role.into(), keeps_keys: false };
+        self.admin.report(Op::RevokeCertificate(request)).await
     }
 }
 
@@ -219,7 +220,7 @@ impl Member {
 
     pub(crate) async fn renew(&self) -> Result<()> {
         let key = PrivateKey::generate()?;
-        let request = wire::RenewCertificate { signing_request: key.signing_request()?.into() };
+        let request = wire::RenewCertificate { signing_request: key.signing_request()?.into(), ..Default::default() };
         let Reply::Certificate(issued) = self.call(Op::RenewCertificate(request)).await? else { panic!() };
         self.tls.set_identity(Certificate::from_pem(&issued.chain)?, &key)
     }

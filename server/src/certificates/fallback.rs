@@ -13,7 +13,7 @@ use ozone_rpc::pki::Subject;
 use super::Issuer;
 use super::directory::Directory;
 use super::identity::Identity;
-use crate::{Role, Settings};
+use crate::Settings;
 
 /// Finds a valid certificate for a role on its own host. All methods block on disk I/O.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ impl From<Identity> for InUse {
 
 impl Fallback {
     pub fn new(directory: &Directory, settings: &Settings, env: &Env) -> Self {
-        let scm_directory = settings.certificate_directory(Role::Scm(1));
+        let scm_directory = settings.authority_directory();
         Self { directory: directory.clone(), scm_directory, config: settings.scm.clone(), env: env.clone() }
     }
 

@@ -5,10 +5,12 @@
 //! - `join`: exchanges a join token for a certificate.
 //! - `host`: obtains the certificates of all roles of a host, and of a manager's admin.
 //! - `reseed`: replaces a lost seed from the keys of the other roles of a host.
+//! - `sibling`: obtains the certificate of the datanode for a new disk.
 //! - `source`: obtains the certificate with which a role starts.
 //! - `fallback`: replaces a certificate that is not valid now, without calling an SCM.
 //! - `restore`: recreates a host's directories from a backup.
 //! - `agent`: keeps a role's credentials up to date while it runs.
+//! - `revoked`: stops a role whose certificate is revoked.
 
 mod agent;
 #[cfg(test)]
@@ -21,6 +23,8 @@ mod issuer;
 mod join;
 mod reseed;
 mod restore;
+mod revoked;
+mod sibling;
 mod source;
 mod trust;
 
@@ -28,12 +32,13 @@ use std::time::Duration;
 
 pub(crate) use agent::Agent;
 pub(crate) use directory::TRUST;
-pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
+pub use host::{ADMIN_DIRECTORY, HostCertificates};
 pub use issuer::{Holder, Issuer};
-pub use join::TokenSource;
+pub use join::{Invitation, TokenSource};
 use ozone_common::{Error, Result};
 pub(crate) use reseed::Reseed;
 pub(crate) use restore::RestoredCertificates;
+pub(crate) use revoked::run_until_revoked;
 pub(crate) use source::check_site_files;
 
 /// LIMIT: how long a starting role waits for the SCM if it has no certificate or no keys yet.

@@ -47,6 +47,9 @@ impl Settings {
         let survived = match replication.replicas().min(disks).saturating_sub(replication.readable_from()) {
             _ if disks < replication.min_replicas() => "which needs more disks or hosts".to_owned(),
             0 => "so the loss of a disk loses data".to_owned(),
+            _ if disks == 2 => {
+                "which survives the loss of 1 disk, but takes no writes until that is replaced".to_owned()
+            }
             spare => format!("which survives the loss of {}", count(spare)),
         };
         Some(format!(
