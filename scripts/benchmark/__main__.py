@@ -14,7 +14,7 @@ from pathlib import Path
 from . import counts, links, machine, network, programs, training, valgrind
 from .catalog import GIB, link_systems, product
 from .errors import BenchmarkError
-from .loads import console, keys
+from .loads import console, disks, keys
 from .options import FULL_ROUNDS_MIN, is_full, parse, plan
 from .processes import STOP_SIGNALS
 from .recorder import Recorder
@@ -26,7 +26,7 @@ from .testbed import Installation, Testbed
 
 # TestDFSIO and TeraSort store 4.2 GiB, and the stores refuse writes to a disk that is almost full.
 DATA_BYTES, RESERVE_BYTES = 5 * GIB, 3 * GIB
-BLOCKS_DATA_BYTES = 16 * GIB  # The optional parts `datanode` and `repair` store this much.
+BLOCKS_DATA_BYTES = 16 * GIB  # The optional parts `datanode`, `repair` and `disks` store this much.
 
 
 def _install(options: Namespace, products: set[str], needs_hadoop: bool) -> Installation:
@@ -71,7 +71,7 @@ def _measure(options: Namespace, installation: Installation, work: Callable[[Tes
 
 def _run(options: Namespace) -> int:
     load_prices(options.prices)  # A mistake should show before the builds.
-    data_bytes = BLOCKS_DATA_BYTES if {"datanode", "repair"} & set(options.only) else DATA_BYTES
+    data_bytes = BLOCKS_DATA_BYTES if {"datanode", "repair", "disks"} & set(options.only) else DATA_BYTES
     machine.check_space(options.data, data_bytes * options.scale + RESERVE_BYTES)
     parts = plan(options.only, options.systems, has_hosts=True)
     if not parts:
@@ -80,6 +80,8 @@ def _run(options: Namespace) -> int:
     installation = _install(options, products, needs_hadoop="filesystem" in parts or "jobs" in parts)
     if "console" in parts:
         console.prepare()
+    if "disks" in parts:
+        disks.prepare()
     obstacle = network.isolate()  # This comes after the downloads, because the namespace has no route.
 
     def work(testbed: Testbed, results: Results, file: Path) -> None:

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from .catalog import ALL_PARTS, OPTIONAL_PARTS, S3_LARGE, S3_SMALL, one_client
-from .loads import console, datanode, om, profile, requests
+from .loads import console, datanode, disks, om, profile, requests
 from .loads.s3 import Load, S3Client
 from .loads.security import side_by_side
 from .loads.turn import Turn
@@ -87,6 +87,7 @@ OPTIONAL_LOADS = {
     "om": om.operations,
     "datanode": datanode.blocks,
     "repair": datanode.repair,
+    "disks": disks.compare,
     "backup": om.backup,
     "console": console.run,
     "profile": profile.run,

@@ -85,6 +85,22 @@ def start_remote(stack: ExitStack, directory: Path, program: Path, flags: Sequen
     return Cluster(directory, list(pids.values()), cluster.variables)
 
 
+def on_disks(program: Path, directory: Path) -> list[str]:
+    """Returns the words that run a command as the admin of a cluster of `start_on_disks`."""
+    return ["env", f"OZONE_CONFIG={directory}/ozone.toml", str(program)]
+
+
+def start_on_disks(stack: ExitStack, directory: Path, program: Path, disks: Sequence[Path]) -> Cluster:
+    """Starts one production server with several disks, on the default ports of the loopback interface."""
+    (directory / "ozone.toml").write_text(f'[cluster]\ndata = "{directory}/state"\nbind = "127.0.0.1"\n')
+    ozone = on_disks(program, directory)
+    run([*ozone, "init", "--managers=127.0.0.1", f"--disks={','.join(f'[SSD]{disk}/ozone' for disk in disks)}"])
+    server = stack.enter_context(Server([*ozone, "server"], directory / "ozone.log"))
+    run([*ozone, "health", "--wait=3min"], timeout=200)
+    variables = _exported(run([*ozone, "s3", "getsecret", "-e"])) | {"OZONE_S3_ENDPOINT": "http://127.0.0.1:9878"}
+    return Cluster(directory, server.pids(), variables)
+
+
 def _on_host(program: Path, directory: Path, host: Host) -> list[str]:
     return [*host.prefix, "env", f"OZONE_CONFIG={directory}/ozone-{host.link}.toml", str(program)]
 

@@ -29,9 +29,14 @@ def _minio_variables(secret: str) -> dict[str, str]:
 
 def start_minio(stack: ExitStack, directory: Path, program: Path) -> Cluster:
     """Starts one process with four drives, which store two data shards and two parity shards."""
+    return start_minio_on_drives(stack, directory, program, drives=4, parity=2)
+
+
+def start_minio_on_drives(stack: ExitStack, directory: Path, program: Path, drives: int, parity: int) -> Cluster:
+    """Starts one process, whose drives are `drive1`, `drive2` and so on in `directory`."""
     (port,), secret = free_ports(1), secrets.token_hex(16)
-    variables = _minio_variables(secret)
-    options = [f"--address=127.0.0.1:{port}", f"--certs-dir={directory}/certs", f"{directory}/drive{{1...4}}"]
+    variables = _minio_variables(secret) | {"MINIO_STORAGE_CLASS_STANDARD": f"EC:{parity}"}
+    options = [f"--address=127.0.0.1:{port}", f"--certs-dir={directory}/certs", f"{directory}/drive{{1...{drives}}}"]
     server = stack.enter_context(Server([program, "server", *options], directory / "minio.log", variables))
     return Cluster(directory, [server.pid], s3_variables(port, "benchmark", secret))
 
