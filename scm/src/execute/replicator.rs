@@ -275,9 +275,13 @@ impl Replicator {
         if states.stale.is_empty() && before == 0 {
             return Ok(());
         }
-        // An admin who decommissions or removes a datanode does not expect it back.
+        // An admin who decommissions or removes a datanode, or replaces its host, does not expect it back.
         let (mut nodes, removed) = (node::all(&scm.log.view()).map_err(storage_error)?, scm.removed_datanodes()?);
-        nodes.retain(|node| !removed.contains(&node.id) && !states.operational_states.contains_key(&node.id));
+        let replaced = crate::hosts::replaced_datanodes(scm)?;
+        nodes.retain(|node| {
+            let id = &node.id;
+            !removed.contains(id) && !replaced.contains(id) && !states.operational_states.contains_key(id)
+        });
         let domains = scm.failure_domains(&nodes);
         let members: Vec<Member> = {
             let seen = scm.observed.lock();

@@ -11,7 +11,7 @@ use ozone_rpc::address::check_host;
 use ozone_rpc::pki::{CertificateRole, Subject};
 
 use super::certificates::{self, is_admitted};
-use super::{current, datanodes, is_gateway, is_manager, list, name_of, update};
+use super::{current, datanodes, is_gateway, is_manager, list, name_of, replaced_datanodes, update};
 use crate::core::Command;
 use crate::plan::stop;
 use crate::scm::{Scm, storage_error};
@@ -159,10 +159,9 @@ async fn needed_by(scm: &Arc<Scm>, nodes: BTreeSet<DatanodeId>) -> Result<(Conta
 /// disks belongs to the new host.
 pub(super) async fn remove_replaced_datanodes(scm: &Arc<Scm>) -> Result<()> {
     let (mut absent, mut done) = (BTreeSet::new(), BTreeSet::new());
-    for text in current(scm)?.into_values().flat_map(|host| host.replaced) {
-        let id: DatanodeId = text.parse()?;
+    for id in replaced_datanodes(scm)? {
         if is_admitted(scm, id)? {
-            done.insert(text);
+            done.insert(id.to_string());
         } else {
             absent.insert(id);
         }
