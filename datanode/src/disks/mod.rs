@@ -164,13 +164,14 @@ impl Disks {
             if copies.get(&volume.number).is_some_and(|(copy, write)| *copy == *list || !write.is_finished()) {
                 continue;
             }
-            let (number, copy) = (volume.number, list.clone());
+            // The task must not hold the volume, or its directory would stay locked after the store has closed.
+            let (disk, path, copy) = (volume.disk.clone(), volume.path.clone(), list.clone());
             let write = tokio::task::spawn_blocking(move || {
-                if let Err(error) = copy.save_copy(&*volume.disk, &volume.path) {
-                    tracing::warn!(volume = %volume.path.display(), %error, "failed to copy the list of disk volumes");
+                if let Err(error) = copy.save_copy(&*disk, &path) {
+                    tracing::warn!(volume = %path.display(), %error, "failed to copy the list of disk volumes");
                 }
             });
-            copies.insert(number, (list.clone(), write));
+            copies.insert(volume.number, (list.clone(), write));
         }
     }
 

@@ -78,6 +78,10 @@ async fn unlisted_volume_stays_in_use_until_a_command_removes_it() {
         let dir = node.stop().await;
         if !has_list {
             fs::remove_file(dir.path().join("dn/DISKS")).unwrap();
+            let copy = Path::new(&path).join("DISKS");
+            if copy.exists() {
+                fs::remove_file(copy).unwrap();
+            }
         }
         let (node, _scm) = start(dir, &["second"]).await;
         let (node, scm) = start(node.stop().await, &["second"]).await;
