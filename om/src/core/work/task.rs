@@ -167,10 +167,14 @@ impl Task {
             None => return Ok(None),
         };
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
+        let target = key::replication_number(replication);
         let step = if row.lease != 0 {
             Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
         } else if !object.has_blocks() || replication == row.replication() && !row.has_fallback {
             Step::Relabel
+        } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.replication) > 0 {
+            // The owner could otherwise expose locked data to the next failure of a disk.
+            Step::Skip(Error::new(ErrorCode::ObjectLocked, "the bucket has object lock, so its data stays redundant"))
         } else if object.is_retained(view, bucket, state)? {
             Step::Skip(Error::new(ErrorCode::ContainsSnapshot, "a snapshot retains the data"))
         } else {

@@ -187,6 +187,13 @@ fn locked_versions_accept_only_a_faithful_copy_within_the_quota() {
     }
     update(&mut test, BucketChange { quota_bytes: Some(0), ..Default::default() });
     assert_eq!((test.drain(), test.contents(), test.storage()), (2, before, vec![(String::new(), ec()); 2]));
+
+    test.convert(Some(ONE), false);
+    test.scan();
+    assert_eq!((test.drain(), test.storage()), (0, vec![(String::new(), ec()); 2]));
+    test.convert(Some(THREE), false);
+    test.scan();
+    assert_eq!((test.drain(), test.storage()), (2, vec![(String::new(), THREE); 2]));
 }
 
 #[test]
