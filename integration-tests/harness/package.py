@@ -68,12 +68,13 @@ class Site:
         self._shared["/backup"].chmod(0o777)
         shutil.copy(artifact(dist, "*.deb"), self.packages / "current.deb")
 
-    def add_host(self, name: str, package: str, settings: str, variables: Variables) -> PackagedHost:
-        """Boots a host and installs a package, with the given settings and the given variables for its service."""
+    def add_host(self, name: str, package: str, settings: str | None, variables: Variables) -> PackagedHost:
+        """Boots a host and installs a package, with the given variables for its service and any given settings."""
         host = PackagedHost(self._directory / name, self._network, self._shared)
         volumes = " ".join(f"{disk}/ozone" for disk in DISKS)
         host.shell(f"dpkg -i /packages/{package}; install -d -o ozone -g ozone {volumes}")
-        host.config.write_text(settings)
+        if settings is not None:
+            host.config.write_text(settings)
         lines = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         host.machine.path("/etc/ozone/environment").write_text("".join(lines))
         return host
