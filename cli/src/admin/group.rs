@@ -115,7 +115,7 @@ fn choose_successor(group: &Group) -> Result<u64> {
 }
 
 /// Transfers leadership to member `to`, and waits until the group reports that member as its leader.
-async fn transfer(send: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
+pub(super) async fn transfer(send: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
     let mut group = send(GroupRequest::Transfer(to)).await?;
     let started = Instant::now();
     let (mut requested_at, mut refusal) = (started, None);

@@ -102,7 +102,12 @@ pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcom
     // Losing history or settings endangers no data.
     let advances_timeline = !matches!(
         command,
-        Command::RecordHistory { .. } | Command::SetHosts(_) | Command::Marks(_) | Command::StoreSettings { .. } | Command::RegisterNode { .. } | Command::Security(_)
+        Command::RecordHistory { .. }
+            | Command::SetHosts(_)
+            | Command::Marks(_)
+            | Command::StoreSettings { .. }
+            | Command::RegisterNode { .. }
+            | Command::Security(_)
     );
     let mut outcome = dispatch(view, stamp, command)?;
     if advances_timeline && !outcome.rows.is_empty() {

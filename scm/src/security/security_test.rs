@@ -213,7 +213,7 @@ async fn revocation_keeps_an_admin_and_a_quorum_of_scms() {
     assert_eq!(report.roots.len(), 2, "an SCM has the root's key");
 
     let token = cluster.token("admin", 1, "").await;
-    let request = wire::RevokeCertificate { id: "ada".into(), role: String::new() };
+    let request = wire::RevokeCertificate { id: "ada".into(), ..Default::default() };
     cluster.member(Admin, "bob").call(Op::RevokeCertificate(request)).await.unwrap();
     assert_refused(cluster.revoke("bob", "admin").await, ErrorCode::Unauthenticated, "has been revoked");
     assert_refused(cluster.join(&token, "admin", "eve", &new_key()).await, ErrorCode::Unauthenticated, "is unknown");

@@ -72,7 +72,8 @@ impl Reports {
 
     /// Returns the latest report of each running role, with the name of its host.
     pub fn by_host(&self, now: Duration) -> impl Iterator<Item = (&str, &ReportActivity)> {
-        let mut entries: Vec<&Entry> = self.0.values().filter(|entry| now.saturating_sub(entry.at) < LISTED_FOR).collect();
+        let mut entries: Vec<&Entry> =
+            self.0.values().filter(|entry| now.saturating_sub(entry.at) < LISTED_FOR).collect();
         // The newest report of a role replaces that of the process before a restart.
         entries.sort_by_key(|entry| entry.at);
         let mut roles = BTreeMap::new();

@@ -8,9 +8,9 @@ mod events;
 pub(crate) mod overview;
 pub(crate) mod progress;
 pub(crate) mod recorder;
-pub(crate) mod tolerance;
-pub(crate) mod settings;
 pub(crate) mod refusals;
+pub(crate) mod settings;
+pub(crate) mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -143,6 +143,10 @@ impl Issuer {
             CertificateRole::Admin => config.admin_certificate_lifetime,
             _ => config.certificate_lifetime,
         };
+        if self.seed.root_key.is_empty() && !self.seed.root.is_empty() {
+            let text = "this host's SCM has been revoked, so the host issues no certificates; run `ozone join`";
+            return Err(ozone_common::Error::new(ozone_common::ErrorCode::Unauthenticated, text));
+        }
         let authority = Authority { certificate: self.root()?, key: PrivateKey::from_pem(&self.seed.root_key)? };
         let subject = Subject::new(self.cluster, role, id)?;
         let (certificate, key) = authority.issue_with_key(&subject, self.env.clock.now_ms(), lifetime.as_millis())?;

@@ -6,7 +6,9 @@ use ozone_kvstore::{Read, Table};
 use ozone_scm::tables::container::{self, ContainerState};
 use ozone_scm::tables::history::{self, Numbered};
 use ozone_scm::tables::security::{self, NamedRow};
-use ozone_scm::tables::{container_mark, deleted_block, host, node, operational_state, packing, sequence, settings, switch};
+use ozone_scm::tables::{
+    container_mark, deleted_block, host, node, operational_state, packing, sequence, settings, switch,
+};
 use prost::Message;
 use serde_json::{Value, json};
 
