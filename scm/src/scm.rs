@@ -349,14 +349,20 @@ impl Scm {
         select_writable(replication, needed, self.config.min_free_space.get(), &candidates, || self.installed_domains())
     }
 
-    /// Returns the datanodes that the cluster counts on, up or down: all that are neither removed nor decommissioned,
-    /// nor about to be.
-    pub(crate) fn installed_datanodes(&self) -> Result<Vec<Node>> {
-        let (view, mut leaving) = (self.log.view(), self.removed_datanodes()?);
-        let out_of_service = operational_state::all(&view).map_err(storage_error)?.into_iter();
-        leaving.extend(out_of_service.filter(|(_, state)| !state.is_maintenance()).map(|(id, _)| id));
+    /// Returns the datanodes that are not decommissioned, nor about to be. A dead one still counts after its removal, so
+    /// that erasure-coded writes keep their fallback until it is replaced.
+    pub(crate) fn registered_datanodes(&self) -> Result<Vec<Node>> {
+        let view = self.log.view();
+        let states = operational_state::all(&view).map_err(storage_error)?;
         let mut nodes = node::all(&view).map_err(storage_error)?;
-        nodes.retain(|node| !leaving.contains(&node.id));
+        nodes.retain(|node| !states.iter().any(|(id, state)| *id == node.id && !state.is_maintenance()));
+        Ok(nodes)
+    }
+
+    /// Returns the datanodes that the cluster counts on, up or down: the registered ones that were not removed.
+    pub(crate) fn installed_datanodes(&self) -> Result<Vec<Node>> {
+        let (mut nodes, removed) = (self.registered_datanodes()?, self.removed_datanodes()?);
+        nodes.retain(|node| !removed.contains(&node.id));
         Ok(nodes)
     }
 

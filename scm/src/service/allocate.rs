@@ -149,7 +149,7 @@ fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) 
     if error.code != ErrorCode::InsufficientDatanodes {
         return Ok(error);
     }
-    let registered = scm.installed_datanodes()?;
+    let registered = scm.registered_datanodes()?;
     let (is_any_awaited, connected) = {
         let observed = scm.observed.lock();
         let nodes = || registered.iter().map(|node| observed.nodes.get(node.id));

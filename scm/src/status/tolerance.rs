@@ -59,9 +59,10 @@ pub(crate) async fn check(scm: &Scm, request: &wire::CheckReplication) -> Result
 fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteTolerance> {
     let installed = scm.installed_domains()?;
     let too_few_datanodes = installed.len() < replication.min_replicas();
+    let has_fallback = replication.scheme().is_some() && scm.registered_datanodes()?.len() >= replication.replicas();
     let (written_as, usable) = match scm.usable_datanodes(replication, &[])? {
         Ok(usable) => (replication, Ok(usable)),
-        Err(lack) if replication.scheme().is_some() && !too_few_datanodes && !lack.is_only_space() => {
+        Err(lack) if has_fallback && !lack.is_only_space() => {
             (replication.small(), scm.usable_datanodes(replication.small(), &[])?.map_err(|_| lack))
         }
         Err(lack) => (replication, Err(lack)),
