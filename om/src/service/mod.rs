@@ -427,7 +427,7 @@ impl<L: Log> Om<L> {
             Op::StartConversion(request) => self.start_conversion(context, request).await,
             Op::CancelConversion(request) => self.cancel_conversion(context, request).await,
             Op::GetBucketWork(request) => self.get_bucket_work(context, request).await,
-            Op::GetWorkSummary(_) => self.work_summary().await.map(om_response::Op::WorkSummary).map(reply),
+            Op::GetWorkSummary(_) => self.get_work_summary().await,
             Op::LeaseWork(request) => Box::pin(self.lease_work(context, request)).await,
             Op::LookupWork(request) => Box::pin(self.lookup_work(context, request)).await,
             Op::ReportWork(request) => Box::pin(self.report_work(context, request)).await,

@@ -35,6 +35,7 @@ pub(crate) struct LocalLog {
     inner: Mutex<(u64, BTreeMap<(ClientId, u64), Result<Bytes, Error>>)>,
     pub members: AtomicU64,
     pub term: AtomicU64,
+    pub is_leader: AtomicBool,
 }
 
 impl LocalLog {
@@ -47,6 +48,7 @@ impl LocalLog {
             wakers,
             inner: Mutex::default(),
             members: AtomicU64::new(1),
+            is_leader: AtomicBool::new(true),
             term: AtomicU64::new(1),
         }
     }
@@ -95,14 +97,19 @@ impl Log for LocalLog {
         GroupState {
             term: 1,
             applied: self.inner.lock().0,
-            leader: true,
+            leader: self.is_leader.load(Ordering::SeqCst),
             has_leader: true,
             voter: true,
             voters: members,
         }
     }
     async fn administer(&self, _command: GroupCommand) -> Result<GroupReply, Error> {
-        Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"))
+        if self.is_leader.load(Ordering::SeqCst) {
+            return Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"));
+        }
+        let mut group = GroupReply { members: vec![Default::default()], ..Default::default() };
+        (group.members[0].leader, group.members[0].address) = (true, "leader:9862".to_owned());
+        Ok(group)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests conversions through the service: who may start them, and how the workers share their leases.
 
+use std::sync::atomic::Ordering;
+
 use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::lifecycle::{Rule, Transition};
@@ -71,6 +73,21 @@ async fn work_as(fixture: &ServiceFixture, user: &str) -> om::BucketWork {
     match call(fixture, client(2, user), Op::GetBucketWork(om::GetBucketWork { bucket: address() })).await {
         Ok(Reply::BucketWork(work)) => work,
         other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_follower_sends_workers_and_their_observers_to_the_leader() {
+    let fixture = converting("ONE").await;
+    fixture.om.log.is_leader.store(false, Ordering::SeqCst);
+    for (peer, op) in [
+        (worker(1), Op::LeaseWork(om::LeaseWork { limit: 1, bytes_max: 0 })),
+        (worker(1), Op::ReportWork(om::ReportWork::default())),
+        (client(2, "root"), Op::GetBucketWork(om::GetBucketWork { bucket: address() })),
+        (client(2, "root"), Op::GetWorkSummary(om::GetWorkSummary {})),
+    ] {
+        let error = call(&fixture, peer, op).await.unwrap_err();
+        assert_eq!((error.code, error.leader.as_deref()), (ErrorCode::NotLeader, Some("leader:9862")));
     }
 }
 
