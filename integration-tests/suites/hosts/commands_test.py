@@ -199,7 +199,9 @@ def test_gateways_are_expected_until_they_go_on_purpose(servers):
     h4.spawn("server", OZONE__S3__BIND=f"{h1.address}:9878")
     wait_for("only the S3 gateway is down", lambda: down(h1, h4), expected=["s3"])
     h1.run("admin scm transfer -r")
-    assert down(h1, h4) == ["s3"]
+    assert "s3" in down(h1, h4)
+    # The earlier leader may not have stored yet that the other gateway runs.
+    wait_for("the new leader has heard from the other gateway", lambda: down(h1, h4), expected=["s3"])
     h4.stop("server")
     h4.variables["OZONE__CLUSTER__ROLES"] = "httpfs"
     h4.start()

@@ -27,17 +27,18 @@ pub(super) async fn retire(connection: &Connection, directory: &Path) -> Result<
     loop {
         let report = rotation::status(connection).await?;
         match rotation::progress(&report) {
-            _ if report.roots.len() <= 1 => return Ok(None),
-            None => break,
+            // A node accepts a retired root until it has acknowledged the change.
+            _ if report.roots.len() <= 1 && report.unacknowledged.is_empty() => return Ok(None),
             Some(progress) if waiter.pause(&format!("replacing the root certificate: {progress}")).await => {}
             Some(progress) => return Ok(Some(format!("the SCM is {progress}"))),
+            None => {
+                tokio::time::sleep(ADMIN_RENEWAL).await;
+                cert::renew(connection, directory).await?;
+                match connection.client.scm()?.retire_roots(&connection.context(), RetireRoots { force: false }).await {
+                    Err(error) if error.code == ErrorCode::EntityInUse => return Ok(Some(error.message)),
+                    outcome => outcome?,
+                };
+            }
         }
-    }
-    tokio::time::sleep(ADMIN_RENEWAL).await;
-    cert::renew(connection, directory).await?;
-    match connection.client.scm()?.retire_roots(&connection.context(), RetireRoots { force: false }).await {
-        Ok(_) => Ok(None),
-        Err(error) if error.code == ErrorCode::EntityInUse => Ok(Some(error.message)),
-        Err(error) => Err(error.into()),
     }
 }
