@@ -15,7 +15,9 @@ use ozone_rpc::session::Identity;
 use ozone_rpc::status::from_status;
 use ozone_rpc::tls::Tls;
 use ozone_rpc::{Credentials, channel};
+use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -148,7 +150,8 @@ impl TestCluster {
     pub(crate) async fn register(&self, tls: &Tls, n: u8) -> Result<()> {
         let address = NodeAddress { datanode: vec![n; 16].into(), host: "127.0.0.1".into(), data_port: 1000 };
         let first = wire::NodeReport { register: Some(register(address, 1, &secret())), full: true, ..empty_report() };
-        let reports = tokio_stream::once(first).chain(tokio_stream::pending());
+        let (_open, later) = mpsc::channel(1);
+        let reports = tokio_stream::once(first).chain(ReceiverStream::new(later));
         let response = HeartbeatsClient::new(self.channel(tls).await?).stream(reports).await;
         let mut commands = response.map_err(|status| from_status(&status))?.into_inner();
         loop {

@@ -111,7 +111,8 @@ impl Agent {
         &self.stored
     }
 
-    async fn wait_for_keys(&mut self) -> Result<()> {
+    /// Fetches and stores the role's current keys.
+    pub(super) async fn wait_for_keys(&mut self) -> Result<()> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             match self.sync().await {

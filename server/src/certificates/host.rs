@@ -392,14 +392,20 @@ impl<'a> HostCertificates<'a> {
         Ok(roles)
     }
 
-    /// On a manager, fetches the SCM's seed if it is missing, and then issues the admin's certificate.
+    /// On a manager, fetches the SCM's seed if it is missing or outdated, and then issues the admin's certificate.
     ///
     /// # Errors
     /// Fails if the SCM's certificate is not valid, or if no SCM responds.
     pub async fn fetch_admin(&self) -> Result<()> {
         if self.roles().contains(&SCM) {
             let settings = KnownManagers::load(SCM, self.settings, self.env).with_stored_scms(SCM, self.settings);
-            Agent::start(SCM, &settings, &self.path(SCM), None, self.env).await?;
+            let mut agent = Agent::start(SCM, &settings, &self.path(SCM), None, self.env).await?;
+            // A kept disk can have the key of a root that was retired while the host was away.
+            let root = self.issuer()?.map(|issuer| issuer.root()).transpose()?.map(|root| root.fingerprint());
+            let trusted = self.directory(SCM).roots()?;
+            if root.is_some_and(|root| trusted.iter().all(|other| other.fingerprint() != root)) {
+                agent.wait_for_keys().await?;
+            }
         }
         self.refresh_admin()
     }

@@ -270,7 +270,7 @@ fn a_reinstalled_host_with_another_name_creates_no_cluster_on_its_disks() {
     host.flags = "cluster.managers=192.0.2.2 cluster.host=192.0.2.2";
     let founding = Founding { settings: &host.load("d/o3"), admin: None, env: &host.env };
     let error = futures::executor::block_on(founding.check()).unwrap_err().to_string();
-    assert!(error.contains("has the data of an existing cluster"), "{error}");
+    assert!(error.contains("already belongs to a cluster") && error.contains("d/o3"), "{error}");
 }
 
 #[test]

@@ -40,18 +40,6 @@ pub fn create_disk_directories(settings: &Settings, env: &Env) -> Result<(), Err
 }
 
 impl DiskLayout {
-    /// Checks that a cluster can be created on the disks.
-    pub(crate) fn require_unused(&self) -> Result<(), Error> {
-        let Some(used) = self.disks.iter().find(|disk| self.source == Source::Planned && !disk.is_new) else {
-            return Ok(());
-        };
-        Err(Error::Host(format!(
-            "cluster.disks: `{}` has the data of an existing cluster; nothing was changed. If this host was \
-             reinstalled, set `cluster.host` to its earlier name",
-            used.path().display()
-        )))
-    }
-
     /// Checks that the disks belong to no other cluster than `cluster`.
     ///
     /// # Errors

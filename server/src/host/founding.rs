@@ -129,7 +129,6 @@ impl Founding<'_> {
             ));
         }
         settings.check_disks(self.env)?;
-        settings.disk_layout.require_unused()?;
         let directories = manager_directories(settings);
         if directories.len() < 2 {
             return refuse("the host that creates the cluster needs `scm` and `om` in `cluster.roles`".to_owned());
