@@ -209,6 +209,8 @@ def test_gateways_are_expected_until_they_go_on_purpose(servers):
 
     h4.kill()
     wait_for("the gateway is down", lambda: down(h1, h4), expected=["fs"])
+    # The time since which a role is down advances until the leader has stored it.
+    wait_for("the state is stored", lambda: listed(h1)[h4.address] == listed(h1)[h4.address])
     h1.run("admin scm transfer -r")
     assert down(h1, h4) == ["fs"]
     assert h1.json(f"admin host forget {h4.address}")["forgotten"] == ["fs"]
