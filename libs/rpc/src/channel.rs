@@ -15,6 +15,7 @@ use ozone_common::limits::SESSION_CALLS_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_pki::CertificateRole;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Server};
 
@@ -30,6 +31,9 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 const FAN_IN_STREAM_WINDOW: u32 = 128 << 10;
 const FAN_IN_CONNECTION_WINDOW: u32 = 1 << 20;
 const FAN_IN_FRAME_SIZE: u32 = 16 << 10;
+/// How long a server that has accepted a connection may take for the handshake. A busy one is much slower than its
+/// kernel, which accepts the connection.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an idle connection is pinged.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a ping may go unacknowledged before the connection is closed.
@@ -57,6 +61,7 @@ pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Er
 }
 
 /// Connects to the server at `address` (`host:port`). With `tls`, the server's certificate must have `role`.
+/// `connect_timeout` limits only the TCP connection, after which the TLS handshake has [`HANDSHAKE_TIMEOUT`].
 ///
 /// # Errors
 /// `InvalidArgument` if `address` is malformed, `Unauthenticated` if either end refuses the other's certificate, or
@@ -100,16 +105,17 @@ async fn connect_endpoint(
     let Some(tls) = tls else {
         return Ok((endpoint.connect().await.map_err(|error| context(unavailable(&error)))?, None));
     };
+    let timed_out = |step: &str| context(Error::new(ErrorCode::Unavailable, format!("{step} timeout")));
+    let socket = timeout(endpoint.get_connect_timeout().unwrap_or(KEEP_ALIVE_TIMEOUT), TcpStream::connect(address));
+    let socket = socket.await.map_err(|_| timed_out("connection"))?.map_err(|error| context(unavailable(&error)))?;
     let handshake = async {
-        let socket = TcpStream::connect(address).await.map_err(|error| unavailable(&error))?;
         socket.set_nodelay(true).map_err(|error| unavailable(&error))?;
         let mut stream = tls.connect(socket, role).await?;
         // An HTTP/2 server sends its settings without waiting for the client.
         stream.wait_for_server().await?;
         Ok::<_, Error>(stream)
     };
-    let timeout = endpoint.get_connect_timeout().unwrap_or(KEEP_ALIVE_TIMEOUT);
-    let stream = tokio::time::timeout(timeout, handshake).await.map_err(|error| context(unavailable(&error)))?;
+    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| timed_out("TLS handshake"))?;
     let stream = stream.map_err(context)?;
     let binding = stream.binding();
     let connected = endpoint.connect_with_connector(OneConnection(Some(stream))).await;

@@ -589,14 +589,32 @@ mod tests {
         assert_eq!(exchange(&address, &[1001], Duration::ZERO, 1).await, Err(Code::OutOfRange));
     }
 
-    #[tokio::test]
-    async fn peer_without_a_certificate_sends_one_small_message_before_the_response() {
+    /// Returns the TLS configurations of an OM, and of a user without a certificate.
+    fn om_and_user() -> (Tls, Tls) {
         let (cluster, now_ms) = (ClusterId::from_bytes([1; 16]), SystemClock.now_ms());
         let authority = Authority::generate(cluster, now_ms, 3_600_000).unwrap();
         let subject = Subject::new(cluster, CertificateRole::Om, "om1").unwrap();
         let (certificate, key) = authority.issue_with_key(&subject, now_ms, 3_600_000).unwrap();
         let om = Tls::new(vec![authority.certificate.clone()], vec![certificate], &key).unwrap();
-        let user = Tls::client(vec![authority.certificate]).unwrap();
+        (om, Tls::client(vec![authority.certificate]).unwrap())
+    }
+
+    #[tokio::test]
+    async fn handshake_with_a_busy_server_may_outlast_the_connect_timeout() {
+        const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+        let (listener, (om, _)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), om_and_user());
+        let (address, tls) = (listener.local_addr().unwrap().to_string(), Some(om.clone()));
+        tokio::spawn(async move {
+            sleep(2 * CONNECT_TIMEOUT).await;
+            serve(listener, channel::server(), Routes::default(), Limits::default(), tls, CancellationToken::new())
+                .await
+        });
+        channel::connect(&address, CONNECT_TIMEOUT, Some(&om), CertificateRole::Om).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn peer_without_a_certificate_sends_one_small_message_before_the_response() {
+        let (om, user) = om_and_user();
         let unary = || Routes::new(SessionsServer::new(Unary));
         let impatient = Limits { anonymous_timeout: Duration::from_millis(50), ..Limits::default() };
         let streaming = start_with(Routes::new(SessionsServer::new(Echo)), Limits::default(), Some(om.clone())).await;

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, join_all};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::Group as Description;
@@ -32,7 +33,8 @@ const INTERVAL_AT_START: Duration = Duration::from_millis(100);
 /// A member that does not respond within this time is unreachable.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-type Connection = MembersClient<Channel>;
+/// A connection to a member. Its handshake may take several rounds if the member is busy.
+type Connection = Shared<BoxFuture<'static, Result<MembersClient<Channel>>>>;
 
 /// The task that polls the other members and saves the commit marks.
 pub(super) struct Monitor<E: Executor> {
@@ -129,18 +131,21 @@ impl<E: Executor> Monitor<E> {
         let addresses: BTreeSet<&String> = known_addresses.chain(self.seeds.iter().filter(|_| search)).collect();
         let mut old_connections = std::mem::take(connections);
         let requests = addresses.into_iter().filter(|address| **address != self.local.address).map(|address| {
-            let request = tokio::time::timeout(TIMEOUT, self.request(address, old_connections.remove(address), status));
+            let connection = old_connections.remove(address).unwrap_or_else(|| self.connect(address));
             async move {
+                let was_connecting = connection.peek().is_none();
+                let outcome = tokio::time::timeout(TIMEOUT, self.request(address, connection.clone(), status)).await;
+                let is_usable = outcome.as_ref().map_or(was_connecting, Result::is_ok);
                 let timed_out = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout after 1 s"));
-                (address, request.await.unwrap_or_else(timed_out))
+                (address, outcome.unwrap_or_else(timed_out), is_usable.then_some(connection))
             }
         });
         let (mut responded, mut failures) = (BTreeSet::new(), BTreeMap::new());
-        for (address, outcome) in join_all(requests).await {
+        for (address, outcome, connection) in join_all(requests).await {
+            connections.extend(connection.map(|connection| (address.clone(), connection)));
             let failure = match outcome {
-                Ok((member, connection)) => {
+                Ok(member) => {
                     responded.insert(member);
-                    connections.insert(address.clone(), connection);
                     format!("a different member, {:016x}, is running at its address", member.0)
                 }
                 Err(error) => error.message,
@@ -155,17 +160,14 @@ impl<E: Executor> Monitor<E> {
         unresponsive.is_empty()
     }
 
+    fn connect(&self, address: &str) -> Connection {
+        let (local, address) = (self.local.clone(), address.to_owned());
+        async move { local.connect(&address).await }.boxed().shared()
+    }
+
     /// Requests one report and passes it to the member's thread.
-    async fn request(
-        &self,
-        address: &str,
-        connection: Option<Connection>,
-        status: &GroupStatus,
-    ) -> Result<(MemberId, Connection)> {
-        let mut connection = match connection {
-            Some(connection) => connection,
-            None => self.local.connect(address).await?,
-        };
+    async fn request(&self, address: &str, connection: Connection, status: &GroupStatus) -> Result<MemberId> {
+        let mut connection = connection.await?;
         let greeting = self.local.greeting();
         let reply = connection.describe(greeting.clone()).await.map_err(|status| from_status(&status))?.into_inner();
         let member = self.local.verify_response(&greeting, reply.answer.as_ref())?;
@@ -189,7 +191,7 @@ impl<E: Executor> Monitor<E> {
             self.group.peer_reported_disk(member, reply.disk_full);
             self.group.peer_reported(member, report(&reply), reply.time.as_ref().map(|time| time.clock_ms));
         }
-        Ok((member, connection))
+        Ok(member)
     }
 }
 

@@ -20,7 +20,7 @@ use ozone_proto::consensus::v1::members_client::MembersClient;
 use ozone_proto::consensus::v1::{FetchSnapshotRequest, Greeting};
 use ozone_proto::convert::required;
 use ozone_rpc::Credentials;
-use ozone_rpc::channel;
+use ozone_rpc::channel::{self, HANDSHAKE_TIMEOUT};
 use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::Identity;
 use ozone_rpc::session::hello::{
@@ -40,8 +40,8 @@ use super::snapshot;
 use crate::core::{Envelope, MemberId};
 use crate::transport::{FetchCallback, Transport};
 
-/// The timeout for connecting and completing the handshake. It is shorter than an election timeout, so that one dead
-/// address delays at most one election.
+/// The timeout for a TCP connection, and for the whole attempt at an address that may be another member's. It is
+/// shorter than an election timeout, so that one dead address delays at most one election.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay before reconnecting to a member after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -282,7 +282,9 @@ impl Shared {
             }
             let greeting = self.local.greeting();
             let attempt = async { call(self.local.connect(address).await?, greeting.clone()).await };
-            let outcome = match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
+            // A busy member needs longer, and waiting for it at its own address delays no message to another member.
+            let limit = if Some(address) == last_address.as_ref() { HANDSHAKE_TIMEOUT } else { CONNECT_TIMEOUT };
+            let outcome = match tokio::time::timeout(limit, attempt).await {
                 Ok(outcome) => outcome,
                 Err(_) => Err(Error::new(ErrorCode::Unavailable, "connection timeout")),
             };
