@@ -43,6 +43,11 @@ pub mod consensus {
     pub mod v1 {
         tonic::include_proto!("ozone.consensus.v1");
         redacted_debug!(CheckpointReply);
+
+        impl GroupCommand {
+            /// The command that changes nothing. Like every other, it returns the state of the group.
+            pub const DESCRIBE: Self = Self { command: Some(group_command::Command::Describe(Empty {})) };
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 use ozone_common::id::DatanodeId;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_proto::consensus::v1::GroupCommand;
 use ozone_rpc::pki::{CertificateRole, Subject};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -82,9 +82,14 @@ fn is_settled(scm: &Scm) -> bool {
     scm.leadership.current().is_some_and(|term| scm.env.clock.boot().saturating_sub(term.since) >= silence(scm))
 }
 
-/// Returns the name under which `host` is listed. Names are compared without case, as in DNS.
+/// Returns the form in which names are compared: without case, as in DNS, and without the brackets of IPv6.
+fn normalize(host: &str) -> String {
+    host.trim_matches(['[', ']']).to_ascii_lowercase()
+}
+
+/// Returns the name under which `host` is listed.
 fn name_of(table: &Table, host: &str) -> String {
-    let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
+    let host = normalize(host);
     if table.contains_key(&host) {
         return host;
     }
@@ -106,17 +111,21 @@ fn stored(scm: &Scm) -> Result<Table> {
     Ok(Host::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect())
 }
 
-/// Returns the datanodes that their hosts had when an admin replaced them, unless they have returned or were removed.
-pub(crate) fn replaced_datanodes(scm: &Scm) -> Result<BTreeSet<DatanodeId>> {
+/// Returns the records as [`update`] last left them.
+fn recorded(scm: &Scm) -> Result<Table> {
     let mut table = scm.hosts.unstored.lock().clone();
     table.extend(stored(scm)?);
-    table.values().flat_map(|host| &host.replaced).map(|id| id.parse()).collect()
+    Ok(table)
+}
+
+/// Returns the datanodes that their hosts had when an admin replaced them, unless they have returned or were removed.
+pub(crate) fn replaced_datanodes(scm: &Scm) -> Result<BTreeSet<DatanodeId>> {
+    recorded(scm)?.values().flat_map(|host| &host.replaced).map(|id| id.parse()).collect()
 }
 
 /// Returns the records as they follow from the latest reports.
 fn current(scm: &Scm) -> Result<Table> {
-    let mut table = scm.hosts.unstored.lock().clone();
-    table.extend(stored(scm)?);
+    let mut table = recorded(scm)?;
     let (now, silence, view) = (scm.env.clock.boot(), silence(scm), scm.log.view());
     let reports = scm.hosts.reports.lock().recent(now, silence);
     let (mut revoked, mut unrecorded) = (BTreeSet::new(), BTreeSet::new());
@@ -130,8 +139,10 @@ fn current(scm: &Scm) -> Result<Table> {
             unrecorded.insert(id.clone());
         }
     }
+    let nodes = datanodes(scm, &table)?;
     let facts = Facts {
-        with_datanodes: datanodes(scm, &table)?.into_keys().collect(),
+        datanode_names: nodes.values().flatten().map(|node| normalize(&node.host)).collect(),
+        with_datanodes: nodes.into_keys().collect(),
         reports,
         revoked,
         unrecorded,
@@ -149,7 +160,7 @@ async fn update(scm: &Scm, change: impl FnOnce(&mut Table)) -> Result<()> {
     let _writer = scm.hosts.writer.lock().await;
     scm.log.read_barrier().await?;
     if !scm.hosts.is_finalized.load(Ordering::Relaxed) {
-        let group = scm.log.administer(GroupCommand { command: Some(group_command::Command::Describe(Empty {})) });
+        let group = scm.log.administer(GroupCommand::DESCRIBE);
         scm.hosts.is_finalized.store(group.await?.layout >= FIRST_LAYOUT, Ordering::Relaxed);
     }
     let mut table = current(scm)?;

@@ -9,7 +9,7 @@ use ozone_rpc::address::host_of;
 use ozone_rpc::pki::Subject;
 
 use super::reports::{Recent, Running};
-use super::{SERVICES, Table, is_gateway, is_manager, name_of};
+use super::{SERVICES, Table, is_gateway, is_manager, name_of, normalize};
 use crate::tables::host::{ExpectedRole, Host};
 
 /// LIMIT: maximum number of hosts on record. A further host is listed only with its datanodes.
@@ -27,6 +27,8 @@ pub(super) struct Facts {
     pub reports: Recent,
     /// The hosts that have a datanode on record.
     pub with_datanodes: BTreeSet<String>,
+    /// The names that those datanodes advertise.
+    pub datanode_names: BTreeSet<String>,
     pub revoked: BTreeSet<String>,
     /// The certificate IDs of which the SCM has no record, because they have expired.
     pub unrecorded: BTreeSet<String>,
@@ -61,7 +63,7 @@ fn expect(host: &mut Host, service: &str, certificate: &str, now_ms: u64) {
 
 /// Adds the certificates that a host has obtained.
 pub(super) fn joined(table: &mut Table, name: &str, subjects: &[Subject], now_ms: u64) {
-    let Some(host) = record(table, &name.trim_matches(['[', ']']).to_ascii_lowercase()) else { return };
+    let Some(host) = record(table, &normalize(name)) else { return };
     for Subject { role, id, .. } in subjects {
         add(&mut host.certificates, id.clone(), CERTIFICATES_MAX);
         if let Some((service, _)) = SERVICES.iter().find(|(_, other)| other == role) {
@@ -85,7 +87,7 @@ pub(super) fn reconcile(table: &mut Table, facts: &Facts) {
         let Some(host) = record(table, name) else { continue };
         (host.is_replacing, host.was_manager) = (false, false);
         for role in running {
-            let advertised = host_of(&role.address).to_ascii_lowercase();
+            let advertised = normalize(host_of(&role.address));
             if advertised != *name {
                 add(&mut host.aliases, advertised, ROLES_MAX);
             }
@@ -117,6 +119,9 @@ pub(super) fn reconcile(table: &mut Table, facts: &Facts) {
             let is_started = running.iter().any(|other| other.services.contains(&role.service));
             role.down_since_ms == 0 || is_member(role) || is_started || !(has_successor || is_old)
         });
+        let addresses = host.roles.iter().map(|role| &role.address).chain(running.iter().map(|role| &role.address));
+        let used: BTreeSet<String> = addresses.map(|address| normalize(host_of(address))).collect();
+        host.aliases.retain(|alias| used.contains(alias) || facts.datanode_names.contains(alias));
         // The record outlives a revocation of all its roles until the admin's command has finished.
         has_datanode || !running.is_empty() || !host.roles.is_empty() || host.is_replacing || host.was_manager
     });
@@ -181,7 +186,10 @@ fn update_roles(host: &mut Host, running: &[&Running], has_datanode: bool, facts
         host.roles.retain(|role| !role.is_supervised || latest.services.contains(&role.service));
         // A manager that runs and is no member has been removed from its group, or is about to join it.
         let is_absent = |service: &&String| !running.iter().any(|role| role.service == **service);
-        latest.services.iter().filter(is_absent).for_each(|service| expect(host, service, "", facts.now_ms));
+        // With the reporter's certificate, the expectation ends when the host is renamed or revoked.
+        for service in latest.services.iter().filter(is_absent) {
+            expect(host, service, &latest.certificate, facts.now_ms);
+        }
     }
     let have_run = host.roles.iter().filter(|role| !role.address.is_empty()).map(|role| role.service.clone());
     let have_run: BTreeSet<String> = have_run.chain(has_datanode.then(|| "datanode".to_owned())).collect();

@@ -167,6 +167,32 @@ fn a_manager_is_expected_while_it_is_a_member() {
 }
 
 #[test]
+fn a_renamed_host_leaves_no_record_under_its_old_name() {
+    let mut fixture = Fixture::default();
+    fixture.start("s3", "old:1", "s3 console").certificate = "s3g".into();
+    assert_eq!(fixture.after(20), "s3@old:1 !console@old");
+    fixture.stop("old");
+    fixture.start("s3", "new:1", "s3 console").certificate = "s3g".into();
+    assert_eq!((fixture.after(20).as_str(), fixture.table.len()), ("s3@new:1 !console@new", 1));
+}
+
+#[test]
+fn an_alias_lasts_only_while_a_role_on_record_has_it() {
+    let mut fixture = Fixture { oms: vec!["member:1".into()], ..Fixture::default() };
+    fixture.facts.datanode_names.insert("disk".into());
+    fixture.start("om", "member:1", "").host = "a".into();
+    fixture.start("datanode", "disk:1", "").host = "a".into();
+    for number in 0..=ROLES_MAX {
+        fixture.stop("dhcp");
+        fixture.start("s3", &format!("dhcp{number}:1"), "").host = "a".into();
+        fixture.after(2);
+    }
+    fixture.stop("");
+    fixture.after(20);
+    assert_eq!(fixture.table["a"].aliases, ["disk", "member", &format!("dhcp{ROLES_MAX}")]);
+}
+
+#[test]
 fn the_records_are_bounded() {
     let mut fixture = Fixture::default();
     for port in 0..=CERTIFICATES_MAX {

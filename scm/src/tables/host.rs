@@ -17,7 +17,7 @@ pub struct Host {
     /// The certificate IDs that the host's roles have obtained or used, except for revoked and expired ones.
     #[prost(string, repeated, tag = "2")]
     pub certificates: Vec<String>,
-    /// The other names that the host's roles advertise.
+    /// The other names that the host's expected and running roles advertise.
     #[prost(string, repeated, tag = "3")]
     pub aliases: Vec<String>,
     /// Whether the host waits for its replacement to start.
@@ -40,7 +40,7 @@ pub struct ExpectedRole {
     /// The address that the role serves. Empty if the role has never run.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// The role's certificate ID, if it is known.
+    /// The role's certificate ID if it is known, or else that of the role whose settings named it.
     #[prost(string, tag = "3")]
     pub certificate: String,
     /// Since when the role is down, in UTC milliseconds, or 0 if it is up.
