@@ -31,6 +31,10 @@ pub trait Log: Send + Sync + 'static {
     fn report_corruption(&self, detail: &str);
     /// Returns this member's view of the group, such as the term and whether it is the leader.
     fn state(&self) -> GroupState;
+    /// Fails with `NotLeader` and the leader's address unless this member leads. A log without a group always does.
+    fn require_leader(&self) -> impl Future<Output = Result<(), Error>> + Send {
+        std::future::ready(Ok(()))
+    }
     /// Returns the group's time, if the log keeps one.
     fn time(&self) -> Option<GroupTime> {
         None
@@ -71,6 +75,9 @@ impl Log for Group<Core> {
     }
     fn state(&self) -> GroupState {
         Group::state(self)
+    }
+    async fn require_leader(&self) -> Result<(), Error> {
+        if Group::state(self).leader { Ok(()) } else { self.leader_term().await.map(drop) }
     }
     fn time(&self) -> Option<GroupTime> {
         Some(Group::time(self))

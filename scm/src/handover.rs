@@ -127,8 +127,7 @@ impl Checker<'_> {
             self.sessions.clear();
             return Ok(None);
         }
-        let describe = GroupCommand { command: Some(Command::Describe(Default::default())) };
-        let mut members = self.scm.log.administer(describe).await?.members;
+        let mut members = self.scm.log.administer(GroupCommand::DESCRIBE).await?.members;
         members.retain(|member| {
             member.voter && !member.leader && !member.address.is_empty() && member.health == Health::Healthy.name()
         });

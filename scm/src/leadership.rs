@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::log::Leader;
 use crate::scm::Scm;
 
 /// Delay before checking again if the log's status and the Raft member disagree about leadership. This delays only
@@ -87,10 +86,7 @@ pub(crate) async fn refresh(scm: &Scm) -> bool {
     let current = match status_term {
         None => None,
         // The fields of `status` are not read atomically, so query the Raft member for the term.
-        Some(_) => match scm.log.leader().await {
-            Ok(Leader::Local { term }) => Some(LeaderTerm { term, since: scm.env.clock.boot() }),
-            _ => None,
-        },
+        Some(_) => scm.log.leader_term().await.ok().map(|term| LeaderTerm { term, since: scm.env.clock.boot() }),
     };
     if current.map(|leading| leading.term) != previous.map(|leading| leading.term) {
         match current {

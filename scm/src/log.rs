@@ -51,40 +51,8 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     }
     /// Executes an admin's command on the group.
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>>;
-    /// Returns the leader according to one consistent view of this member's Raft state.
-    fn leader(&self) -> BoxFuture<'_, Result<Leader>>;
-}
-
-/// The leader of the group, as seen by this member.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Leader {
-    /// This member is the leader. It may not have applied all entries of earlier terms yet; commands wait until it has.
-    Local {
-        /// The Raft term.
-        term: u64,
-    },
-    /// Another member is the leader, or there is no leader.
-    Remote {
-        /// The leader's address, if it is known.
-        address: Option<String>,
-    },
-}
-
-impl Leader {
-    /// Checks that this member is the leader.
-    ///
-    /// # Errors
-    /// `NotLeader`, with the leader's address if it is known, so that the caller can retry there.
-    pub fn require_local(self) -> Result<()> {
-        match self {
-            Self::Local { .. } => Ok(()),
-            Self::Remote { address } => {
-                let mut error = Error::new(ErrorCode::NotLeader, "this SCM is not the leader of its group");
-                error.leader = address;
-                Err(error)
-            }
-        }
-    }
+    /// Returns the term in which this member leads, or `NotLeader` with the leader's address.
+    fn leader_term(&self) -> BoxFuture<'_, Result<u64>>;
 }
 
 impl ReplicatedLog for Group<ScmExecutor> {
@@ -122,17 +90,8 @@ impl ReplicatedLog for Group<ScmExecutor> {
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>> {
         Box::pin(administer(self, command))
     }
-    fn leader(&self) -> BoxFuture<'_, Result<Leader>> {
-        Box::pin(async {
-            let group = self.members().await?;
-            Ok(match group.is_leader {
-                true => Leader::Local { term: group.term },
-                false => {
-                    let leader = group.members.into_iter().find(|member| member.leader);
-                    Leader::Remote { address: leader.and_then(|leader| leader.address) }
-                }
-            })
-        })
+    fn leader_term(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(Group::leader_term(self))
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::core::Command;
 use crate::executor::ScmExecutor;
-use crate::log::{Call, GroupState, Leader, ReplicatedLog, Wakeups};
+use crate::log::{Call, GroupState, ReplicatedLog, Wakeups};
 use crate::tables::TABLES;
 
 pub(crate) struct LocalLog {
@@ -93,7 +93,7 @@ impl ReplicatedLog for LocalLog {
             ))
         })
     }
-    fn leader(&self) -> BoxFuture<'_, Result<Leader>> {
-        Box::pin(async { Ok(Leader::Local { term: 1 }) })
+    fn leader_term(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async { Ok(1) })
     }
 }

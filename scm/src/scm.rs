@@ -197,7 +197,7 @@ impl Scm {
     pub(crate) async fn require_leader(&self) -> Result<()> {
         match self.log.status().leader {
             true => Ok(()),
-            false => self.log.leader().await?.require_local(),
+            false => self.log.leader_term().await.map(drop),
         }
     }
 

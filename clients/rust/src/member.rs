@@ -1,7 +1,7 @@
 //! Sessions with single members of the OM and SCM groups, which respond even if their group has no quorum.
 
 use ozone_common::Error;
-use ozone_proto::consensus::v1::{Empty, Group, GroupCommand, group_command};
+use ozone_proto::consensus::v1::{Group, GroupCommand};
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_proto::scm::v1::{ScmRequest, ScmResponse, scm_request, scm_response};
 use ozone_rpc::session::SessionClient;
@@ -66,7 +66,7 @@ impl Member {
     /// # Errors
     /// `Unavailable` or `DeadlineExceeded` if the member cannot be reached in time, or the member's error.
     pub async fn describe(&self, ctx: &CallContext) -> Result<Group, Error> {
-        let command = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
+        let command = GroupCommand::DESCRIBE;
         let request = match self.manager {
             Manager::Om => OmRequest { op: Some(om_request::Op::Group(command)), ..Default::default() }.to_bytes(),
             Manager::Scm => ScmRequest { op: Some(scm_request::Op::Group(command)) }.to_bytes(),

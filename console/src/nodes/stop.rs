@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member, group_command};
+use ozone_client::proto::consensus::v1::{Group, GroupCommand, Member};
 use ozone_client::proto::scm::v1::{CheckStop, ListNodes, NodeInfo, StopObstacle};
 use ozone_client::{CallContext, Client};
 use ozone_common::id::DatanodeId;
@@ -28,11 +28,10 @@ impl StopCheck {
         context: impl Fn() -> CallContext,
         names: &[String],
     ) -> Result<Vec<StopObstacle>, Error> {
-        let (resolver, describe) = (&mut self.0, Some(group_command::Command::Describe(Empty {})));
+        let resolver = &mut self.0;
         let nodes = client.scm()?.list_nodes(&context(), ListNodes::default()).await?.nodes;
-        let scm = client.scm()?.group(&context(), GroupCommand { command: describe }).await?;
-        let describe = Some(group_command::Command::Describe(Empty {}));
-        let om = client.om_group(&context(), GroupCommand { command: describe }).await;
+        let scm = client.scm()?.group(&context(), GroupCommand::DESCRIBE).await?;
+        let om = client.om_group(&context(), GroupCommand::DESCRIBE).await;
         let om = om.map_err(|error| error.context("failed to check the OM's quorum"))?;
 
         let members = || om.members.iter().chain(&scm.members);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::Error;
-use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1::{scm_request, scm_response};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -38,8 +38,7 @@ async fn compare_with_scm_time<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     if om.log.state().voters > 1 || om.now_ms().abs_diff(om.env.clock.now_ms()) < 1_000 {
         return Ok(IDLE);
     }
-    let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-    let scm_response::Op::Group(group) = om.scm.call(scm_request::Op::Group(describe)).await? else {
+    let scm_response::Op::Group(group) = om.scm.call(scm_request::Op::Group(GroupCommand::DESCRIBE)).await? else {
         return Err(unexpected_response("Group"));
     };
     if let Some(time) = group.time {

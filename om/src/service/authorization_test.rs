@@ -7,7 +7,7 @@ use ozone_common::ErrorCode;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
-use ozone_proto::consensus::v1::{GroupCommand, checkpoint_command, group_command};
+use ozone_proto::consensus::v1::{GroupCommand, checkpoint_command};
 use ozone_proto::om::v1::{CallOrigin, OmRequest, PutAccessKey, om_request::Op};
 use ozone_rpc::pki::{CertificateRole, Subject};
 use ozone_rpc::session::{IncomingCall, Peer, PeerCredential, UserMethod, VerifiedUser};
@@ -101,7 +101,7 @@ pub(super) fn all_operations() -> Vec<Op> {
     let work = Some(Default::default());
     operations.push(Op::RewriteKey(ozone_proto::om::v1::RewriteKey { work, ..Default::default() }));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
-    operations.push(Op::Group(GroupCommand { command: Some(group_command::Command::Describe(Default::default())) }));
+    operations.push(Op::Group(GroupCommand::DESCRIBE));
     operations
 }
 

@@ -103,13 +103,13 @@ impl Log for LocalLog {
             voters: members,
         }
     }
+    async fn require_leader(&self) -> Result<(), Error> {
+        let mut error = Error::new(ErrorCode::NotLeader, "the in-memory log is a follower");
+        error.leader = Some("leader:9862".to_owned());
+        if self.state().leader { Ok(()) } else { Err(error) }
+    }
     async fn administer(&self, _command: GroupCommand) -> Result<GroupReply, Error> {
-        if self.is_leader.load(Ordering::SeqCst) {
-            return Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"));
-        }
-        let mut group = GroupReply { members: vec![Default::default()], ..Default::default() };
-        (group.members[0].leader, group.members[0].address) = (true, "leader:9862".to_owned());
-        Ok(group)
+        Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The handlers for conversions and for the gateways' workers, and the leases of the workers.
 //!
 //! Leases exist only in the leader's memory. Losing them costs at most a duplicate copy, because the core checks each
-//! commit against the rows.
+//! commit against the rows. A follower knows neither leases nor workers, so it redirects even the reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,6 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, ClientId};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::prefetch::dry_run_stamp;
@@ -80,18 +79,6 @@ impl<L: Log> Om<L> {
         Time { now_ms: time.now_ms, expiry_ms: time.expiry_ms }
     }
 
-    /// Sends the caller to the leader. A follower could serve the read, but knows neither leases nor workers.
-    async fn require_leader(&self) -> Result<(), Error> {
-        if self.log.state().leader {
-            return Ok(());
-        }
-        let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-        let members = Box::pin(self.log.administer(describe)).await?.members;
-        let mut error = Error::new(ErrorCode::NotLeader, "only the leading OM tracks the background work");
-        error.leader = members.into_iter().find(|member| member.leader).map(|member| member.address);
-        Err(error)
-    }
-
     fn note_worker(&self) {
         *self.workers.last_seen.lock() = Some((self.log.state().term, self.env.clock.boot()));
     }
@@ -136,12 +123,12 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::GetBucketWork,
     ) -> Result<Bytes, Error> {
-        self.require_leader().await?;
+        self.log.require_leader().await?;
         self.bucket_work(context, convert::address(request.bucket)?).await
     }
 
     pub(super) async fn get_work_summary(&self) -> Result<Bytes, Error> {
-        self.require_leader().await?;
+        self.log.require_leader().await?;
         Ok(reply(Op::WorkSummary(self.work_summary().await?)))
     }
 
@@ -188,7 +175,7 @@ impl<L: Log> Om<L> {
             let text = format!("cannot lease {} items: the count must be between 1 and {BATCH_MAX}", request.limit);
             return Err(Error::invalid(text));
         }
-        self.require_leader().await?;
+        self.log.require_leader().await?;
         // A fenced OM would refuse the commits.
         self.admit_change().await?;
         self.note_worker();
@@ -265,7 +252,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn report_work(&self, context: &Context<'_>, request: om::ReportWork) -> Result<Bytes, Error> {
         let om::ReportWork { running, results } = request;
         let holder = context.identity.client;
-        self.require_leader().await?;
+        self.log.require_leader().await?;
         self.note_worker();
         let results: Vec<_> = results
             .into_iter()

@@ -2,8 +2,7 @@
 
 use ozone_common::Result;
 use ozone_consensus::group::Health;
-use ozone_proto::consensus::v1::group_command::Command;
-use ozone_proto::consensus::v1::{Empty, GroupCommand};
+use ozone_proto::consensus::v1::GroupCommand;
 use ozone_rpc::address::{host_of, port_of};
 
 use crate::scm::Scm;
@@ -14,7 +13,7 @@ pub(super) async fn of_members(scm: &Scm) -> Result<Vec<String>> {
     if scm.config.members.is_empty() {
         return Ok(Vec::new());
     }
-    let mut members = scm.log.administer(GroupCommand { command: Some(Command::Describe(Empty {})) }).await?.members;
+    let mut members = scm.log.administer(GroupCommand::DESCRIBE).await?.members;
     members.retain(|member| !member.address.is_empty());
     members.sort_by_cached_key(|member| {
         let is_unreachable = member.health == Health::Unreachable.name();

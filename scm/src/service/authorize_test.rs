@@ -8,7 +8,7 @@ use ozone_common::id::ClientId;
 use ozone_common::peer::PeerRole;
 use ozone_common::{ErrorCode, Result};
 use ozone_proto::consensus::v1::members_client::MembersClient;
-use ozone_proto::consensus::v1::{self as raft, Greeting, GroupCommand, group_command};
+use ozone_proto::consensus::v1::{self as raft, Greeting, GroupCommand};
 use ozone_proto::scm::v1::{self as wire, ScmRequest, scm_request::Op};
 use ozone_rpc::pki::{CertificateRole, PrivateKey};
 use ozone_rpc::session::hello::client_hello;
@@ -82,7 +82,7 @@ fn operations() -> Vec<(String, Vec<u8>)> {
         operations.push((name.to_owned(), request));
     }
     // The required caller of these depends on a field.
-    let describe = Op::Group(GroupCommand { command: Some(group_command::Command::Describe(raft::Empty {})) });
+    let describe = Op::Group(GroupCommand::DESCRIBE);
     let plan = Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: None });
     let disk =
         |action: wire::DiskAction| Op::ManageDisk(wire::ManageDisk { action: action.into(), ..Default::default() });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1 as wire;
 use tokio_util::sync::CancellationToken;
 
@@ -48,8 +48,7 @@ async fn record(scm: &Scm, leader: &mut (u64, String)) -> Result<()> {
     let Some(leading) = scm.leadership.current() else { return Ok(()) };
     if leader.0 != leading.term {
         scm.log.read_barrier().await?;
-        let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-        let own = scm.log.administer(describe).await?.members.into_iter().find(|member| member.leader);
+        let own = scm.log.administer(GroupCommand::DESCRIBE).await?.members.into_iter().find(|member| member.leader);
         *leader = (leading.term, own.map(|member| member.address).unwrap_or_default());
         // An OM that called during an earlier term may no longer lead.
         *scm.observations.om_leader.lock() = (0, None);

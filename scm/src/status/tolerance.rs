@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ozone_common::Result;
 use ozone_common::replication::Replication;
-use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1 as wire;
 
 use crate::core::require_replication;
@@ -51,8 +51,7 @@ pub(super) fn overview(scm: &Scm) -> Result<(wire::Tolerance, String)> {
 pub(crate) async fn check(scm: &Scm, request: &wire::CheckReplication) -> Result<wire::WriteTolerance> {
     let replication = Replication::parse_requested(&request.replication)?;
     scm.log.read_barrier().await?;
-    let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-    require_replication(replication, scm.log.administer(describe).await?.layout)?;
+    require_replication(replication, scm.log.administer(GroupCommand::DESCRIBE).await?.layout)?;
     writes(scm, replication)
 }
 

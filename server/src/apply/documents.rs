@@ -1,6 +1,6 @@
 //! A bucket's lifecycle rules, default encryption, CORS rules and object lock.
 
-use ozone_client::proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_client::proto::consensus::v1::GroupCommand;
 use ozone_client::proto::om::v1::{self as om, SettingKind, Versioning, lifecycle::Rule};
 use ozone_common::{Error, Result};
 use ozone_s3_gateway::documents::map_classes;
@@ -52,8 +52,9 @@ impl Planner<'_> {
             if let Err(invalid) = map_classes(lifecycle, self.target.storage_classes) {
                 self.refuse(subject, Error::from(invalid).message);
             }
-            let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-            if self.target.client.om_group(&self.context(), describe).await?.layout < ozone_om::tables::WORK_LAYOUT {
+            if self.target.client.om_group(&self.context(), GroupCommand::DESCRIBE).await?.layout
+                < ozone_om::tables::WORK_LAYOUT
+            {
                 self.refuse(subject, "transitions need a finalized upgrade; run `ozone admin upgrade finalize`");
             }
         }

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ozone_client::proto::consensus::v1::group_command::Command;
-use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
+use ozone_client::proto::consensus::v1::GroupCommand;
 use ozone_client::proto::om::v1::{self as om, GetSecret};
 use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
 use ozone_client::{Authentication, CallContext, Client, Config, Credentials, Identity, pki};
@@ -131,7 +130,7 @@ async fn rollback_cause(client: &Client) -> Option<String> {
 /// group has no leader or does not respond.
 async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
     let context = CallContext::new("ozone-dev", None, MEMBER_CHECK_INTERVAL);
-    let describe = GroupCommand { command: Some(Command::Describe(Empty {})) };
+    let describe = GroupCommand::DESCRIBE;
     let group = match role {
         Role::Om(_) => client.om_group(&context, describe).await,
         Role::Scm(_) => match client.scm() {

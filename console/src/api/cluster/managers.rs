@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member, group_command};
+use ozone_client::proto::consensus::v1::{Group, GroupCommand, Member};
 use ozone_common::Error;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -87,8 +87,8 @@ fn describe(described: Result<Group, Error>) -> ManagerGroup {
 #[utoipa::path(get, path = "/managers", tag = "cluster", security(("admin" = [])),
     responses((status = 200, description = "Both groups", body = Managers)))]
 async fn get_managers(state: State, admin: Admin) -> Result<Json<Managers>, ApiError> {
-    let command = || GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
+    let command = GroupCommand::DESCRIBE;
     let (context, scm) = (admin.context().renewed(DESCRIBE_TIMEOUT), state.client.scm()?);
-    let (om, scm) = futures::join!(state.client.om_group(&context, command()), scm.group(&context, command()));
+    let (om, scm) = futures::join!(state.client.om_group(&context, command), scm.group(&context, command));
     Ok(Json(Managers { om: describe(om), scm: describe(scm) }))
 }

@@ -70,6 +70,13 @@ pub use sessions::CLIENT_CLOCK_AHEAD_ADVICE;
 pub use status::{GroupStatus, MemberHealth, Problems};
 pub use time::{GroupTime, RESTORE_GAP_MAX_MS, TimeChange, TimeState};
 
+/// Returns the error that sends the caller of a member of the group `name` to `leader`.
+fn not_leader(name: &str, leader: Option<String>) -> Error {
+    let mut error = Error::new(ErrorCode::NotLeader, format!("this member of the {name} group is not the leader"));
+    error.leader = leader;
+    error
+}
+
 /// The reason why a member stopped or cannot start. Stopping loses no acknowledged data.
 #[derive(Debug, thiserror::Error)]
 pub enum StopReason {
@@ -483,6 +490,19 @@ impl<E: Executor> Group<E> {
     /// Fails if the member has stopped.
     pub async fn members(&self) -> Result<GroupMembers, Error> {
         self.send_request(ControlRequest::Describe).await
+    }
+
+    /// Returns the term in which this member leads. It may not have applied all entries of earlier terms yet.
+    ///
+    /// # Errors
+    /// `NotLeader`, with the leader's address if it is known, so that the caller can retry there.
+    pub async fn leader_term(&self) -> Result<u64, Error> {
+        let group = self.members().await?;
+        if group.is_leader {
+            return Ok(group.term);
+        }
+        let leader = group.members.into_iter().find(|member| member.leader);
+        Err(not_leader(self.name, leader.and_then(|leader| leader.address)))
     }
 
     /// Returns the group's short name, such as `om`.

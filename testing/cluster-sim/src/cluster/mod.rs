@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 pub use command::Command;
 pub use node::Node;
-use ozone_client::proto::consensus::v1::{self as consensus, Empty, GroupCommand, group_command};
+use ozone_client::proto::consensus::v1::{self as consensus, GroupCommand};
 use ozone_client::proto::scm::v1::{ListNodes, RotateKeys, SafeModeStatus};
 use ozone_client::{Authentication, CallContext, Client, Config};
 use ozone_common::env::Env;
@@ -174,7 +174,7 @@ impl Cluster {
 
     /// Returns the leader's view of a group.
     pub async fn describe(&self, group: Group) -> Result<consensus::Group, ozone_common::Error> {
-        let command = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
+        let command = GroupCommand::DESCRIBE;
         match group {
             Group::Om => self.admin().om_group(&self.context(CALL_TIMEOUT), command).await,
             Group::Scm => self.admin().scm()?.group(&self.context(CALL_TIMEOUT), command).await,

@@ -811,10 +811,8 @@ impl<E: Executor> Member<E> {
     }
 
     fn not_leader(&self) -> Error {
-        let mut error =
-            Error::new(ErrorCode::NotLeader, format!("this member of the {} group is not the leader", self.parts.name));
-        error.leader = self.parts.raft.leader().and_then(|leader| self.parts.transport.address(leader));
-        error
+        let leader = self.parts.raft.leader().and_then(|leader| self.parts.transport.address(leader));
+        super::not_leader(self.parts.name, leader)
     }
 
     /// Publishes the leader lease, during which reads need no barrier. It applies only once this leader has applied all
