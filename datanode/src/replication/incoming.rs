@@ -4,7 +4,7 @@
 //! whole, which keeps it contiguous on the disk.
 
 use futures::future::join_all;
-use ozone_common::{Error, Result};
+use ozone_common::{Error, ErrorCode, Result};
 
 use super::source::{Chunk, Source};
 use super::{Replicator, call_store, call_store_with_retry, finish_call, start_call};
@@ -14,6 +14,19 @@ use crate::store::{Durability, OpenBlock, PutSmall, StoredBlock, Writer};
 const RANGE_BYTES: u32 = 4 << 20;
 /// LIMIT: maximum number of bytes that one task requests from one source at a time.
 pub(super) const IN_FLIGHT_BYTES_MAX: u32 = 2 * RANGE_BYTES;
+
+/// Checks that `source` can supply all of a block, unless the block has been deleted. Stores nothing.
+pub(super) async fn verify(source: &Source<'_>, stored: StoredBlock) -> Result<()> {
+    let permits = source.in_flight.acquire_many(stored.length.min(RANGE_BYTES));
+    let _permits = permits.await.expect("the semaphore is never closed");
+    for offset in (0..stored.length).step_by(RANGE_BYTES as usize) {
+        match source.read(&stored, offset, RANGE_BYTES.min(stored.length - offset)).await {
+            Err(error) if error.code == ErrorCode::BlockDeleted => break,
+            read => drop(read?),
+        }
+    }
+    Ok(())
+}
 
 /// A block that is being received. Dropping it before it is complete abandons the block.
 pub(super) struct IncomingBlock<'a> {

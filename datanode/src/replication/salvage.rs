@@ -9,6 +9,8 @@
 //! source, because that source may have the data that the others lost. A source that stays unreachable for
 //! [`UNREACHABLE_TIMEOUT`] counts as lost, and the blocks already read from it are kept.
 //!
+//! A corrupt replica is rebuilt in place from a single source only after all blocks of that source have been verified.
+//!
 //! LIMIT: [`READS_MAX`] blocks at a time. The task keeps its replication permit while it waits. The complete block
 //! lists are in memory.
 
@@ -21,7 +23,7 @@ use ozone_proto::scm::v1::ReplicateContainer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::incoming::IncomingBlock;
+use super::incoming::{self, IncomingBlock};
 use super::source::Source;
 use super::{READS_MAX, Replicator, SOURCE_RETRY_DELAY, describe_lost_blocks, is_lost};
 use crate::store::{LocalRange, StoredBlock};
@@ -47,6 +49,13 @@ pub(super) async fn copy(replicator: &Replicator, sources: &[&Source<'_>], comma
     }
     remove_deleted(&mut blocks, &deleted);
     let container = sources[0].container;
+    // ORDER: the import discards the local replica, which may have the only intact copy of a block.
+    if let [only] = sources
+        && replicator.store.block_count(container) > 0
+    {
+        let blocks = futures::stream::iter(blocks.values().copied().map(Ok).collect::<Vec<Result<_>>>());
+        blocks.try_for_each_concurrent(READS_MAX, |stored| incoming::verify(only, stored)).await?;
+    }
     let sources = sources.iter().map(|source| TrackedSource { source, unreachable_since: Mutex::default() }).collect();
     let task = SalvageTask { replicator, sources };
     replicator.import(container, command, task.import(blocks, deleted, is_complete)).await

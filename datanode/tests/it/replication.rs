@@ -266,6 +266,28 @@ async fn salvages_every_block_that_any_corrupt_replica_has() {
 }
 
 #[tokio::test]
+async fn rebuilds_a_corrupt_replica_in_place_only_if_its_single_source_is_intact() {
+    let (source, target) = (Member::start().await, Member::start().await);
+    let data = |container: u64, local: u32| bytes(100_000, (2 * container + u64::from(local)) as u8);
+    for container in [1, 2] {
+        for member in [&source, &target] {
+            for local in [1, 2] {
+                member.node.client.put(block(container, local), &data(container, local)).await.unwrap();
+            }
+            member.close(container).await;
+        }
+        target.corrupt_block(container, 1, &data(container, 1)).await;
+    }
+    // Nobody has noticed yet that only the corrupt replica has this block.
+    corrupt_on_disk(source.node.dir.path(), &data(2, 2), 50_000);
+    let command = |container| ReplicateContainer { partial: true, ..target.replicate_command(container, &[&source]) };
+    assert_eq!(tokio::join!(target.replicate(command(1)), target.replicate(command(2))), (true, true));
+    target.node.client.assert_block(block(1, 1), &data(1, 1)).await;
+    target.node.client.assert_block(block(2, 2), &data(2, 2)).await;
+    source.wait_unhealthy(2).await;
+}
+
+#[tokio::test]
 async fn copies_a_replica_although_every_source_is_partly_corrupt() {
     let (sources, target) = ([Member::start().await, Member::start().await], Member::start().await);
     let (small, large) = (bytes(300_000, 1), bytes(6 << 20, 2));
