@@ -16,7 +16,6 @@ use super::targets::Targets;
 use crate::plan::placement::{Candidate, Policy};
 use crate::plan::replication::MissingReplica;
 use crate::plan::spread::{FailureDomain, count_colocated};
-use crate::plan::tolerance::Survival;
 use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::sequence::Sequence;
 
@@ -112,18 +111,12 @@ impl Replicator {
             others.clone().map(|node| node.failure_domain).collect(),
             others.filter(|node| node.capacity_of(media) > 0).map(|node| node.failure_domain).collect(),
         );
-        let source = targets.location(from)?;
-        let source_crowding = count_colocated(source, &all);
-        let level_with = |domain| {
-            Survival::of(task.container.replication, &[&all[..], &[domain]].concat()).widest().map(|(level, _)| level)
-        };
-        let source_level = level_with(source);
+        let source_crowding = count_colocated(targets.location(from)?, &all);
         let is_better = |candidate: &Candidate| {
             let is_improvement = match reason {
-                // The limits are looser while a host is full, and ignore the replicas that still have to change media.
                 MoveReason::Misplaced | MoveReason::WrongMedia => {
                     limits.fits(candidate.failure_domain, &staying)
-                        && level_with(candidate.failure_domain) >= source_level
+                        && targets.spreading.keeps_level(&task.container, from, candidate.id)
                 }
                 // The target must stay at or below the mean after all inbound tasks, or it would be the next source.
                 MoveReason::Overutilized => {

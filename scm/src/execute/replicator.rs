@@ -458,7 +458,10 @@ impl Replicator {
         };
         // Rebuild corrupt replicas in place one at a time, because each datanode first discards its replica.
         let is_only_task = || self.in_flight.targets(id).next().is_none();
-        best.or_else(|| missing.overwrite_on.filter(|node| is_idle(node) && is_only_task()))
+        // That leaves one of two replicas alone for a while, so any other datanode is worth waiting for.
+        let can_wait =
+            || container.replication.replicas() == 2 && targets.nodes().iter().any(|it| it.healthy && is_eligible(it));
+        best.or_else(|| missing.overwrite_on.filter(|node| is_idle(node) && is_only_task() && !can_wait()))
     }
 
     /// Returns whether a datanode has space for the task's replica and no pending operation on its container.

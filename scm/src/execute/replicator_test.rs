@@ -34,20 +34,7 @@ fn id(n: u8) -> DatanodeId {
 }
 
 fn container(replication: Replication, members: std::ops::RangeInclusive<u8>) -> Container {
-    Container {
-        id: ContainerId::new(1).unwrap(),
-        state: ContainerState::Closed,
-        replication,
-        epoch: 1,
-        members: members.map(id).collect(),
-        reserved_bytes: 5,
-        next_local: 9,
-        opened_ms: 1,
-        spent_ms: 1,
-        reported: true,
-        large_blocks: false,
-        mark: None,
-    }
+    Container { reserved_bytes: 5, ..Container::closed(1, replication, members.map(id)) }
 }
 
 fn replica(container: &Container, blocks: u64, digest: u8) -> ContainerReplicaReport {

@@ -74,6 +74,18 @@ impl Spreading {
         crowded.chain(wrong.into_iter().map(|member| (MoveReason::WrongMedia, member.id))).collect()
     }
 
+    /// Returns whether a container survives as wide a failure with a replica on `to` as with the one on `from`.
+    /// Ending a misplacement does not ensure this: the limits are looser while a host is full, and ignore the replicas
+    /// that still have to change media.
+    pub fn keeps_level(&self, container: &Container, from: DatanodeId, to: DatanodeId) -> bool {
+        let level = |holder: DatanodeId| {
+            let members = container.members.iter().map(|node| if *node == from { holder } else { *node });
+            let domains = Vec::from_iter(members.filter_map(|node| Some(self.get(node)?.failure_domain)));
+            Survival::of(container.replication, &domains).widest().map(|(level, _)| level)
+        };
+        level(to) >= level(from)
+    }
+
     /// Returns a member whose disks for this container are fuller than the mean by more than `threshold`.
     pub fn overutilized(&self, container: &Container, threshold: f64) -> Option<DatanodeId> {
         let media = self.policy(container.replication).media;
@@ -98,6 +110,7 @@ impl Spreading {
             member.healthy_digest() == other.healthy_digest()
                 && (container.replication.scheme().is_none() || other.position == container.replica_index(member.node))
                 && count_misplaced(&Vec::from_iter(container.members.iter().map(replace))) < before
+                && self.keeps_level(container, member.node, other.node)
         };
         let mut pairs = others.iter().flat_map(|other| members.iter().map(|member| (*member, *other)));
         pairs.find(is_better).map(|(member, other)| (member.node, other.node))

@@ -23,7 +23,7 @@ use crate::observe::topology::Topology;
 use crate::plan::spread::{FailureDomain, Level};
 use crate::plan::spread_test::{best_level, level, replication, topology};
 use crate::scm::{RepairSettings, Scm};
-use crate::tables::container::{Container, ContainerState};
+use crate::tables::container::Container;
 use crate::tables::node::Node;
 use crate::test_support::{config, empty_report, secret};
 
@@ -50,6 +50,8 @@ struct Model {
     container: Container,
     /// The position of each datanode's replica.
     replicas: BTreeMap<usize, u32>,
+    /// The datanodes whose replicas are corrupt.
+    corrupt: Vec<usize>,
     ssds: Vec<usize>,
     /// The datanodes that are 90 % full. The others are at 10 %.
     fuller: Vec<usize>,
@@ -62,25 +64,17 @@ impl Model {
         let wakeups = Arc::new(Wakeups::default());
         let log = Arc::new(LocalLog::new(wakeups.clone()));
         let container = Container {
-            id: ContainerId::new(1).unwrap(),
-            state: ContainerState::Closed,
-            replication,
-            epoch: 1,
-            members: members.iter().copied().map(id).collect(),
             reserved_bytes: 5,
-            next_local: 9,
-            opened_ms: 1,
-            spent_ms: 1,
-            reported: true,
             large_blocks: true,
-            mark: None,
+            ..Container::closed(1, replication, members.iter().copied().map(id))
         };
         let mut rows = Batch::new();
         container.put(&mut rows, None);
         log.store().write(&rows).unwrap();
         let replicator = Replicator::new(Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap());
         let replicas = members.iter().copied().zip(1..).collect();
-        Self { replicator, domains, container, replicas, ssds: Vec::new(), fuller: Vec::new(), copies: Vec::new() }
+        let (corrupt, ssds, fuller, copies) = Default::default();
+        Self { replicator, domains, container, replicas, corrupt, ssds, fuller, copies }
     }
 
     fn report(&self) {
@@ -101,7 +95,7 @@ impl Model {
             };
             let replica = |place: &u32| ContainerReplicaReport {
                 container: 1,
-                state: ReplicaState::Closed as i32,
+                state: if self.corrupt.contains(&n) { ReplicaState::Unhealthy } else { ReplicaState::Closed } as i32,
                 blocks: 1,
                 used: 5,
                 place: *place,
@@ -147,6 +141,7 @@ impl Model {
         self.replicator.relocate(&mut targets, &mut result, copy).unwrap();
         self.replicator.in_flight = InFlight::default();
         self.copies.extend(copies.iter().map(|(target, _)| *target));
+        self.corrupt.retain(|n| copies.iter().all(|(target, _)| target != n));
         self.replicas.extend(copies.iter().map(|(target, shard)| (*target, (*shard).max(1))));
         self.replicas.retain(|n, _| !result.remove.iter().any(|(node, _)| index(*node) == *n));
         for (_, _, members) in &result.members {
@@ -156,6 +151,15 @@ impl Model {
             self.replicator.scm.log.store().write(&rows).unwrap();
         }
         !(copies.is_empty() && result.remove.is_empty() && result.members.is_empty())
+    }
+
+    /// Makes a datanode too busy for a copy during the next step.
+    fn occupy(&mut self, n: usize) {
+        let now = self.replicator.scm.env.clock.boot();
+        for other in (2..).map_while(ContainerId::new).take(1000) {
+            let op = PendingOp::Replicate { from: None, shard: None, bytes: 0, partial: false };
+            self.replicator.in_flight.add(other, id(n), op, now);
+        }
     }
 
     /// Returns the level that the members' replicas survive.
@@ -218,16 +222,36 @@ fn growing_to_three_hosts_moves_each_shard_once_and_resumes_under_a_new_leader()
 fn a_shard_is_rebuilt_on_its_own_host_even_if_that_means_waiting() {
     let mut model = Model::new("rs-6-3-1024k".parse().unwrap(), hosts(&[4, 4, 4]), &[0, 1, 2, 4, 5, 6, 8, 9, 10]);
     model.replicas.remove(&5);
-    let now = model.replicator.scm.env.clock.boot();
-    for busy in [5, 7] {
-        for other in (2..).map_while(ContainerId::new).take(1000) {
-            let op = PendingOp::Replicate { from: None, shard: None, bytes: 0, partial: false };
-            model.replicator.in_flight.add(other, id(busy), op, now);
-        }
-    }
+    model.occupy(5);
+    model.occupy(7);
     assert!(!model.step());
     model.settle();
     assert!(matches!(model.copies[..], [5 | 7]), "{:?}", model.copies);
+}
+
+#[test]
+fn a_corrupt_replica_is_rebuilt_in_place_if_no_other_datanode_can_take_it() {
+    for (replication, members) in [("TWO", &[0, 1][..]), ("THREE", &[0, 1, 2])] {
+        let mut model = Model::new(replication.parse().unwrap(), hosts(&[members.len()]), members);
+        model.corrupt = vec![1];
+        model.settle();
+        assert_eq!((model.members(), model.copies), (members.to_vec(), vec![1]), "{replication}");
+    }
+    let mut model = Model::new("TWO".parse().unwrap(), hosts(&[3]), &[0, 1]);
+    model.corrupt = vec![1];
+    model.occupy(2);
+    assert!(!model.step());
+    model.settle();
+    assert_eq!((model.members(), model.copies), (vec![0, 2], vec![2]));
+}
+
+#[test]
+fn a_left_over_copy_does_not_replace_a_member_if_the_data_would_survive_less() {
+    let mut model = Model::new("TWO@SSD".parse().unwrap(), hosts(&[2, 2]), &[0, 2]);
+    model.ssds = vec![1, 3];
+    model.replicas.insert(3, 1);
+    model.settle();
+    assert_eq!((model.members(), model.copies), (vec![1, 3], vec![1]));
 }
 
 #[test]

@@ -193,7 +193,6 @@ pub fn wait_reason(
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::id::ContainerId;
     use ozone_proto::scm::v1::ReplicaState;
 
     use super::*;
@@ -217,18 +216,9 @@ mod tests {
     ) -> (WaitReason, usize) {
         let members = 1..=replicas.len() as u8;
         let container = Container {
-            id: ContainerId::new(7).unwrap(),
             state,
-            replication: replication.parse().unwrap(),
-            epoch: 1,
-            members: members.clone().map(node).collect(),
             reserved_bytes: 5,
-            next_local: 9,
-            opened_ms: 1,
-            spent_ms: 1,
-            reported: true,
-            large_blocks: false,
-            mark: None,
+            ..Container::closed(7, replication.parse().unwrap(), members.clone().map(node))
         };
         let holder = |(n, replica): (u8, &ReplicaStatus)| Holder {
             node: node(n),
@@ -301,18 +291,9 @@ mod tests {
     #[test]
     fn waits_for_dropped_member_instead_of_requiring_new_datanode() {
         let container = Container {
-            id: ContainerId::new(7).unwrap(),
-            state: ContainerState::Closed,
-            replication: "THREE".parse().unwrap(),
             epoch: 2,
-            members: [1, 2].map(node).to_vec(),
             reserved_bytes: 5,
-            next_local: 9,
-            opened_ms: 1,
-            spent_ms: 1,
-            reported: true,
-            large_blocks: false,
-            mark: None,
+            ..Container::closed(7, "THREE".parse().unwrap(), [1, 2].map(node))
         };
         let dead = BTreeSet::new();
         let others = [(node(2), true), (node(3), true)];

@@ -96,11 +96,9 @@ impl Outages {
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::id::ContainerId;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tables::container::ContainerState;
 
     const TIMEOUTS: HealthTimeouts = HealthTimeouts { stale: Duration::from_secs(15), dead: Duration::from_secs(300) };
     const WAIT_MAX: Duration = Duration::from_secs(1800);
@@ -167,20 +165,7 @@ mod tests {
         ) {
             let replication: ozone_common::replication::Replication = replication.parse().unwrap();
             let members = || (0..replication.replicas()).map(|n| (n, states[n]));
-            let container = Container {
-                id: ContainerId::new(7).unwrap(),
-                state: ContainerState::Closed,
-                replication,
-                epoch: 1,
-                members: members().map(|(n, _)| node(n)).collect(),
-                reserved_bytes: 0,
-                next_local: 9,
-                opened_ms: 1,
-                spent_ms: 1,
-                reported: true,
-                large_blocks: false,
-                mark: None,
-            };
+            let container = Container::closed(7, replication, members().map(|(n, _)| node(n)));
             let missing_if = |is_included: fn(i32) -> bool| -> Vec<MissingReplica> {
                 let shard = |n: usize| replication.scheme().map_or(0, |_| n as u32 + 1);
                 let missing = |(n, _)| MissingReplica { shard: shard(n), overwrite_on: None, allow_partial: false };

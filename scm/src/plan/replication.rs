@@ -258,10 +258,11 @@ fn plan_full_replicas(container: &Container, holders: &[Holder]) -> RepairPlan {
         |holder: &&Holder| holder.healthy_digest().is_some() && holder.operation == OperationalState::InService;
     let catch_up = non_members().filter(closed).find(|holder| !matches_member(holder)).map(|holder| holder.node);
     // A corrupt replica may have blocks that another replica lost, so overwrite it only if at least two others exist.
+    // A container with two replicas never has them, so its datanode first verifies every block of the only source.
     let reported = holders.iter().filter(|holder| matches!(holder.replica, ReplicaStatus::Reported(..))).count();
     let mut overwritable =
         holders.iter().filter(|holder| holder.is_corrupt() && holder.operation == OperationalState::InService);
-    let renew = overwritable.next().filter(|_| reported > 2).map(|holder| holder.node);
+    let renew = overwritable.next().filter(|_| reported > 2 || target == 2).map(|holder| holder.node);
     // Remove replicas only after the record has the final membership and enough members have reported a healthy
     // replica.
     let is_stable = !changed && counted >= needed && healthy_replicas >= needed.min(container.members.len());
@@ -289,32 +290,17 @@ fn plan_full_replicas(container: &Container, holders: &[Holder]) -> RepairPlan {
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::id::ContainerId;
     use ozone_common::replication::Replication;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tables::container::ContainerState;
 
     fn node(n: u8) -> DatanodeId {
         DatanodeId::from_bytes([n; 16])
     }
 
     fn container(members: &[u8]) -> Container {
-        Container {
-            id: ContainerId::new(7).unwrap(),
-            state: ContainerState::Closed,
-            replication: Replication::THREE,
-            epoch: 1,
-            members: members.iter().map(|n| node(*n)).collect(),
-            reserved_bytes: 0,
-            next_local: 9,
-            opened_ms: 1,
-            spent_ms: 1,
-            reported: true,
-            large_blocks: false,
-            mark: None,
-        }
+        Container::closed(7, Replication::THREE, members.iter().map(|n| node(*n)))
     }
 
     fn replica(digest: u8) -> ReplicaStatus {

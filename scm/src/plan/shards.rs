@@ -101,12 +101,10 @@ pub(super) fn plan(container: &Container, holders: &[Holder]) -> RepairPlan {
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::id::ContainerId;
     use ozone_proto::scm::v1::ReplicaState;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tables::container::ContainerState;
 
     const SHARDS: usize = 5;
 
@@ -115,20 +113,7 @@ mod tests {
     }
 
     fn container() -> Container {
-        Container {
-            id: ContainerId::new(7).unwrap(),
-            state: ContainerState::Closed,
-            replication: "rs-3-2-1024k".parse().unwrap(),
-            epoch: 1,
-            members: (1..=SHARDS).map(node).collect(),
-            reserved_bytes: 0,
-            next_local: 9,
-            opened_ms: 1,
-            spent_ms: 1,
-            reported: true,
-            large_blocks: false,
-            mark: None,
-        }
+        Container::closed(7, "rs-3-2-1024k".parse().unwrap(), (1..=SHARDS).map(node))
     }
 
     fn closed(shard: u32) -> ReplicaStatus {

@@ -195,6 +195,25 @@ impl Container {
         Some(key.into())
     }
 
+    /// Returns a closed container with eight blocks.
+    #[cfg(test)]
+    pub(crate) fn closed(id: u64, replication: Replication, members: impl IntoIterator<Item = DatanodeId>) -> Self {
+        Self {
+            id: ContainerId::new(id).unwrap(),
+            state: ContainerState::Closed,
+            replication,
+            epoch: 1,
+            members: members.into_iter().collect(),
+            reserved_bytes: 0,
+            next_local: 9,
+            opened_ms: 1,
+            spent_ms: 1,
+            reported: true,
+            large_blocks: false,
+            mark: None,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         Stored {
             state: self.state as u32,
