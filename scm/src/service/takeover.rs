@@ -23,7 +23,8 @@ struct Claim {
     is_from_host: bool,
     /// Whether the claimant's certificate ID is bound to another datanode.
     has_datanode: bool,
-    /// The time since the last heartbeat or poll of the owner or its siblings, or since the SCM started.
+    /// The time since the last heartbeat or poll of the owner or its siblings, or since this SCM became the leader,
+    /// which alone receives the polls.
     silence: Duration,
 }
 
@@ -66,7 +67,9 @@ pub(super) async fn bind(scm: &Scm, node: &Node, caller: &Subject, peer: Option<
     let bindings = Binding::all(&scm.log.view()).map_err(storage_error)?;
     let last_heartbeat = scm.observed.lock().nodes.get(node.id).map(|seen| seen.last_heartbeat);
     let last_poll = scm.security.last_poll(&owner.id).max(scm.security.last_poll_of_siblings(&owner.id));
-    let last_heard = last_heartbeat.max(last_poll).unwrap_or(scm.started);
+    // A recovery suspends the leader's work until the datanodes have registered.
+    let leads_since = scm.leadership.even_if_suspended().map_or_else(|| scm.env.clock.boot(), |term| term.since);
+    let last_heard = last_heartbeat.max(last_poll).unwrap_or_default().max(leads_since);
     let claim = Claim {
         is_from_host,
         has_datanode: bindings.iter().any(|(_, binding)| binding.id == caller.id),
