@@ -294,13 +294,21 @@ impl<'a> HostCertificates<'a> {
     /// # Errors
     /// Fails if a file is unreadable.
     pub fn has_joined(&self, token: &JoinToken) -> Result<bool> {
-        for (role, identity) in self.identities()? {
-            let Some(identity) = identity.filter(|it| it.is_valid(self.env.clock.now_ms())) else { return Ok(false) };
-            if self.directory(role).trust()?.is_some_and(|(_, trust)| trust.revoked.contains(&identity.subject.id)) {
-                return Ok(false);
+        let (identities, now_ms) = (self.identities()?, self.env.clock.now_ms());
+        let are_valid = identities.iter().all(|(_, identity)| identity.as_ref().is_some_and(|it| it.is_valid(now_ms)));
+        Ok(are_valid && self.known_revocations(&identities)?.is_empty() && self.trusts_root_of(token))
+    }
+
+    /// Returns the certificate IDs of the roles that have stored their own revocation, and therefore no longer serve.
+    fn known_revocations(&self, identities: &[(Role, Option<Identity>)]) -> Result<Vec<String>> {
+        let mut revoked = Vec::new();
+        for (role, identity) in identities {
+            let Some(Subject { id, .. }) = identity.as_ref().map(|identity| &identity.subject) else { continue };
+            if self.directory(*role).trust()?.is_some_and(|(_, trust)| trust.revoked.contains(id)) {
+                revoked.push(id.clone());
             }
         }
-        Ok(self.trusts_root_of(token))
+        Ok(revoked)
     }
 
     /// Exchanges `token` for the certificates that are missing, invalid, revoked or from a retired root, and returns
@@ -317,7 +325,9 @@ impl<'a> HostCertificates<'a> {
             None => is_extra_manager(*role).then(|| self.id(*role)),
         });
         let held_ids = held_ids.collect();
-        let described = join_host(addresses, token, JoinHostRequest { held_ids, ..Default::default() }).await?;
+        let mut described = join_host(addresses, token, JoinHostRequest { held_ids, ..Default::default() }).await?;
+        // An SCM that was restored from a backup lacks the later revocations.
+        described.revoked_ids.extend(self.known_revocations(&identities)?);
         let (roots, now_ms) = (Certificate::from_pem(&described.roots)?, self.env.clock.now_ms());
         let mut pending = Vec::new();
         for (role, identity) in identities {
@@ -445,6 +455,19 @@ mod tests {
     use ozone_common::env::ManualClock;
 
     use super::*;
+
+    #[test]
+    fn a_role_knows_only_the_revocation_that_it_has_stored_itself() {
+        let (directory, env, mut settings) = (tempfile::tempdir().unwrap(), Env::system(), Settings::default());
+        settings.cluster.certificates = Some(directory.path().to_owned());
+        let certificates = HostCertificates::new(&settings, &env).unwrap();
+        certificates.issue_from_secret(b"a bootstrap secret").unwrap();
+        let (cluster, mut trust) = certificates.directory(SCM).trust().unwrap().unwrap();
+        trust.revoked = [SCM, Role::S3g].map(|role| certificates.id(role)).to_vec();
+        certificates.directory(Role::S3g).save_trust(cluster, &trust).unwrap();
+        let known = certificates.known_revocations(&certificates.identities().unwrap()).unwrap();
+        assert_eq!(known, [certificates.id(Role::S3g)]);
+    }
 
     #[test]
     fn a_host_with_the_roots_key_replaces_its_invalid_certificates() {

@@ -10,6 +10,7 @@ use ozone_rpc::pki::CertificateRole;
 use prost::Message;
 
 use super::directory::{Directory, TRUST};
+use super::identity::Identity;
 use super::{ADMIN_DIRECTORY, Holder, Issuer, trust};
 use crate::{Role, Settings};
 
@@ -69,6 +70,11 @@ impl RestoredCertificates {
                     "`{path}` belongs to cluster {other}, but the backup to {cluster}"
                 )));
             }
+            // The restored SCM keeps the revocations that the roles have stored, so such a role needs a new ID.
+            let is_revoked = |own: &Identity| {
+                restored.is_some() && trust.as_ref().is_some_and(|(_, trust)| trust.revoked.contains(&own.subject.id))
+            };
+            let identity = identity.filter(|own| !is_revoked(own));
             if let Some((_, trust)) = trust {
                 if Some(role) == restored {
                     own = Some(trust.clone());
@@ -165,5 +171,15 @@ mod tests {
         assert_eq!((seed.keys.len(), seed.revoked), (Purpose::ALL.len() + 1, vec!["stolen".to_owned()]));
         assert_eq!(directory("s3g").trust().unwrap().unwrap().1, gateway);
         assert_eq!(plan(issuer.cluster).unwrap().paths(), Vec::<PathBuf>::new());
+
+        // The host was removed from the cluster after the backup.
+        let id = || directory("scm").identity().unwrap().unwrap().subject.id;
+        let (revoked, mut trust) = (id(), directory("scm").trust().unwrap().unwrap().1);
+        trust.revoked.push(revoked.clone());
+        trust.seed.as_mut().unwrap().root_key.clear();
+        directory("scm").save_trust(issuer.cluster, &trust).unwrap();
+        plan(issuer.cluster).unwrap().write(&settings.scm).unwrap();
+        let seed = directory("scm").trust().unwrap().unwrap().1.seed.unwrap();
+        assert!(id() != revoked && seed.revoked.contains(&revoked) && !seed.root_key.is_empty());
     }
 }
