@@ -10,7 +10,7 @@ use clap::Args;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_common::id::DiskVolumeId;
-use ozone_server::{Hangups, HostCertificates, Role, Settings, write_disks};
+use ozone_server::{Hangups, HostCertificates, Role, Settings, VolumeFolder, write_disks};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -40,11 +40,13 @@ impl DisksArgs {
     /// Returns `sources` with a flag that sets `cluster.disks`, if the option was given.
     ///
     /// # Errors
-    /// Fails if a directory is not absolute.
+    /// Fails if a directory is not absolute, or has an invalid prefix.
     pub fn apply(&self, sources: &Sources) -> Result<Sources> {
         for disk in &self.disks {
-            let path = disk.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(&disk[..], |(_, path)| path);
-            ensure!(path.starts_with('/'), "--disks: `{disk}` is not an absolute path");
+            ensure!(
+                VolumeFolder::try_from(disk.clone())?.path.is_absolute(),
+                "--disks: `{disk}` is not an absolute path"
+            );
         }
         let mut sources = sources.clone();
         if self.is_given() {
@@ -224,10 +226,10 @@ impl Keeper<'_> {
         let has_disk = |plan: &Plan| plan.settings.disk_for(role).is_some();
         while plans.wait_for(has_disk).await.is_ok() {
             let checked = self.blocking(move |settings, env| {
-                settings.copy_layout(role, env)?;
+                settings.update_disk(role, env)?;
                 Ok(volume.is_none() || settings.admit(role, env).is_ok_and(|current| current == volume))
             });
-            let log = |error: &str| tracing::warn!(role = role.name(), error, "failed to copy the disk layout");
+            let log = |error: &str| tracing::warn!(role = role.name(), error, "failed to update a disk");
             if failure.update(checked.await, log) == Some(false) {
                 return;
             }

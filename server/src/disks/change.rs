@@ -78,7 +78,7 @@ impl DiskChange {
                     env.disk.remove_dir_all(path).map_err(io_error(path))?;
                 }
                 for pair in layout.pairs.iter_mut().filter(|pair| pair.number == *number) {
-                    (pair.is_retired, pair.disk) = (true, None);
+                    (pair.is_retired, pair.disk) = (true, pair.disk.filter(|_| !is_live));
                 }
                 settings.store_layout(layout, env)
             }
@@ -110,7 +110,11 @@ impl DiskChange {
                 }
                 outcome
             }
-            Self::Remove(_, path) => {
+            Self::Remove(number, path) => {
+                if layout.disk(*number).is_some_and(|disk| disk.path() == path) {
+                    let retired = layout.pairs.iter_mut().filter(|pair| pair.is_retired && pair.disk == Some(*number));
+                    retired.for_each(|pair| pair.disk = None);
+                }
                 layout.disks.iter_mut().for_each(|disk| disk.paths.retain(|folder| folder.path != *path));
                 layout.disks.retain(|disk| !disk.paths.is_empty());
                 layout.removed.push(path.clone());
@@ -171,7 +175,8 @@ impl Settings {
             let data = self.for_role(Role::Datanode(disk.number)).datanode.data;
             let removed = offline::read(&data, env).map_err(host_error)?.map(|record| record.removed);
             let Some(path) = removed.into_iter().flatten().find(|path| disk.has(path)) else { continue };
-            let pair = self.disk_layout.pairs.iter().find(|pair| pair.disk == Some(disk.number) && path == disk.path());
+            let pair =
+                self.disk_layout.active_pairs().find(|pair| pair.disk == Some(disk.number) && path == disk.path());
             return Ok(Some(pair.map_or(DiskChange::Remove(disk.number, path), |pair| DiskChange::Move(pair.number))));
         }
         Ok(None)

@@ -120,7 +120,7 @@ impl Host {
     fn start(&self, disks: &str) -> Settings {
         let (settings, errors) = self.load(disks).set_up_disks(&self.env).unwrap();
         assert_eq!(errors, Vec::<String>::new());
-        settings.roles().into_iter().for_each(|role| settings.copy_layout(role, &self.env).unwrap());
+        settings.roles().into_iter().for_each(|role| settings.update_disk(role, &self.env).unwrap());
         self.load(disks)
     }
 
@@ -245,6 +245,22 @@ fn a_pair_moves_off_a_removed_disk_and_a_retired_one_is_deleted() {
     assert_eq!([host.places(&settings, "datanode"), host.places(&settings, "om")], ["2@b 3@c 4@d", "1@d 3@c"]);
     assert!(!host.path("b/o3/manager").exists());
     assert_eq!(DiskLayout::read(&host.path("c/o3"), &host.env).unwrap(), Some(settings.disk_layout));
+}
+
+#[test]
+fn a_pair_that_was_retired_without_its_disk_is_deleted_when_the_disk_returns() {
+    let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3");
+    let settings = host.found(all);
+    RealDisk.rename(&host.path("b/o3"), &host.path("absent")).unwrap();
+    DiskChange::Retire(2).apply(&settings, &host.env).unwrap();
+    RealDisk.rename(&host.path("absent"), &host.path("b/o3")).unwrap();
+    assert!(host.path("b/o3/manager/certificates/scm/trust").exists());
+    let settings = host.start(all);
+    assert_eq!(["a", "b", "c"].map(|disk| host.path(disk).join("o3/manager").exists()), [true, false, true]);
+
+    // The disk that gets the number next may have the pair of another host.
+    let settings = DiskChange::Remove(2, host.path("b/o3")).apply(&settings, &host.env).unwrap();
+    assert!(settings.disk_layout.pairs.iter().all(|pair| pair.disk != Some(2)));
 }
 
 #[test]

@@ -54,7 +54,8 @@ impl Disk {
 pub(super) struct Pair {
     /// From 1 to 3. The first pair has the usual ports, and is never retired.
     pub number: u32,
-    /// The number of the pair's disk, or `None` if its directories are in `cluster.data`.
+    /// The number of the pair's disk, or `None` if its directories are in `cluster.data`. A retired pair keeps a disk
+    /// that was absent, so that its files are deleted when the disk returns. No other pair moves there.
     pub disk: Option<u32>,
     pub is_retired: bool,
 }

@@ -173,13 +173,19 @@ impl Settings {
         })
     }
 
-    /// Updates the copy of the layout on the disk of a datanode, if that disk is available.
+    /// If the disk of a datanode is available, updates its copy of the layout, and deletes a pair that was retired while
+    /// the disk was absent.
     ///
     /// # Errors
-    /// Fails if the file cannot be written.
-    pub fn copy_layout(&self, role: Role, env: &Env) -> Result<(), Error> {
+    /// Fails if the disk cannot be written.
+    pub fn update_disk(&self, role: Role, env: &Env) -> Result<(), Error> {
         let Some(disk) = self.disk_of(role).filter(|_| !role.is_manager()) else { return Ok(()) };
         let Some(volume) = self.live_volume(disk, env) else { return Ok(()) };
+        let is_retired = self.disk_layout.pairs.iter().any(|pair| pair.is_retired && pair.disk == Some(disk.number));
+        let pair = disk.path().join(offline::MANAGER_DIRECTORY);
+        if is_retired && env.disk.exists(&pair) {
+            env.disk.remove_dir_all(&pair).map_err(io_error(&pair))?;
+        }
         self.disk_layout.write(disk.path(), &offline::guarded(disk.path(), volume, env)).map_err(io_error(disk.path()))
     }
 }
