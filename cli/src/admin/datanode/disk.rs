@@ -159,7 +159,8 @@ async fn wait_until_removed(
     path: &str,
     mut disks: Vec<DiskInfo>,
 ) -> Result<Vec<DiskInfo>> {
-    let (directory, path) = (own_disk::directory(path), own_disk::directory(path).display());
+    let directory = own_disk::directory(path);
+    let path = directory.display();
     let mut waiter = Waiter::new(None);
     while let Some(disk) = disks.iter().find(|disk| Path::new(&disk.path) == directory) {
         match disk.state() {

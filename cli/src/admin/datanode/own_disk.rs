@@ -1,6 +1,6 @@
 //! The `disk` commands for a host that runs one datanode per disk.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use ozone_client::proto::scm::v1::{
@@ -9,6 +9,7 @@ use ozone_client::proto::scm::v1::{
 use ozone_common::ErrorCode;
 use ozone_common::config::TimeSpan;
 use ozone_common::telemetry::print_stderr;
+use ozone_server::VolumeFolder;
 
 use super::disk::{describe_loss, list_request, send};
 use super::{Waiter, find_preferring, has_name, node_address, refuse_obstacles, wait_until_decommissioned, wire_id};
@@ -22,9 +23,9 @@ fn is_healthy(node: &NodeInfo) -> bool {
     node.health == "HEALTHY"
 }
 
-/// Returns `path` without its media prefix.
-pub(super) fn directory(path: &str) -> &Path {
-    Path::new(path.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(path, |(_, path)| path))
+/// Returns `path` without its media prefix. The datanode reports an invalid one.
+pub(super) fn directory(path: &str) -> PathBuf {
+    VolumeFolder::try_from(path.to_owned()).map_or_else(|_| path.into(), |folder| folder.path)
 }
 
 fn has_disk(node: &NodeInfo, path: &str) -> bool {
@@ -95,10 +96,10 @@ pub(super) async fn remove(
     must_ask: bool,
     must_wait: bool,
 ) -> Result<DiskReport> {
-    let (ids, address, scm) = ([wire_id(node)], node_address(node), connection.client.scm()?);
-    let name = format!("`{}` on {address}", request.path);
+    let (ids, address) = ([wire_id(node)], node_address(node));
+    let (name, is_drained) = (format!("`{}` on {address}", request.path), node.operation == "DECOMMISSIONED");
     let trial = send(connection, ManageDisk { dry_run: true, ..request.clone() }).await?;
-    if !request.force && node.operation != "DECOMMISSIONED" {
+    if !request.force && !is_drained {
         refuse_obstacles(connection, &ids, &format!("remove {name}")).await?;
     }
     if request.dry_run {
@@ -111,39 +112,48 @@ pub(super) async fn remove(
             None => format!("This moves the replicas of {name} to other datanodes, and then removes its datanode"),
         })?;
     }
-    let decommission = SetNodeOperation { nodes: ids.to_vec(), operation: "DECOMMISSIONING".into(), until_ms: 0 };
-    if node.operation != "DECOMMISSIONED" {
-        scm.set_node_operation(&connection.context(), decommission).await?;
+    if !is_drained {
+        let decommission = SetNodeOperation { nodes: ids.to_vec(), operation: "DECOMMISSIONING".into(), until_ms: 0 };
+        connection.client.scm()?.set_node_operation(&connection.context(), decommission).await?;
     }
     // The containers that have lost their last replica would keep the decommission from finishing.
     let has_lost_data = trial.endangered.as_ref().is_some_and(|endangered| endangered.count > 0);
-    if loss.is_some() && (!must_wait || request.force || has_lost_data) {
+    let gives_up_now = loss.is_some() && (!must_wait || request.force || has_lost_data);
+    if gives_up_now {
         print_stderr(format_args!("Once its datanode is DEAD, run `ozone admin datanode remove {address}`."));
-        return send(connection, request).await;
-    }
-    if !must_wait {
+        send(connection, request).await
+    } else if must_wait {
+        remove_once_drained(connection, node, request).await
+    } else {
         print_stderr("Once `ozone admin datanode status` shows DECOMMISSIONED, run this command again.");
-        return Ok(trial);
+        Ok(trial)
     }
-    wait_until_decommissioned(connection, &ids, Waiter::new(None)).await?;
+}
+
+/// Waits for the decommission, and removes the disk. Its host then stops the datanode, which can leave the list.
+async fn remove_once_drained(connection: &Connection, node: &NodeInfo, request: ManageDisk) -> Result<DiskReport> {
+    wait_until_decommissioned(connection, &[wire_id(node)], Waiter::new(None)).await?;
     let mut report = send(connection, request).await?;
+    remove_once_stopped(connection, node).await?;
+    // The datanode has closed its files by now.
+    for disk in &mut report.disks {
+        disk.state = DiskState::Removed.into();
+        disk.detail = "delete it from `cluster.disks` on its host".to_owned();
+    }
+    Ok(report)
+}
+
+async fn remove_once_stopped(connection: &Connection, node: &NodeInfo) -> Result<()> {
     let mut waiter = Waiter::new(Some(STOP_WAIT_MAX));
     loop {
         let removal = RemoveNode { datanode: wire_id(node), force: false, dry_run: false };
-        match scm.remove_node(&connection.context(), removal).await {
-            Err(error)
-                if error.code == ErrorCode::EntityInUse && waiter.pause("waiting for the datanode to stop").await => {}
-            outcome => {
-                if waiter.tolerate(outcome).await?.is_some() {
-                    break;
-                }
-            }
+        let outcome = connection.client.scm()?.remove_node(&connection.context(), removal).await;
+        let is_running = outcome.as_ref().is_err_and(|error| error.code == ErrorCode::EntityInUse);
+        if is_running && waiter.pause("waiting for the datanode to stop").await {
+            continue;
+        }
+        if waiter.tolerate(outcome).await?.is_some() {
+            return Ok(());
         }
     }
-    // The datanode has closed its files by now.
-    for disk in &mut report.disks {
-        (disk.state, disk.detail) =
-            (DiskState::Removed.into(), "delete it from `cluster.disks` on its host".to_owned());
-    }
-    Ok(report)
 }

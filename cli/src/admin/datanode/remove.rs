@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use clap::Args;
-use ozone_client::proto::scm::v1::{NodeInfo, RemoveNode};
+use ozone_client::proto::scm::v1::{NodeInfo, RemoveNode, RemovedNode};
 use serde::Serialize;
 
 use super::disk::{SampleJson, describe_sample};
@@ -41,54 +41,74 @@ struct RemovedJson {
 
 impl RemoveArgs {
     pub(super) async fn run(self, connection: &Connection, output: Output, nodes: &[NodeInfo]) -> Result<()> {
-        // A reinstalled host has running datanodes beside the dead ones, even at the same address.
-        let is_stopped = |node: &&NodeInfo| node.health != "HEALTHY" || node.operation == "DECOMMISSIONED";
-        let mut selected: Vec<&NodeInfo> =
-            nodes.iter().filter(|node| has_name(node, &self.node)).filter(is_stopped).collect();
-        if selected.is_empty() {
-            selected = find_all(nodes, &self.node)?;
-        }
-        let name = |node: &NodeInfo| format!("datanode {} ({})", uuid(node), node_address(node));
-        let send = async |node: &NodeInfo, dry_run: bool| -> Result<_> {
-            let request = RemoveNode { datanode: wire_id(node), force: self.force, dry_run };
-            Ok(connection.client.scm()?.remove_node(&connection.context(), request).await?)
-        };
+        let selected = select(nodes, &self.node)?;
         // A refusal of one datanode leaves all of them listed.
-        let mut effects = Vec::new();
-        for node in selected.iter().filter(|_| !self.dry_run && (selected.len() > 1 || self.force && !self.yes)) {
-            let needed_by = send(node, true).await?.needed_by.filter(|needed_by| needed_by.count > 0);
-            effects.extend(
-                needed_by.map(|it| format!("{}, which is still a member of {}", name(node), describe_sample(&it))),
-            );
+        if !self.dry_run && (selected.len() > 1 || self.force && !self.yes) {
+            self.check_and_confirm(connection, &selected).await?;
         }
-        if !effects.is_empty() && !self.yes {
-            confirm(&format!("This removes {}", effects.join(", and ")))?;
-        }
-        let (mut text, mut json, mut valid, mut host) = (String::new(), Vec::new(), BTreeSet::new(), None);
+        let (mut text, mut json, mut responses) = (String::new(), Vec::new(), Vec::new());
         for node in selected {
-            let response = send(node, self.dry_run).await?;
+            let response = self.send(connection, node, self.dry_run).await?;
             text.push_str(&format!("{} {}\n", name(node), if self.dry_run { "can be removed" } else { "was removed" }));
-            let certificate_id = Some(response.certificate_id).filter(|id| !id.is_empty());
-            host = Some((response.host, !response.host_certificates.is_empty())).filter(|(name, _)| !name.is_empty());
-            valid.extend(certificate_id.iter().cloned().chain(response.host_certificates));
-            let needed_by = response.needed_by.into();
-            json.push(RemovedJson { id: uuid(node), removed: !self.dry_run, certificate_id, needed_by });
-        }
-        if !valid.is_empty() {
-            text.push_str(match host {
-                Some((_, true)) => "The host's certificates stay valid. To keep it out, run:\n",
-                _ => "The certificates of removed datanodes stay valid. To keep those datanodes out, run:\n",
+            json.push(RemovedJson {
+                id: uuid(node),
+                removed: !self.dry_run,
+                certificate_id: Some(response.certificate_id.clone()).filter(|id| !id.is_empty()),
+                needed_by: response.needed_by.clone().into(),
             });
-            text.extend(valid.iter().map(|id| format!("  ozone admin cert revoke {id}\n")));
-            if let Some((name, false)) = host {
-                text.push_str(&format!(
-                    "The host has other roles. To remove all, run: ozone admin host remove {name}\n"
-                ));
-            }
+            responses.push(response);
         }
+        text.push_str(&describe_valid_certificates(&responses));
         Ok(match &json[..] {
             [one] => output.show(one, || text),
             _ => output.show(&json, || text),
         }?)
+    }
+
+    async fn send(&self, connection: &Connection, node: &NodeInfo, dry_run: bool) -> Result<RemovedNode> {
+        let request = RemoveNode { datanode: wire_id(node), force: self.force, dry_run };
+        Ok(connection.client.scm()?.remove_node(&connection.context(), request).await?)
+    }
+
+    /// Checks that all of `nodes` can be removed, and asks if containers still need one of them.
+    async fn check_and_confirm(&self, connection: &Connection, nodes: &[&NodeInfo]) -> Result<()> {
+        let mut effects = Vec::new();
+        for node in nodes {
+            if let Some(needed_by) = self.send(connection, node, true).await?.needed_by.filter(|it| it.count > 0) {
+                effects.push(format!("{}, which is still a member of {}", name(node), describe_sample(&needed_by)));
+            }
+        }
+        if !effects.is_empty() && !self.yes {
+            confirm(&format!("This removes {}", effects.join(", and ")))?;
+        }
+        Ok(())
+    }
+}
+
+fn name(node: &NodeInfo) -> String {
+    format!("datanode {} ({})", uuid(node), node_address(node))
+}
+
+/// Returns the stopped datanodes with this name, or else all with it. A reinstalled host has running datanodes beside
+/// the dead ones, even at the same address.
+fn select<'a>(nodes: &'a [NodeInfo], name: &str) -> Result<Vec<&'a NodeInfo>> {
+    let is_stopped = |node: &NodeInfo| node.health != "HEALTHY" || node.operation == "DECOMMISSIONED";
+    let stopped: Vec<&NodeInfo> = nodes.iter().filter(|node| has_name(node, name) && is_stopped(node)).collect();
+    if stopped.is_empty() { find_all(nodes, name) } else { Ok(stopped) }
+}
+
+/// Says how to revoke the certificates that the removals leave valid. The last response describes the host.
+fn describe_valid_certificates(responses: &[RemovedNode]) -> String {
+    let ids = responses.iter().flat_map(|it| it.host_certificates.iter().chain([&it.certificate_id]));
+    let ids: BTreeSet<&String> = ids.filter(|id| !id.is_empty()).collect();
+    let Some(last) = responses.last().filter(|_| !ids.is_empty()) else { return String::new() };
+    let commands: String = ids.iter().map(|id| format!("  ozone admin cert revoke {id}\n")).collect();
+    let of_datanodes = "The certificates of removed datanodes stay valid. To keep those datanodes out, run:";
+    match (last.host.as_str(), last.host_certificates.is_empty()) {
+        ("", _) => format!("{of_datanodes}\n{commands}"),
+        (host, true) => format!(
+            "{of_datanodes}\n{commands}The host has other roles. To remove all, run: ozone admin host remove {host}\n"
+        ),
+        (_, false) => format!("The host's certificates stay valid. To keep it out, run:\n{commands}"),
     }
 }
