@@ -159,7 +159,8 @@ enum Command {
     /// Create and update the volumes, buckets, users, groups, access keys and policies that a file declares
     ///
     /// Validates the whole file before it changes anything, and leaves alone what the file does not mention. It never
-    /// deletes data, and a second run changes nothing.
+    /// deletes data, and a second run changes nothing. A bucket can have a policy, lifecycle rules, default encryption,
+    /// CORS rules and object lock. The manual's page `operations/configuration.md` describes the file.
     Apply(apply::Apply),
     /// Run load generators and benchmarks
     Freon(freon::Freon),

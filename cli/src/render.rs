@@ -142,6 +142,14 @@ fn trim_line_ends(table: &Table) -> String {
     text
 }
 
+/// Joins the reasons for a refusal into one line, as an error must be. Several get numbers.
+pub fn reasons(reasons: &[String]) -> String {
+    match reasons {
+        [only] => only.clone(),
+        _ => (1u32..).zip(reasons).map(|(number, text)| format!("({number}) {text}")).collect::<Vec<_>>().join("; "),
+    }
+}
+
 /// Formats a name for the terminal, with control characters escaped.
 pub fn name(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
@@ -235,6 +243,13 @@ mod tests {
             let parsed: Vec<u32> = serde_json::from_slice(&out).unwrap();
             assert_eq!(parsed, (0..count).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn reasons_stay_on_one_line() {
+        let texts = ["a; b".to_owned(), "c".to_owned()];
+        assert_eq!(reasons(&texts[..1]), "a; b");
+        assert_eq!(reasons(&texts), "(1) a; b; (2) c");
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub enum Command {
     /// Store the value of a setting for all hosts
     ///
     /// The value overrides the hosts' files, variables and flags. Waits until the running roles have received it, and
-    /// names the hosts that need a restart.
+    /// names the hosts that need a restart. `ozone admin config list --all` shows the settings that can be stored.
     Set {
         /// Setting, such as `om.replication`, or entry of a table, such as `s3.storage_classes.GLACIER`
         name: String,

@@ -53,7 +53,7 @@ pub struct IgnoredArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Show whether data is safe, what is being repaired, how full the cluster is, and what needs a person
+    /// Show which failures the data and the metadata survive, the capacity, the repairs, and what needs a person
     ///
     /// Responds within a few seconds, also if the managers have no quorum or are down.
     Status(status::StatusArgs),

@@ -18,8 +18,8 @@ use crate::render::{self, Column, Output};
 pub enum Command {
     /// Create a join token and print it
     ///
-    /// For `host` and `manager`, prints the whole `ozone join` command. The SCM stores only a hash of the token, so it
-    /// cannot be shown again.
+    /// For `host` and `manager`, prints the `ozone join` command, to which you add the new host's `--disks`. The SCM
+    /// stores only a hash of the token, so it cannot be shown again.
     Create {
         /// One role, or `host` for a datanode and both gateways, or `manager` for those and an OM and an SCM
         #[arg(long, value_parser = scope_parser())]

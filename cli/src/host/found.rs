@@ -82,12 +82,14 @@ fn describe(settings: &Settings, Founded { cluster, token }: &Founded, env: &Env
         let command = join_command(&[settings.scm.advertised_address()], &token.expose());
         steps.push(format!("On {others}, run this within 24 hours, and then start them too:\n\n     {command}\n"));
     }
+    // The metadata survives the loss of a host only with three managers.
+    let next_role = if settings.cluster.managers.len() < 3 { "manager" } else { "host" };
     match &settings.cluster.certificates {
         Some(base) => steps.extend([
-            "Check the cluster with `ozone admin datanode list`.".to_owned(),
+            "Check the cluster with `ozone admin status`.".to_owned(),
             "Create an S3 key with `ozone s3 getsecret -u USER`.".to_owned(),
             format!("Give `{}` to users of the command line on other machines.", base.join(files::ROOTS).display()),
-            "To add a host, run `ozone admin token create --role host`.".to_owned(),
+            format!("To add a host, run `ozone admin token create --role {next_role}`."),
         ]),
         None => steps.push(format!(
             "Copy `{}` and the settings to every other host, and start them too. With a shared secret, traffic \

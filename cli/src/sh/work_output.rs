@@ -16,7 +16,10 @@ pub fn describe(work: &om::BucketWork) -> Option<String> {
     let (progress, replication) = (work.progress?, &work.replication);
     let [done, left, unconverted] = [progress.done, progress.left, progress.unconverted].map(Option::unwrap_or_default);
     let at_least = if progress.is_counting { "at least " } else { "" };
-    let amounts = format!("{} rewritten, {at_least}{} left", amount(done), amount(left));
+    let amounts = match progress.is_counting && left.keys == 0 {
+        true => format!("{} rewritten, the rest not counted yet", amount(done)),
+        false => format!("{} rewritten, {at_least}{} left", amount(done), amount(left)),
+    };
     match work.conversion() {
         ConversionState::Running => Some(format!("running, to {replication}; {amounts}")),
         ConversionState::Waiting => Some(format!("waiting, to {replication}; {amounts}")),

@@ -44,8 +44,9 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
 /// command's purpose.
 pub async fn refuse_obstacles(connection: &Connection, nodes: &[Bytes], action: &str) -> Result<()> {
     let obstacles = check_drain(&connection.client, &connection.context(), nodes).await?;
-    let reasons: String = obstacles.iter().map(|it| format!("\n  {}: {}", it.reason, it.text)).collect();
-    ensure!(reasons.is_empty(), "cannot {action}; add a host or disks first, or pass --force:{reasons}");
+    let reasons: Vec<String> = obstacles.iter().map(|it| format!("{}: {}", it.reason, it.text)).collect();
+    let reasons = render::reasons(&reasons);
+    ensure!(obstacles.is_empty(), "cannot {action}: {reasons}; add a host or disks first, or pass --force");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ mod root;
 
 use anyhow::Result;
 use clap::Subcommand;
-use ozone_client::proto::scm::v1::{ChangeHost, HostAction, ListHosts};
+use ozone_client::proto::scm::v1::{ChangeHost, HostAction, HostState, ListHosts};
 use ozone_console::nodes::hosts;
 
 use self::list::HostJson;
@@ -111,6 +111,9 @@ async fn drain(
     let host = hosts::find(client, &connection.context(), name).await?;
     let text = match nodes.len() {
         0 => format!("{} has no datanode to drain.", host.name),
+        _ if host.state() == HostState::Draining => {
+            format!("{} is DRAINING. `ozone admin datanode status` shows the progress.", host.name)
+        }
         _ => format!("{} is {}.", host.name, hosts::state_name(&host)),
     };
     Ok(output.show(&HostJson::from(&host), || text)?)

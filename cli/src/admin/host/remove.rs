@@ -19,7 +19,7 @@ use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Connection};
 use crate::credential::read_directory;
 use crate::host::join::join_command;
-use crate::render::Output;
+use crate::render::{self, Output};
 
 /// How long a host that has just been stopped may still appear to run.
 const STOP_DELAY: TimeSpan = TimeSpan::secs(10);
@@ -99,19 +99,20 @@ impl RemoveArgs {
             }
         };
         let (host, own) = (plan.host.clone().unwrap_or_default(), cluster.certificates()?);
-        let obstacles: String = plan.obstacles.iter().map(|obstacle| format!("\n  {obstacle}")).collect();
+        let obstacles = render::reasons(&plan.obstacles);
         if !obstacles.is_empty() && !self.force {
-            bail!("cannot {verb} {} without --force:{obstacles}", host.name);
+            bail!("cannot {verb} {} without --force: {obstacles}", host.name);
         }
+        let overridden = if obstacles.is_empty() { obstacles } else { format!(". --force overrides: {obstacles}") };
         if own.as_deref().is_some_and(|own| is_beside_any(own, &plan.revoked)) {
             bail!("cannot {verb} {} with its own admin's certificate; run the command on another manager", host.name);
         }
         let mut outcome = Outcome { name: host.name.clone(), revoked: plan.revoked.clone(), ..Outcome::default() };
         if self.dry_run {
-            return Ok(output.show(&outcome, || format!("{} can be {verb}d.{obstacles}", host.name))?);
+            return Ok(output.show(&outcome, || format!("{} can be {verb}d{overridden}.", host.name))?);
         }
         if !self.yes {
-            confirm(&format!("This locks {} out of the cluster, and cannot be undone{obstacles}", host.name))?;
+            confirm(&format!("This locks {} out of the cluster, and cannot be undone{overridden}", host.name))?;
         }
 
         // ORDER: the SCM leaves its group before its revocation, which adds a new root to the group's log.
@@ -133,7 +134,8 @@ impl RemoveArgs {
             }));
             outcome.notes.push(
                 "The host's disks hold the cluster's keys and an earlier root's key. Erase them, or if they may be in \
-                 other hands, follow the manual's steps for a stolen SCM."
+                 other hands, follow the manual's steps for a stolen SCM. Make a new backup, because the earlier ones \
+                 lack the new root."
                     .into(),
             );
         }
@@ -197,7 +199,10 @@ impl Outcome {
         lines.extend(self.notes.iter().cloned());
         lines.push(match &self.command {
             _ if !is_replaced => format!("{name} was removed."),
-            Some(command) => format!("On the new {name}, run this within a day, and start the host:\n{command}"),
+            Some(command) => format!(
+                "On the new {name}, run this within a day, with `--disks` unless its settings name the disks, and \
+                 start the host:\n{command}"
+            ),
             None => format!("Give the new {name} its credentials, and start it."),
         });
         lines.join("\n")
