@@ -201,7 +201,14 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
     ] {
         let roles = activity.roles.iter().filter(|role| role.service == service && role.alerts.contains(&alert.into()));
         let addresses: Vec<_> = roles.map(|role| role.address.trim_end_matches(":0").to_owned()).collect();
-        report(problems, Code::PlaintextClients, &addresses, noun, "will accept unencrypted clients");
+        // The addresses are those from which the roles report, not those that they serve, so they are named only to
+        // tell the roles apart. The activity has every gateway, but not every console.
+        let total = activity.roles.iter().filter(|role| role.service == service).count();
+        if service != "console" && total > 0 && addresses.len() == total {
+            problems.push(Code::PlaintextClients.with(format!("Every {noun} accepts unencrypted clients.")));
+        } else {
+            report(problems, Code::PlaintextClients, &addresses, noun, "will accept unencrypted clients");
+        }
     }
     let full_disks = activity.roles.iter().flat_map(|role| {
         // A role that serves no clients reports the port 0.

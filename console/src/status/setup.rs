@@ -1,6 +1,6 @@
 //! Reports how a cluster is set up wrongly: differing settings, replications that it cannot write, and no backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_client::proto::om::v1::Space;
 use ozone_client::proto::scm::v1::{DifferenceKind, Overview, SettingDifference};
@@ -40,8 +40,12 @@ pub(super) fn check_replications(overview: &Overview, problems: &mut Vec<Problem
     // `WRITES_REFUSED` describes the default replication once a write has failed.
     let is_reported = !overview.allocation_error.is_empty() || !overview.safe_mode.is_empty();
     let default = tolerance.writes.iter().filter(|writes| writes.too_few_datanodes && !is_reported);
-    let causes: BTreeSet<&String> = default.chain(&tolerance.unwritable).filter_map(|it| it.warnings.first()).collect();
-    problems.extend(causes.into_iter().map(|cause| Code::ReplicationUnwritable.with(format!("{cause}."))));
+    let default = default.map(|writes| (writes, "The default replication is too wide"));
+    let requested = tolerance.unwritable.iter().map(|writes| (writes, "A recent write was refused"));
+    let causes: BTreeMap<&String, &str> =
+        requested.chain(default).filter_map(|(writes, origin)| Some((writes.warnings.first()?, origin))).collect();
+    problems
+        .extend(causes.iter().map(|(cause, origin)| Code::ReplicationUnwritable.with(format!("{origin}: {cause}."))));
 }
 
 pub(super) fn check_backup(overview: &Overview, space: &Space, om: &Assessed, problems: &mut Vec<Problem>) {
@@ -55,8 +59,13 @@ pub(super) fn check_backup(overview: &Overview, space: &Space, om: &Assessed, pr
     let has_keys = [space.live, space.versions, space.snapshots] != [0; 3];
     let is_exposed = schedule.warn_if_missing && has_keys && machines.len() == 1;
     let text = match is_exposed {
-        true => "One host has all the metadata, and no backup is scheduled. Set `backup.target` to a place elsewhere.",
-        false => "No backup of the metadata is scheduled. To get one, set `backup.target`.",
+        true => {
+            "One host has all the metadata, and no backup is scheduled. Run `ozone admin backup keygen`, and set \
+             `backup.target` in the settings file to a place on another machine."
+        }
+        false => {
+            "No backup of the metadata is scheduled. To get one, set `backup.target` in each manager's settings file."
+        }
     };
     problems.push(Code::BackupMissing.with(text).informational_if(!is_exposed));
 }

@@ -53,7 +53,8 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
     let failures = || failing.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts > 0);
     if !failing.is_empty() {
         let cause = failures().find_map(|problem| problem.cause.as_ref()).map(|cause| format!(": {}", cause.message));
-        let text = format!("Rewriting {} fails{}.", objects_in(&failing, |it| it.failed), cause.unwrap_or_default());
+        let objects = objects_in(&failing, |it| it.failed);
+        let text = format!("Rewriting {objects} has failed, and will be retried{}.", cause.unwrap_or_default());
         // Blocks that were written as replicas during an outage are fully protected meanwhile.
         let is_harmless = failures().next().is_some() && failures().all(|it| it.reason() == WorkReason::Fallback);
         problems.push(Code::ConversionFailing.with(text).informational_if(is_harmless));
