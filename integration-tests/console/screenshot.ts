@@ -8,7 +8,7 @@ const PHASES = 7;
 
 test.use({
   clusterOptions: { set: ["scm.stale_after=30s", "scm.dead_after=60s"] },
-  viewport: { width: 1360, height: 1000 },
+  viewport: { width: 1360, height: 1310 },
   deviceScaleFactor: 1.5,
 });
 
