@@ -36,7 +36,7 @@ impl<L: Log> Om<L> {
         Ok(replication)
     }
 
-    async fn write_tolerance(&self, replication: Replication) -> Result<scm::WriteTolerance, Error> {
+    pub(super) async fn write_tolerance(&self, replication: Replication) -> Result<scm::WriteTolerance, Error> {
         let request = scm::CheckReplication { replication: replication.to_string() };
         match self.scm.call(scm_request::Op::CheckReplication(request)).await? {
             scm_response::Op::WriteTolerance(tolerance) => Ok(tolerance),

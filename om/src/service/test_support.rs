@@ -126,6 +126,8 @@ pub(crate) struct FakeScm {
     pub deletes: Mutex<Vec<scm::QueueDeletes>>,
     /// The response to `CompareMarks`. `None` simulates an SCM of an earlier release, which stores no marks.
     pub marks: Mutex<Option<scm::MarksCompared>>,
+    /// The bytes that still fit with any replication, of a capacity of 100 MB.
+    pub usable_free: Mutex<u64>,
 }
 
 pub(crate) fn node(number: u8) -> NodeAddress {
@@ -142,6 +144,7 @@ impl FakeScm {
             closed: Mutex::default(),
             deletes: Mutex::default(),
             marks: Mutex::default(),
+            usable_free: Mutex::new(100_000_000),
         }
     }
 
@@ -213,7 +216,11 @@ impl FakeScm {
                 scm_response::Op::Holdings(scm::HoldingsList { containers, reports_missing: false })
             }
             scm_request::Op::ListNodes(_) => scm_response::Op::Nodes(scm::NodeList::default()),
-            scm_request::Op::CheckReplication(_) => scm_response::Op::WriteTolerance(Default::default()),
+            scm_request::Op::CheckReplication(_) => scm_response::Op::WriteTolerance(scm::WriteTolerance {
+                usable_free: *self.usable_free.lock(),
+                usable_capacity: 100_000_000,
+                ..Default::default()
+            }),
             scm_request::Op::SafeModeStatus(_) => scm_response::Op::SafeMode(scm::SafeModeReply::default()),
             scm_request::Op::CompareMarks(request) => {
                 let mut state = self.marks.lock();

@@ -4,6 +4,7 @@
 //! commit against the rows. A follower knows neither leases nor workers, so it redirects even the reads.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::{Context, Om, reply};
 use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
 use crate::core::identity::acl::is_owner;
 use crate::core::work::progress::{self, Time};
-use crate::core::work::queue::{self, Acknowledgment, Demand};
+use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
 use crate::core::{NamespaceView, check_commit, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -36,6 +37,8 @@ const POLL: Duration = Duration::from_secs(1);
 const OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 /// The time without a call of a worker after which the OM reports that there is none.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
+/// LIMIT: the percentage of the usable capacity that copies leave free for clients and for repair.
+const RESERVED_PERCENT: u64 = 5;
 
 struct Lease {
     holder: ClientId,
@@ -191,17 +194,56 @@ impl<L: Log> Om<L> {
             now_ms,
             expiry_ms,
         };
-        let offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
+        let mut offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
         leases.next_bucket = offer.next_bucket;
         let (holder, expires) = (context.identity.client, self.env.clock.boot() + LEASE);
         for (id, item) in offer.items.iter().filter_map(|item| Some((item.id.as_ref()?, item))) {
             leases.rows.insert(id.row.clone(), Lease { holder, expires, replication: Some(item.replication.parse()?) });
         }
         drop(leases);
+        let refused = self.refuse_without_space(&mut offer).await?;
+        if !refused.is_empty() {
+            self.report_work(context, om::ReportWork { running: Vec::new(), results: refused }).await?;
+        }
         let retry_after = if offer.to_settle.is_empty() { POLL } else { Duration::ZERO };
         self.settle(offer.to_settle).await?;
         let (lease_ms, retry_after_ms) = (LEASE.as_millis() as u64, retry_after.as_millis() as u64);
         Ok(reply(Op::WorkLeased(om::WorkLeased { items: offer.items, lease_ms, retry_after_ms })))
+    }
+
+    /// Removes the items from `offer` that would fill the cluster, and returns their failures. A copy that frees space
+    /// may use the reserve.
+    async fn refuse_without_space(&self, offer: &mut Offer) -> Result<Vec<om::WorkResult>, Error> {
+        let (mut tolerances, mut refused) = (BTreeMap::new(), Vec::new());
+        for item in std::mem::take(&mut offer.items) {
+            let replication: Replication = item.replication.parse()?;
+            let tolerance = match tolerances.entry(replication) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(slot) => slot.insert(self.write_tolerance(replication).await),
+            };
+            let is_shrinking = item.id.as_ref().is_some_and(|id| offer.shrinking.contains(&id.row));
+            let percent = if is_shrinking { 0 } else { RESERVED_PERCENT };
+            let error = match tolerance {
+                Err(error) => Some(error.clone()),
+                // The worker's first allocation fails with the exact cause.
+                Ok(found) if found.fallback || !found.refusal.is_empty() => None,
+                Ok(found) if found.usable_free.saturating_sub(found.usable_capacity / 100 * percent) >= item.length => {
+                    found.usable_free -= item.length;
+                    None
+                }
+                Ok(_) => {
+                    let reserve = format!(" beyond the {percent} % that stay free for clients and repair");
+                    let reserve = if is_shrinking { "" } else { &reserve };
+                    let text = format!("no space for a copy with {replication}{reserve}; add disks or delete data");
+                    Some(Error::new(ErrorCode::DiskFull, text))
+                }
+            };
+            match error {
+                Some(error) => refused.push(om::WorkResult { id: item.id, error: Some(error.into()) }),
+                None => offer.items.push(item),
+            }
+        }
+        Ok(refused)
     }
 
     async fn settle(&self, acknowledgments: Vec<Acknowledgment>) -> Result<(), Error> {

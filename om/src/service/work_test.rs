@@ -171,6 +171,19 @@ async fn a_copy_that_exceeds_the_quota_is_refused_before_it_starts() {
 }
 
 #[tokio::test]
+async fn only_a_copy_that_frees_space_uses_the_last_of_it() {
+    for (replication, reserve) in [("THREE@SSD", 5_000_000), ("ONE@SSD", 5_000_000), ("ONE", 0)] {
+        let fixture = converting(replication).await;
+        *fixture.scm.usable_free.lock() = reserve + 2 * 4096;
+        assert_eq!(keys(&lease(&fixture, 1, 8).await), "ab");
+        let om::WorkProblem { key, cause, .. } = work_as(&fixture, "alice").await.problems.remove(0);
+        assert_eq!((&key[..], cause.unwrap().code), (&b"c"[..], ErrorCode::DiskFull as u32));
+        fixture.clock.advance(5_000);
+        assert_eq!(keys(&lease(&fixture, 2, 8).await), "c");
+    }
+}
+
+#[tokio::test]
 async fn invalid_requests_are_refused() {
     let fixture = converting("ONE").await;
     let cancel = Op::CancelConversion(om::CancelConversion { bucket: address() });

@@ -60,6 +60,8 @@ pub(crate) struct Demand {
 #[derive(Default)]
 pub(crate) struct Offer {
     pub items: Vec<om::WorkItem>,
+    /// The rows of the items whose copy is the way to free space.
+    pub shrinking: BTreeSet<Bytes>,
     /// The rows that need a command instead of a worker.
     pub to_settle: Vec<Acknowledgment>,
     /// The bucket whose turn is next.
@@ -116,18 +118,23 @@ fn offer_lane(
         let id = om::WorkId { row: row_key, sequence: row.sequence };
         match find_task(view, bucket, state, &item, demand.expiry_ms)? {
             Some((_, task)) if task.step == Step::Copy && demand.paused.contains(&task.replication) => {}
-            Some((object, task)) if task.step == Step::Copy => offer.items.push(om::WorkItem {
-                id: Some(id),
-                bucket: Some(om::BucketAddress {
-                    volume: address.volume.to_string(),
-                    bucket: address.bucket.to_string(),
-                }),
-                key: task.path.into(),
-                version: version::id_string(bucket, &object.row),
-                length: object.row.length,
-                replication: task.replication.to_string(),
-                reason: task.reason as i32,
-            }),
+            Some((object, task)) if task.step == Step::Copy => {
+                if task.frees_space(&object) {
+                    offer.shrinking.insert(id.row.clone());
+                }
+                offer.items.push(om::WorkItem {
+                    id: Some(id),
+                    bucket: Some(om::BucketAddress {
+                        volume: address.volume.to_string(),
+                        bucket: address.bucket.to_string(),
+                    }),
+                    key: task.path.into(),
+                    version: version::id_string(bucket, &object.row),
+                    length: object.row.length,
+                    replication: task.replication.to_string(),
+                    reason: task.reason as i32,
+                });
+            }
             _ => offer.to_settle.push(Acknowledgment { id, error: None }),
         }
     }

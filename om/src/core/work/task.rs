@@ -183,6 +183,13 @@ impl Task {
         Ok(Some(Self { reason, replication, class, path, step }))
     }
 
+    /// Returns whether the copy takes less space than the object does on the same disks.
+    pub fn frees_space(&self, Object { row, .. }: &Object) -> bool {
+        let (old, new) = (row.replication(), self.replication);
+        (row.has_fallback || new.stored(row.length) < old.stored(row.length))
+            && new.media.is_none_or(|it| old.media == Some(it))
+    }
+
     /// Returns `row` with the task's replication and storage class. `sequence` is that of the current command.
     pub fn label(&self, row: KeyRow, sequence: u64) -> KeyRow {
         let mut meta = row.meta.unwrap_or_default();
