@@ -128,6 +128,15 @@ impl ConvertArgs {
             let (needed, quota) = (render::bytes(needed), render::bytes(info.quota_bytes));
             risks.push(format!("the objects would take {needed}, but the bucket's space quota is {quota}"));
         }
+        let growth = needed.saturating_sub(info.used_replicated_bytes);
+        let free = connection.client.get_capacity(&connection.context(), om::GetCapacity {}).await?.available;
+        if growth > free {
+            let (growth, free) = (render::bytes(growth), render::bytes(free));
+            risks.push(format!("the objects would take {growth} more, but the cluster has {free} free"));
+        }
+        if info.lock.is_some() && target.replicas() == 1 {
+            risks.push("the bucket has object lock, so its redundant objects stay as they are".into());
+        }
         if !self.copy_retained && super::bucket::has_snapshot(connection, info).await? {
             risks.push(
                 "keys in snapshots stay as they are until the snapshots are deleted (see --copy-retained)".into(),
@@ -170,10 +179,14 @@ async fn wait(connection: &Connection, mut work: om::BucketWork) -> Result<om::B
         let (done, left) = (progress.done.unwrap_or_default(), progress.left.unwrap_or_default());
         let causes = BTreeSet::from_iter(work.problems.iter().filter_map(|it| Some(it.cause.as_ref()?.code)));
         let has_open_files = causes.contains(&(ErrorCode::LeaseHeld as u32));
+        let has_locked_data = causes.contains(&(ErrorCode::ObjectLocked as u32));
         match work.conversion() {
             _ if work.replication != target => bail!("the bucket's replication was changed to {}", work.replication),
             ConversionState::Done => return Ok(work),
             ConversionState::None | ConversionState::Cancelled => bail!("the conversion was cancelled"),
+            ConversionState::Waiting if progress.skipped == progress.left && has_locked_data => {
+                bail!("the bucket has object lock, so the redundancy of {} is kept", amount(left));
+            }
             ConversionState::Waiting if progress.skipped == progress.left && !has_open_files => bail!(
                 "snapshots retain {}, which will be converted when the snapshots are deleted; --copy-retained converts \
                  current keys now",

@@ -40,10 +40,13 @@ pub fn obstacles(work: &om::BucketWork) -> Vec<String> {
     let no_workers = (has_work && !work.has_workers)
         .then(|| "no S3 or filesystem gateway is running, and only gateways rewrite objects".to_owned());
     let retained = work.retained.filter(|it| it.keys > 0).map(|it| format!("snapshots retain {}", amount(it)));
-    let problems = work.problems.iter().map(|om::WorkProblem { key, cause, retry_in_ms, .. }| {
+    let problems = work.problems.iter().map(|om::WorkProblem { key, cause, attempts, retry_in_ms, .. }| {
         let object = if key.is_empty() { "an object".to_owned() } else { format!("`{}`", render::name(key)) };
         let cause = render::name(Error::from(cause.clone().unwrap_or_default()).to_string().as_bytes());
-        format!("{object}, for example, is retried in {} s: {cause}", retry_in_ms.div_ceil(1000))
+        match attempts {
+            0 => format!("{object}, for example, is skipped: {cause}"),
+            _ => format!("{object}, for example, is retried in {} s: {cause}", retry_in_ms.div_ceil(1000)),
+        }
     });
     no_workers.into_iter().chain(retained).chain(problems).collect()
 }

@@ -66,10 +66,11 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         let objects = objects_in(&waiting, |it| it.left);
         problems.push(Code::ConversionStalled.with(format!("No gateway is rewriting {objects}. Start one.")));
     } else if !skipping.is_empty() {
-        let text = format!(
-            "The conversion of {} waits until their snapshots are deleted or their files are closed.",
-            objects_in(&skipping, |it| it.skipped)
-        );
+        let skips = skipping.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts == 0);
+        // Objects that snapshots retain need not have a row, and so a problem.
+        let cause = skips.filter_map(|problem| problem.cause.as_ref()).map(|cause| &*cause.message).next();
+        let (objects, cause) = (objects_in(&skipping, |it| it.skipped), cause.unwrap_or("a snapshot retains the data"));
+        let text = format!("The conversion of {objects} waits: {cause}.");
         problems.push(Code::ConversionStalled.with(text).informational_if(true));
     }
 
