@@ -1,5 +1,6 @@
 //! The option `--disks`, and what `ozone server` does for a host with `cluster.disks`.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -40,13 +41,13 @@ impl DisksArgs {
     /// Returns `sources` with a flag that sets `cluster.disks`, if the option was given.
     ///
     /// # Errors
-    /// Fails if a directory is not absolute, or has an invalid prefix.
+    /// Fails if a directory is not absolute, is listed twice, or has an invalid prefix.
     pub fn apply(&self, sources: &Sources) -> Result<Sources> {
+        let mut paths = BTreeSet::new();
         for disk in &self.disks {
-            ensure!(
-                VolumeFolder::try_from(disk.clone())?.path.is_absolute(),
-                "--disks: `{disk}` is not an absolute path"
-            );
+            let path = VolumeFolder::try_from(disk.clone())?.path;
+            ensure!(path.is_absolute(), "--disks: `{disk}` is not an absolute path");
+            ensure!(paths.insert(path), "--disks: `{disk}` is listed twice");
         }
         let mut sources = sources.clone();
         if self.is_given() {

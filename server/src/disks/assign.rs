@@ -66,6 +66,8 @@ impl Assignment {
             let mut known = layout.disks.iter_mut().flat_map(|disk| &mut disk.paths);
             if let Some(known) = known.find(|known| known.path == folder.path) {
                 known.media = folder.media;
+            } else if let Some(reason) = conflict(&folder.path, settings) {
+                errors.push(format!("cluster.disks: `{}` {reason}", folder.path.display()));
             } else if !layout.removed.contains(&folder.path) {
                 errors.extend(layout.add(folder, &is_listed, env).err().map(|error| format!("cluster.disks: {error}")));
             }
@@ -75,6 +77,15 @@ impl Assignment {
         }
         Ok(Self { layout, errors })
     }
+}
+
+/// Returns why a new directory would fail only after the host's setup has begun.
+fn conflict(path: &Path, settings: &Settings) -> Option<&'static str> {
+    let mut own = settings.cluster.certificates.as_deref().into_iter().chain([settings.data_directory()]);
+    if own.any(|directory| directory.starts_with(path)) {
+        return Some("would also hold the host's own files; use a new directory for the disk");
+    }
+    (path.is_symlink() && !path.exists()).then_some("is a link to nothing; is the disk mounted?")
 }
 
 /// Returns the layout of a host that has none in `cluster.data`.
