@@ -317,6 +317,30 @@ def test_grown_cluster_is_restored_on_reinstalled_hosts(site):
     objects.put()
 
 
+def test_a_host_that_was_revoked_after_the_backup_joins_the_restored_cluster(site):
+    h1, h2 = install(site, "h1"), install(site, "h2")
+    h1.run("init --managers h1")
+    start(h1)
+    h2.run(h1.run("admin token create --role host"))
+    start(h2)
+    back_up(h1)
+    h1.run("admin host remove h2 --yes --force")
+
+    def are_revoked():
+        return {"is revoked" in line for line in h2.attempt("health").stdout.splitlines()}
+
+    wait_for("every role of h2 knows of its revocation", are_revoked, TIMEOUT, {True})
+    stop(h1, h2)
+    reinstall(h1)
+    h1.shell(f"cat /root/saved.toml >{SETTINGS}")
+    h1.run("restore /backup/ozone --yes")
+    h1.shell("systemctl start ozone")
+    wait_for("the SCM has started", lambda: h1.attempt("admin cert list").returncode == 0, TIMEOUT)
+    assert not revoked(h1)
+    assert "Joined as `h2`" in h2.run(h1.run("admin token create --role host"))
+    start(h2)
+
+
 def test_standalone_server_says_how_to_grow(site):
     h1, h2 = install(site, "h1", 3), install(site, "h2")
     h1.spawn(f"server --standalone {disks(3)}")
