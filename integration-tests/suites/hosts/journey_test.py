@@ -179,6 +179,9 @@ class Journey:
         assert after == pytest.approx(before / 2, rel=0.001)
         self.hosts["h3"].run("sh bucket create /s3v/later")
         assert "rs-6-3" in self.hosts["h3"].run("sh bucket info /s3v/later")
+        # No placement leaves a spare shard without one host, which must not block a rolling upgrade.
+        self.admin.run("admin datanode ok-to-stop --wait h2")
+        assert "UNREADABLE" in self.admin.attempt("admin datanode ok-to-stop h2 h3").stdout
 
     def replace_first_host(self):
         self.admin = self.hosts["h2"]

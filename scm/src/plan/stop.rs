@@ -9,6 +9,7 @@ use ozone_proto::scm::v1::ReplicaState;
 
 use super::compare::{Comparison, ReplicaSummary};
 use super::marks;
+use super::spread::{FailureDomain, Level, Limits};
 use crate::tables::container::ContainerState;
 
 /// What the SCM knows about a datanode that may hold a replica.
@@ -57,6 +58,14 @@ enum Reliability {
 fn replicas_needed(replication: Replication) -> usize {
     let readable_from = replication.readable_from();
     (replication.replicas() - 1).clamp(readable_from, readable_from + 1)
+}
+
+/// Returns how many members of a container the best placement on `cluster` puts on the machine of the datanodes in
+/// `stopping`. Returns 0 if they are on several machines, or if no placement survives the loss of one.
+pub fn machine_share(replication: Replication, cluster: &[FailureDomain], stopping: &[FailureDomain]) -> usize {
+    let limits = Limits::new(replication, cluster.iter().copied());
+    let is_one_machine = stopping.chunk_by(|a, b| a.machine == b.machine).count() == 1;
+    if is_one_machine && limits.survives >= Some(Level::Machine) { limits.at(Level::Machine) } else { 0 }
 }
 
 /// Returns whether clients may read blocks from the container, now or after a write that is in flight.
@@ -129,9 +138,13 @@ fn count(
 }
 
 /// Returns why the container cannot do without the datanodes in `stopping`, if it cannot.
+///
+/// Up to the [`machine_share`] of its members may stop without leaving a spare, if all others are complete. Waiting
+/// could not improve on that, as with `rs-6-3` on three machines.
 pub fn obstacle(
     comparison: Comparison<'_>,
     stopping: &[DatanodeId],
+    machine_share: usize,
     status: impl Fn(DatanodeId) -> NodeStatus,
 ) -> Option<Obstacle> {
     let container = comparison.container;
@@ -143,7 +156,11 @@ pub fn obstacle(
     if !stopping.iter().any(may_serve) || !holds_data(comparison) {
         return None;
     }
-    let needed = replicas_needed(container.replication);
+    let mut needed = replicas_needed(container.replication);
+    let stopped = container.members.iter().filter(|member| stopping.contains(member)).count();
+    if stopped <= machine_share {
+        needed = needed.min(container.replication.replicas() - stopped);
+    }
     if count(comparison, stopping, &status, Reliability::Complete) >= needed {
         return None;
     }
@@ -292,8 +309,34 @@ mod tests {
             ((EC, Closed, "ccccl"), 1, Some(CatchingUp)),
         ] {
             let stopping: Vec<_> = (0..stopping).map(node).collect();
-            let found = with_container(container, |comparison, status| obstacle(comparison, &stopping, status));
+            let found = with_container(container, |comparison, status| obstacle(comparison, &stopping, 0, status));
             assert_eq!(found, expected, "{container:?}, stopping {}", stopping.len());
+        }
+    }
+
+    #[test]
+    fn a_machine_may_stop_without_a_spare_if_no_placement_leaves_one() {
+        const WIDE: &str = "EC/rs-6-3-1024k";
+        let domain = |disk| FailureDomain { rack: 0, machine: disk / 4, disk };
+        // Each machine has four disks. The first members stop, and are on the listed disks.
+        for (container, machines, disks, expected) in [
+            ((WIDE, Closed, "ccccccccc"), 3, &[0, 1, 2][..], None),
+            ((WIDE, Closed, "ccccccccc"), 4, &[0, 1, 2], None),
+            ((WIDE, Closed, "ccccccccc"), 5, &[0, 1, 2], Some(NoRedundancy)),
+            ((WIDE, Closed, "ccccccccc"), 3, &[0, 1, 4], Some(NoRedundancy)),
+            ((WIDE, Closed, "ccccccccc"), 3, &[0, 1, 2, 3], Some(Unreadable)),
+            ((WIDE, Closed, "ccccccccl"), 3, &[0, 1, 2], Some(CatchingUp)),
+            ((WIDE, Closed, "ccccccccs"), 3, &[0, 1, 2], Some(Unreadable)),
+            ((WIDE, Closed, "ccccccccs"), 4, &[0, 1], Some(NoRedundancy)),
+            ((THREE, Closed, "ccc"), 3, &[0, 1], Some(NoRedundancy)),
+            ((THREE, Closed, "ccc"), 1, &[0, 1], Some(NoRedundancy)),
+        ] {
+            let cluster = Vec::from_iter((0..machines * 4).map(domain));
+            let domains = Vec::from_iter(disks.iter().copied().map(domain));
+            let share = machine_share(container.0.parse().unwrap(), &cluster, &domains);
+            let stopping = Vec::from_iter((0..disks.len()).map(node));
+            let found = with_container(container, |comparison, status| obstacle(comparison, &stopping, share, status));
+            assert_eq!(found, expected, "{container:?} on {machines} machines, stopping {disks:?}");
         }
     }
 

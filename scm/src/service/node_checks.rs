@@ -100,6 +100,8 @@ struct StopScan {
     obstacles: BTreeMap<Obstacle, wire::ContainerSample>,
     /// The replications that writers need, by number.
     replications: BTreeMap<u32, Replication>,
+    /// The [`stop::machine_share`] of each replication, by number.
+    shares: BTreeMap<u32, usize>,
 }
 
 pub(super) async fn check_stop(scm: &Arc<Scm>, request: &wire::CheckStop) -> Result<wire::StopReport> {
@@ -111,10 +113,14 @@ pub(super) async fn check_stop(scm: &Arc<Scm>, request: &wire::CheckStop) -> Res
     if scm.observed.lock().safe_mode.is_on() {
         obstacles.push(obstacle("SAFE_MODE", "the SCM is in safe mode".to_owned(), None));
     }
-    let nodes = stopping.clone();
+    let mut records = node::all(&scm.log.view()).map_err(storage_error)?;
+    records.retain(|record| stopping.contains(&record.id));
+    let (nodes, cluster, domains) = (stopping.clone(), scm.installed_domains()?, scm.failure_domains(&records));
     let found = scan(scm, move |found: &mut StopScan, comparison, status| {
         let container = comparison.container;
-        if let Some(obstacle) = stop::obstacle(comparison, &nodes, status) {
+        let share = found.shares.entry(container.replication.number());
+        let share = *share.or_insert_with(|| stop::machine_share(container.replication, &cluster, &domains));
+        if let Some(obstacle) = stop::obstacle(comparison, &nodes, share, status) {
             add(found.obstacles.entry(obstacle).or_default(), container.id);
         }
         if !matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {

@@ -67,7 +67,7 @@ pub enum Command {
     /// Check whether hosts can be stopped together; exit with 0 if they can, and with 1 if not
     ///
     /// They can if every container keeps a spare complete replica, writes stay possible, and the OM and the SCM keep
-    /// their quorums.
+    /// their quorums. One host may stop without a spare if no placement leaves one.
     OkToStop(stop::StopArgs),
     /// List, add, replace, enable and remove the disks of a running datanode
     #[command(subcommand)]
