@@ -29,6 +29,11 @@ impl Pacer {
         Self { created: Instant::now(), bandwidth, allowance: Mutex::default() }
     }
 
+    /// Returns whether copies are currently paced.
+    pub(crate) fn has_limit(&self) -> bool {
+        (self.bandwidth)().get() != 0
+    }
+
     /// Waits until an object of `length` bytes may be attempted.
     pub(super) async fn before_object(&self, length: u64) {
         self.after_step(OBJECT_COST_MIN.saturating_sub(length) as usize, Duration::ZERO).await;

@@ -317,6 +317,13 @@ impl KeyWriter {
         Unsynced::InBlock { block, grant, length: open.acknowledged(), is_growing }
     }
 
+    /// Waits until the datanodes have answered all chunks that were sent, or have failed. cancel-safe.
+    pub(super) async fn drain(&mut self) {
+        if let Some(block) = &mut self.block {
+            block.pipeline().drain().await;
+        }
+    }
+
     /// Waits until [`KeyWriter::unsynced`] may have changed. cancel-safe.
     pub(super) async fn await_replicas(&mut self) {
         if let Some(block) = &mut self.block {
@@ -424,9 +431,7 @@ impl KeyWriter {
         let permit = self.client.inner.write_budgets.chunk_permit(self.replication).await;
         let Some(scheme) = self.replication.scheme() else {
             self.send(chunk).await?;
-            if let Some(block) = &mut self.block {
-                block.pipeline().drain().await;
-            }
+            self.drain().await;
             return Ok(());
         };
         let ctx = self.step_context();

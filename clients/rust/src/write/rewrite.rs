@@ -96,25 +96,31 @@ impl Client {
             reader.set_window(PACED_WINDOW);
             reader.set_work(lookup.clone());
         }
-        let pacer = work.map(|(_, pacer)| pacer);
+        let pacer = || work.map(|(_, pacer)| pacer).filter(|pacer| pacer.has_limit());
         let mut source = Source { reader, unread: Bytes::new() };
         // Each part gets its own blocks.
         let mut copies: Vec<Written> = Vec::new();
         for length in stored_part_lengths(info) {
             // The old blocks have reached the disks even if the bucket acknowledges writes from memory.
             let mut writer = self.continuing_writer(&step_context(), replication, Durability::Disk);
-            writer.allows_fallback = pacer.is_none();
+            writer.allows_fallback = work.is_none();
             while writer.length() < length {
                 let started = Instant::now();
                 let bytes = source.next(length - writer.length()).await?;
                 let count = bytes.len();
                 writer.write(bytes).await?;
-                if let Some(pacer) = pacer {
+                if let Some(pacer) = pacer() {
+                    // The step includes the write. A full window would reach the disks as one burst.
+                    writer.drain().await;
                     pacer.after_step(count, started.elapsed()).await;
                 }
             }
             writer.renew(&step_context());
+            let started = Instant::now();
             copies.push(writer.finish().await?);
+            if let Some(pacer) = pacer() {
+                pacer.after_step(0, started.elapsed()).await;
+            }
         }
         // The old blocks may be the only copy, so verify the new ones from end to end before they replace them.
         if copies.iter().fold(0, |sum, copy| crc32c_combine(sum, copy.crc32c, copy.length)) != stored_crc32c(found) {
