@@ -161,6 +161,7 @@ def test_conversion_asks_before_it_weakens_data_or_cannot_finish(directory):
         bucket.cluster.ozone("sh", "bucket", "set-replication-config", ADDRESS, "-r", "ONE")
         assert "survives fewer" in bucket.refusal(*convert)
 
+        assert "object lock" in bucket.refusal(*convert, "--yes", "--wait").splitlines()[-1]
         bucket.convert("-r", "rs-6-3-1024k", "--yes")
         wait_for("the cause is reported", bucket.causes, 60, ["INSUFFICIENT_DATANODES"])
         assert bucket.convert("--cancel")["state"] == "CANCELLED"

@@ -164,6 +164,29 @@ def test_two_paths_on_one_device_are_one_disk(site):
     assert len(usage) == 3 and max(node["capacity"] for node in usage) <= 2 << 30
 
 
+def test_a_mistake_in_the_list_changes_nothing(site):
+    host = install(site, "h1", 2)
+    host.shell("ln -s /absent /link")
+    mistakes = {"/data1/ozone/": "listed twice", "/link": "link to nothing"}
+    mistakes |= dict.fromkeys(["/var/lib/ozone", "/var/lib/ozone/certificates"], "the host's own files")
+    for path, cause in mistakes.items():
+        host.fails(f"init --disks /data1/ozone,{path}", cause)
+        assert not host.shell("find /var/lib/ozone /data1 -mindepth 1")
+
+
+def test_a_conversion_that_cannot_fit_asks_first_and_leaves_space_for_clients(site):
+    host, _ = create(site, 3)
+    host.shell("for number in 1 2 3; do mount -o remount,size=1G /data$number; done")
+    host.run("sh bucket create /s3v/kept -r ONE -u alice")
+    objects = Objects(host.s3(), "kept")
+    for _ in range(66):
+        objects.put(size=16 << 20)
+    host.fails("sh bucket convert /s3v/kept -r THREE", "more, but the cluster has")
+    host.run("sh bucket convert /s3v/kept -r THREE --yes")
+    wait_for("the copies stop", lambda: "stay free for clients" in host.run("sh bucket info /s3v/kept"), 600)
+    write(objects)
+
+
 def test_disks_are_added_and_removed_on_any_host(site):
     host, _ = create(site, 3)
     objects = fill(host)
