@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_common::id::{ContainerId, DatanodeId};
@@ -15,6 +16,7 @@ use ozone_common::peer::PeerRole;
 use ozone_consensus::network::StartMode;
 use ozone_proto::scm::v1::{self as wire, NodeReport, ReplicaState, node_command, scm_request, scm_response};
 use ozone_rpc::session::Identity;
+use ozone_rpc::session::hello::ConnectionInfo;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -24,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Config;
 use crate::scm::Scm;
 use crate::server;
+use crate::service::heartbeat::wait_until_recorded;
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::{deleted_block, node};
 use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, wait_until};
@@ -420,4 +423,20 @@ async fn leader_hands_over_to_the_member_that_hears_the_datanodes() {
     let _nodes: Vec<_> = (1..=3).map(|n| Datanode::start(n, 1, BTreeMap::new(), vec![follower.address])).collect();
     wait_until("that member leads", || async { follower.is_leader() }).await;
     om.allocate(1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_registration_does_not_replace_a_later_process() {
+    let group = Group::start().await;
+    let follower = group.members.iter().find(|member| !member.is_leader()).unwrap();
+    let (id, host, version) = (DatanodeId::from_bytes([1; 16]), "127.0.0.1".to_owned(), String::new());
+    let earlier = node::Node { id, host, data_port: 1, http_port: 1, incarnation: [1; 16], version, registered_ms: 0 };
+    let (scm, connection) = (follower.scm(), ConnectionInfo::default());
+    let mut waiting = Box::pin(wait_until_recorded(&scm, &connection, &earlier));
+    assert!(waiting.as_mut().now_or_never().is_none());
+
+    let _later = group.datanode(1, 2);
+    wait_until("the later process is registered", || async { follower.is_connected_to(1, 2) }).await;
+    let error = waiting.await.unwrap_err();
+    assert!(error.message.contains("another process"), "{error}");
 }

@@ -8,6 +8,7 @@ use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply, adoption};
 use crate::tables::marks::{self, NodeMark, TIMELINE};
+use crate::tables::node;
 use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 
@@ -108,6 +109,11 @@ pub(super) fn apply_change(view: &dyn Read, stamp: Stamp, apply_change: MarkChan
 }
 
 fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut Batch) -> Result<()> {
+    // A new leader may still have a half-open stream from a process that has been replaced. The counter of that process
+    // is lower than its successor's, and would look like a rollback.
+    if node::get(view, progress.node)?.is_some_and(|registered| progress.incarnation != registered.incarnation[..]) {
+        return Ok(());
+    }
     let stored = marks::node(view, progress.node)?;
     let mut next = NodeMark { incarnation: progress.incarnation, saves: progress.saves, ..stored.clone() };
     if next.incarnation == stored.incarnation {

@@ -17,6 +17,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
+use crate::core::Command;
+use crate::core::marks::{MarkChange, NodeProgress};
 use crate::log::Wakeups;
 use crate::log_test::LocalLog;
 use crate::observe::nodes::ObservedNode;
@@ -324,5 +326,12 @@ async fn late_report_of_an_earlier_process_is_no_rollback() {
     assert!(!fixture.scm.process_report(id, earlier_stream, report(0, 10)));
     assert_eq!(fixture.scm.witnesses.0.lock().nodes[&id].marks.saves_at_start, 10);
     wait_until("the restart is stored", || async { stored().incarnation[0] == 2 }).await;
+    assert_eq!(fixture.status().await, wire::RollbackReport::default());
+
+    // A new leader that has not heard from the later process logs what the earlier one reported.
+    let (before, incarnation) = (stored(), vec![1; 16].into());
+    let progress = NodeProgress { node: id, incarnation, saves_at_start: 0, saves: 10 };
+    fixture.scm.log.propose(None, Command::Marks(MarkChange::RecordNodes(vec![progress]))).await.unwrap();
+    assert_eq!(stored(), before);
     assert_eq!(fixture.status().await, wire::RollbackReport::default());
 }

@@ -220,12 +220,18 @@ async fn register(
 /// # Errors
 /// - `InvalidArgument` if another live process has this id.
 /// - `PermissionDenied` if the id is bound to another certificate.
-/// - `Unavailable` after [`RECORD_TIMEOUT`]. The datanode should retry.
-async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
+/// - `Unavailable` after [`RECORD_TIMEOUT`], or if another process registers meanwhile. The datanode should retry.
+pub(crate) async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
     let [mut pause, pause_max] = POLL_DELAYS;
+    let mut first_seen = None;
     loop {
         let stored = node::get(&scm.log.view(), node.id).map_err(storage_error)?;
+        // This process may have died during the wait. Its record must not replace that of its successor.
+        let registered = stored.as_ref().map(|stored| stored.incarnation);
+        if registered != *first_seen.get_or_insert(registered) && registered != Some(node.incarnation) {
+            return Err(Error::new(ErrorCode::Unavailable, "another process has registered as this datanode"));
+        }
         if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored)
             && is_bound(scm, connection, node.id)?
             && !node::is_removed(&scm.log.view(), node.id).map_err(storage_error)?
