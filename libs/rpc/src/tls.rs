@@ -27,6 +27,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use self::stream::OpenConnections;
 pub use self::stream::{ChannelBinding, Stream};
+pub use self::verify::is_expiry;
 
 /// A server sends up to this many roots after its chain, so that a joining node finds the one that its token pins.
 const SENT_ROOTS_MAX: usize = 4;

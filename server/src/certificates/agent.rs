@@ -12,7 +12,7 @@ use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
 use ozone_rpc::pki::{Certificate, CertificateRole, PrivateKey, Subject};
-use ozone_rpc::tls::Tls;
+use ozone_rpc::tls::{Tls, is_expiry};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -304,5 +304,5 @@ impl Agent {
 
 /// Returns whether the SCM refused the role, so that a retry is pointless.
 fn is_refusal(error: &Error) -> bool {
-    matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+    matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) && !is_expiry(error)
 }

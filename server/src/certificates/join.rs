@@ -10,7 +10,7 @@ use ozone_common::peer::read_private;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::address::host_of;
 use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey, TokenScope};
-use ozone_rpc::tls::Tls;
+use ozone_rpc::tls::{Tls, is_expiry};
 use ozone_rpc::{channel, status};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -128,7 +128,7 @@ async fn call_leader(addresses: &[String], token: &JoinToken, request: Request) 
             failures.push(error);
         }
         // One SCM's certificate may be refused because that member alone is out of date.
-        if Instant::now() >= deadline || !failures.iter().any(is_transient) {
+        if Instant::now() >= deadline || !failures.iter().any(|error| is_transient(error) || is_expiry(error)) {
             let causes: Vec<&str> = failures.iter().map(|error| error.message.as_str()).collect();
             return Err(Error::new(ErrorCode::Unavailable, causes.join("; ")));
         }

@@ -97,21 +97,25 @@ fn decide(own_address: &str, may_found: bool, states: &[(String, PeerState)]) ->
     }
 }
 
-/// Probes all configured members concurrently. Fails if one of them rejects this member's credentials.
-pub(super) async fn probe_all(local: &LocalMember, seeds: &[String]) -> Result<Vec<(String, PeerState)>> {
+/// Probes all configured members concurrently. A member counts as unreachable unless its error `is_fatal`.
+pub(super) async fn probe_all(
+    local: &LocalMember,
+    seeds: &[String],
+    is_fatal: fn(&Error) -> bool,
+) -> Result<Vec<(String, PeerState)>> {
     let mut requests = Vec::new();
     for seed in seeds.iter().filter(|seed| **seed != local.address) {
-        requests.push(probe(local, seed));
+        requests.push(probe(local, seed, is_fatal));
     }
     join_all(requests).await.into_iter().collect()
 }
 
-async fn probe(local: &LocalMember, address: &str) -> Result<(String, PeerState)> {
+async fn probe(local: &LocalMember, address: &str, is_fatal: fn(&Error) -> bool) -> Result<(String, PeerState)> {
     let timed_out = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout"));
     let state =
         match tokio::time::timeout(RESPONSE_TIMEOUT, join::describe(local, address)).await.unwrap_or_else(timed_out) {
             Ok(reply) => classify(local, &reply),
-            Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(address)),
+            Err(error) if is_fatal(&error) => return Err(error.context(address)),
             Err(error) => PeerState::Unreachable(error.message),
         };
     Ok((address.to_owned(), state))
@@ -143,7 +147,7 @@ pub(super) async fn negotiate(
         if let Some(listener) = listener.filter(|_| is_waiting && server.is_none()) {
             server = Some(TemporaryServer::start(local, may_found, listener)?);
         }
-        let states = probe_all(local, &config.members).await?;
+        let states = probe_all(local, &config.members, join::is_lasting_refusal).await?;
         let reason = match decide(&local.address, may_found, &states) {
             Decision::Wait(reason) => reason,
             Decision::Found => break None,
@@ -152,8 +156,9 @@ pub(super) async fn negotiate(
         is_waiting = true;
         let name = config.name;
         let text = format!(
-            "cannot found or join the {name} group: {reason}; start all members in `{name}.members`; if a majority \
-             of an existing group has lost its data, run `ozone recover {name}` on a member that has it"
+            "cannot found or join the {name} group: {reason}; start all members in `{name}.members`, with valid \
+             credentials and clocks; if a majority of an existing group has lost its data, run `ozone recover {name}` \
+             on a member that has it"
         );
         if states.is_empty() {
             return Err(Error::new(ErrorCode::Unavailable, text));
@@ -199,8 +204,8 @@ pub async fn init(
     if identity::load(env, dir, &role, credentials.cluster)?.is_some() {
         return Ok(format!("`{}` already belongs to an {role} and was not changed", dir.display()));
     }
-    let states =
-        probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await?;
+    let local = config.local_member(ClientId::random(&*env.rng), credentials, env);
+    let states = probe_all(&local, &config.members, join::is_refusal).await?;
     let existing = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. }));
     if existing.is_none() && founding == FoundingPolicy::Forbidden {
         return Err(Error::invalid(format!(
@@ -318,12 +323,64 @@ impl Sessions for NoSessions {
 #[cfg(test)]
 mod tests {
     use ozone_common::id::ClusterId;
+    use ozone_common::keyring::KeyRing;
     use ozone_common::peer::{ClusterSecret, PeerRole};
     use ozone_proto::rpc::v1::sessions_client::SessionsClient;
-    use ozone_rpc::pki::CertificateRole;
+    use ozone_rpc::pki::{Authority, CertificateRole, Subject};
+    use ozone_rpc::tls::Tls;
 
     use super::*;
     use crate::core::MemberId;
+    use crate::network::member::StartMode;
+    use crate::network::recovery::require_stopped_group;
+
+    #[tokio::test]
+    async fn founder_waits_for_the_renewal_of_an_expired_certificate() {
+        const DAY_MS: u64 = 24 * 3600 * 1000;
+        let (env, cluster, dir) = (Env::system(), ClusterId::from_bytes([1; 16]), tempfile::tempdir().unwrap());
+        let days_ago = |days| env.clock.now_ms() - days * DAY_MS;
+        let authority = Authority::generate(cluster, days_ago(10), 100 * DAY_MS).unwrap();
+        let issue = |id, age| {
+            let subject = Subject::new(cluster, CertificateRole::Om, id).unwrap();
+            authority.issue_with_key(&subject, days_ago(age), DAY_MS).unwrap()
+        };
+        for expired in ["founder", "peer"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let config = MemberConfig {
+                name: "om",
+                service: "om.Members",
+                role: PeerRole::Om,
+                dir: dir.path().to_owned(),
+                address: "127.0.0.1:1".to_owned(),
+                members: vec![listener.local_addr().unwrap().to_string()],
+                start_mode: StartMode::Join,
+                tables: Vec::new(),
+                layout: 1,
+                reserve_bytes: 0,
+            };
+            let [founder, peer] = ["founder", "peer"].map(|id| {
+                let (certificate, key) = issue(id, if id == expired { 2 } else { 0 });
+                let tls = Tls::new(vec![authority.certificate.clone()], vec![certificate], &key).unwrap();
+                let credentials = Credentials::with_certificate(tls, KeyRing::default()).unwrap();
+                config.local_member(ClientId::random(&*env.rng), &credentials, &env)
+            });
+            let _server = TemporaryServer::start(&peer, false, &listener).unwrap();
+            let mut founding = Box::pin(negotiate(&founder, &config, true, None));
+            let early = tokio::time::timeout(RETRY_DELAY * 3, &mut founding).await;
+            assert!(early.is_err(), "{expired}: {early:?}");
+            // A recovery must not take the running peer for a stopped one.
+            let error = require_stopped_group(&config, &founder.credentials, &env).await.unwrap_err();
+            assert!(error.message.contains("expired"), "{error}");
+
+            let (holder, (certificate, key)) = (if expired == "peer" { &peer } else { &founder }, issue(expired, 0));
+            holder.credentials.tls().unwrap().set_identity(vec![certificate], &key).unwrap();
+            assert_eq!(founding.await.unwrap(), None);
+
+            peer.credentials.tls().unwrap().set_revoked(["founder".to_owned()].into());
+            let error = negotiate(&founder, &config, true, None).await.unwrap_err();
+            assert!(error.message.contains("revoked"), "{error}");
+        }
+    }
 
     #[tokio::test]
     async fn member_without_a_group_tells_clients_to_retry() {

@@ -49,6 +49,16 @@ pub(super) async fn describe(local: &LocalMember, address: &str) -> Result<Group
     send_request(local, address, RequestKind::Describe).await
 }
 
+/// Returns whether either member rejected the other's credentials.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    error.code == ErrorCode::Unauthenticated
+}
+
+/// Returns whether `error` is a refusal that waiting cannot end.
+pub(super) fn is_lasting_refusal(error: &Error) -> bool {
+    is_refusal(error) && !ozone_rpc::tls::is_expiry(error)
+}
+
 /// Returns whether a group has a leader at another address than this member's.
 pub(super) fn has_leader(local: &LocalMember, group: &Group) -> bool {
     group.members.iter().any(|member| member.leader && member.address != local.address)
@@ -78,8 +88,8 @@ impl Lineage {
 /// Returns the group at `seeds`, as reported by a member that has a leader and whose log reaches `committed`.
 ///
 /// # Errors
-/// Returns the last member's error if no such member is found within a minute. Fails immediately on an authentication
-/// error or if no other member is configured.
+/// Returns the last member's error if no such member is found within a minute. Fails immediately on a lasting
+/// refusal or if no other member is configured.
 pub(super) async fn find_group(local: &LocalMember, seeds: &[String], committed: EntryId) -> Result<Lineage> {
     let deadline = Instant::now() + FIND_TIMEOUT;
     loop {
@@ -93,7 +103,7 @@ pub(super) async fn find_group(local: &LocalMember, seeds: &[String], committed:
                 }
                 Ok(group) if has_leader(local, &group) => return Ok(Lineage::of(&group)),
                 Ok(_) => last_error = Error::new(ErrorCode::Unavailable, "the member knows of no leader").context(seed),
-                Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(seed)),
+                Err(error) if is_lasting_refusal(&error) => return Err(error.context(seed)),
                 Err(error) => last_error = error.context(seed),
             }
         }

@@ -52,7 +52,7 @@ pub fn known_members(config: &MemberConfig, env: &Env) -> Result<Vec<String>> {
 }
 
 async fn probe(config: &MemberConfig, local: &LocalMember, env: &Env) -> Result<Vec<(String, PeerState)>> {
-    probe_all(local, &known_members(config, env)?).await
+    probe_all(local, &known_members(config, env)?, join::is_refusal).await
 }
 
 /// Checks that no other configured member is running as a voter. Members that are still joining do not count.
@@ -189,7 +189,7 @@ pub async fn was_removed(config: &MemberConfig, address: &str, credentials: &Cre
 pub(super) async fn find_later_generation(config: &MemberConfig, local: &LocalMember) -> Result<Option<Lineage>> {
     let own = generation::load(&local.env, &config.dir)?;
     // The join task reports rejected credentials, and retries.
-    let states = probe_all(local, &config.members).await.unwrap_or_default();
+    let states = probe_all(local, &config.members, |_| false).await?;
     let groups = states.into_iter().filter_map(|(_, state)| match state {
         PeerState::InGroup { group, .. } if group.generation > own => Some(group),
         _ => None,

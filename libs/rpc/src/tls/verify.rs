@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use ozone_common::id::ClusterId;
 use ozone_common::time::Utc;
+use ozone_common::{Error, ErrorCode};
 use ozone_pki::{Certificate, CertificateRole, Fingerprint, Subject};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -185,6 +186,16 @@ pub(super) fn is_own_revocation(error: &io::Error) -> bool {
     matches!(error, Some(TlsError::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
+const PEER_EXPIRED: &str = "it expired at";
+const OWN_EXPIRED: &str = "it has expired, or the clocks of the two hosts differ";
+
+/// Returns whether a connection failed because the certificate of either end has expired. Unlike other refusals, that
+/// can end without an admin, because a running manager replaces its certificate by itself.
+pub fn is_expiry(error: &Error) -> bool {
+    error.code == ErrorCode::Unauthenticated
+        && [PEER_EXPIRED, OWN_EXPIRED].iter().any(|reason| error.message.contains(reason))
+}
+
 /// Returns why a certificate was refused, by either end. Returns `None` if `error` has another cause.
 pub(super) fn explain_refusal(error: &io::Error) -> Option<String> {
     let date = |time: &UnixTime| Utc::from_ms(time.as_secs().saturating_mul(1000));
@@ -192,7 +203,7 @@ pub(super) fn explain_refusal(error: &io::Error) -> Option<String> {
         TlsError::InvalidCertificate(error) => {
             let reason = match error {
                 CertificateError::ExpiredContext { time, not_after } => {
-                    format!("it expired at {}, and this host's clock says {}", date(not_after), date(time))
+                    format!("{PEER_EXPIRED} {}, and this host's clock says {}", date(not_after), date(time))
                 }
                 CertificateError::NotValidYetContext { time, not_before } => format!(
                     "it is not valid before {}, but this host's clock says {}; synchronize the clocks, or if they are \
@@ -212,7 +223,7 @@ pub(super) fn explain_refusal(error: &io::Error) -> Option<String> {
         }
         TlsError::AlertReceived(alert) => {
             let reason = match alert {
-                AlertDescription::CertificateExpired => "it has expired, or the clocks of the two hosts differ",
+                AlertDescription::CertificateExpired => OWN_EXPIRED,
                 AlertDescription::CertificateRevoked => "it is revoked",
                 AlertDescription::UnknownCA | AlertDescription::DecryptError => "the peer does not trust its CA",
                 AlertDescription::CertificateUnknown => "it is for another cluster or role",
