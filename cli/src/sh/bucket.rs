@@ -93,7 +93,7 @@ pub enum Command {
     /// With `--replication`, this first changes the bucket's replication. The gateways then copy all keys and
     /// noncurrent versions, which keep their ETags, version IDs, times and locks. The command asks for confirmation if
     /// the objects would survive fewer failures, or if the conversion could not finish. The old copies keep their space
-    /// while a backup pins them.
+    /// while a backup pins them. An object keeps a replication that its storage class chose.
     Convert(ConvertArgs),
     /// Set the KMS key with which a bucket's new keys are encrypted
     ///

@@ -84,7 +84,11 @@ impl ConvertArgs {
         if target == current && work.conversion() == ConversionState::Running && !self.copy_retained {
             return Ok(work);
         }
-        let risks = self.risks(connection, &info, &work, target).await?;
+        let sample = Sample::fetch(connection, &info).await?;
+        for kept in sample.with_class.iter().filter(|kept| **kept != target) {
+            print_stderr(format_args!("warning: objects whose storage class chose {kept} keep that replication"));
+        }
+        let risks = self.risks(connection, &info, &work, sample.without_class, target).await?;
         if self.yes {
             risks.iter().for_each(|risk| print_stderr(format_args!("warning: {risk}")));
         } else if !risks.is_empty() {
@@ -101,6 +105,7 @@ impl ConvertArgs {
         connection: &Connection,
         info: &om::BucketInfo,
         work: &om::BucketWork,
+        sampled: BTreeSet<Replication>,
         target: Replication,
     ) -> Result<Vec<String>> {
         let (current, progress) = (info.replication.parse()?, work.progress.unwrap_or_default());
@@ -108,7 +113,7 @@ impl ConvertArgs {
         if target == current && !is_mixed {
             return Ok(Vec::new());
         }
-        let mut sources = if is_mixed { sample_replications(connection, info).await? } else { BTreeSet::new() };
+        let mut sources = if is_mixed { sampled } else { BTreeSet::new() };
         sources.insert(current);
         sources.remove(&target);
         let check = async |replication: Replication| {
@@ -122,17 +127,17 @@ impl ConvertArgs {
         if risks.is_empty() && target.replicas() == 1 {
             risks.push(format!("{target} survives no failure"));
         }
-        risks.extend(Some(checked.obstacle).filter(|obstacle| !obstacle.is_empty()));
+        risks.extend(Some(checked.obstacle.clone()).filter(|obstacle| !obstacle.is_empty()));
         let needed = target.stored(info.used_bytes);
         if info.quota_bytes > 0 && needed > info.quota_bytes {
             let (needed, quota) = (render::bytes(needed), render::bytes(info.quota_bytes));
             risks.push(format!("the objects would take {needed}, but the bucket's space quota is {quota}"));
         }
         let growth = needed.saturating_sub(info.used_replicated_bytes);
-        let free = connection.client.get_capacity(&connection.context(), om::GetCapacity {}).await?.available;
-        if growth > free {
+        let free = target.stored(checked.available_bytes);
+        if growth > free && checked.obstacle.is_empty() {
             let (growth, free) = (render::bytes(growth), render::bytes(free));
-            risks.push(format!("the objects would take {growth} more, but the cluster has {free} free"));
+            risks.push(format!("the objects would take {growth} more, but the cluster has {free} free for {target}"));
         }
         if info.lock.is_some() && target.replicas() == 1 {
             risks.push("the bucket has object lock, so its redundant objects stay as they are".into());
@@ -146,14 +151,25 @@ impl ConvertArgs {
     }
 }
 
-/// Returns the replications of a bucket's first 1,000 versions, except for those that have a storage class.
-async fn sample_replications(connection: &Connection, info: &om::BucketInfo) -> Result<BTreeSet<Replication>> {
-    let request = om::ListVersions { bucket: info.address.clone(), limit: 1000, ..Default::default() };
-    let listed = connection.client.list_versions(&connection.context(), request).await?.versions;
-    let has_class =
-        |key: &om::KeyInfo| key.meta.as_ref().is_some_and(|it| it.headers.contains_key("x-amz-storage-class"));
-    let keys = listed.into_iter().filter_map(|version| version.info).filter(|key| key.length > 0 && !has_class(key));
-    Ok(keys.map(|key| key.replication.parse()).collect::<Result<_, _>>()?)
+/// The replications of a bucket's first 1,000 versions.
+#[derive(Default)]
+struct Sample {
+    without_class: BTreeSet<Replication>,
+    with_class: BTreeSet<Replication>,
+}
+
+impl Sample {
+    async fn fetch(connection: &Connection, info: &om::BucketInfo) -> Result<Self> {
+        let request = om::ListVersions { bucket: info.address.clone(), limit: 1000, ..Default::default() };
+        let listed = connection.client.list_versions(&connection.context(), request).await?.versions;
+        let mut sample = Self::default();
+        for key in listed.into_iter().filter_map(|version| version.info).filter(|key| key.length > 0) {
+            let has_class = key.meta.as_ref().is_some_and(|meta| meta.headers.contains_key("x-amz-storage-class"));
+            let replications = if has_class { &mut sample.with_class } else { &mut sample.without_class };
+            replications.insert(key.replication.parse()?);
+        }
+        Ok(sample)
+    }
 }
 
 /// Describes the widest kind of failure of which `target` survives fewer than `source`. Each comes with the numbers of

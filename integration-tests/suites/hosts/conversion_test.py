@@ -203,3 +203,4 @@ def test_transition_changes_only_the_class_and_the_replication(directory):
                 seen["StorageClass"] = "GLACIER"
         assert bucket.describe() == expected
         assert all((bucket.replication(key) == "RATIS") == (key in staying) for key in classes)
+        assert f"storage class chose {CODE}" in bucket.attempt("sh", "bucket", "convert", ADDRESS).stderr

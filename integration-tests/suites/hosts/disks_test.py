@@ -187,6 +187,16 @@ def test_a_conversion_that_cannot_fit_asks_first_and_leaves_space_for_clients(si
     write(objects)
 
 
+def test_a_conversion_asks_first_if_one_small_disk_limits_it(site):
+    host, _ = create(site, 3)
+    host.run("sh bucket create /s3v/kept -r ONE -u alice")
+    objects = Objects(host.s3(), "kept")
+    host.shell("for number in 1 2; do mount -o remount,size=8G /data$number; done; mount -o remount,size=1G /data3")
+    for _ in range(90):
+        objects.put(size=16 << 20)
+    host.fails("sh bucket convert /s3v/kept -r THREE", "free for RATIS/THREE")
+
+
 def test_disks_are_added_and_removed_on_any_host(site):
     host, _ = create(site, 3)
     objects = fill(host)

@@ -6,6 +6,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
+use super::work::free_beyond_reserve;
 use super::{Om, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::log::Log;
@@ -14,6 +15,7 @@ impl<L: Log> Om<L> {
     /// Returns what the cluster lacks for a replication to users, who cannot query the SCM themselves.
     pub(super) async fn check_replication(&self, request: om::CheckReplication) -> Result<Bytes, Error> {
         let found = self.write_tolerance(self.config.bucket_replication(&request.replication)?).await?;
+        let available_bytes = free_beyond_reserve(&found);
         let obstacle = match (found.too_few_datanodes, found.fallback) {
             (true, _) => found.warnings.join("; "),
             (_, true) => format!("{} cannot be written while datanodes are down or full", found.replication),
@@ -21,7 +23,8 @@ impl<L: Log> Om<L> {
         };
         let survival = found.survives_when_healthy.filter(|_| !found.too_few_datanodes);
         let survives = survival.map(|it| vec![it.racks, it.hosts, it.disks]).unwrap_or_default();
-        Ok(reply(Op::ReplicationWarnings(om::ReplicationWarnings { warnings: found.warnings, obstacle, survives })))
+        let checked = om::ReplicationWarnings { warnings: found.warnings, obstacle, survives, available_bytes };
+        Ok(reply(Op::ReplicationWarnings(checked)))
     }
 
     /// Returns the replication that a bucket gets if `requested` is asked for, unless the SCM cannot store it yet.

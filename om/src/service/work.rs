@@ -13,6 +13,7 @@ use ozone_common::id::{BucketId, ClientId};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_proto::scm::v1::WriteTolerance;
 
 use super::prefetch::dry_run_stamp;
 use super::{Context, Om, reply};
@@ -40,11 +41,18 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 /// LIMIT: the percentage of the usable capacity that copies leave free for clients and for repair.
 const RESERVED_PERCENT: u64 = 5;
 
+/// Returns the bytes of objects that copies may still write with a replication.
+pub(super) const fn free_beyond_reserve(space: &WriteTolerance) -> u64 {
+    space.usable_free.saturating_sub(space.usable_capacity / 100 * RESERVED_PERCENT)
+}
+
 struct Lease {
     holder: ClientId,
     expires: Duration,
     /// Unknown if an earlier leader issued the lease.
     replication: Option<Replication>,
+    /// The object's length, or 0 if an earlier leader issued the lease.
+    length: u64,
 }
 
 #[derive(Default)]
@@ -196,12 +204,14 @@ impl<L: Log> Om<L> {
         };
         let mut offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
         leases.next_bucket = offer.next_bucket;
+        let in_flight = leases.rows.values().map(|lease| lease.length).sum();
         let (holder, expires) = (context.identity.client, self.env.clock.boot() + LEASE);
         for (id, item) in offer.items.iter().filter_map(|item| Some((item.id.as_ref()?, item))) {
-            leases.rows.insert(id.row.clone(), Lease { holder, expires, replication: Some(item.replication.parse()?) });
+            let (replication, length) = (Some(item.replication.parse()?), item.length);
+            leases.rows.insert(id.row.clone(), Lease { holder, expires, replication, length });
         }
         drop(leases);
-        let refused = self.refuse_without_space(&mut offer).await?;
+        let refused = self.refuse_without_space(&mut offer, in_flight).await?;
         if !refused.is_empty() {
             self.report_work(context, om::ReportWork { running: Vec::new(), results: refused }).await?;
         }
@@ -212,8 +222,8 @@ impl<L: Log> Om<L> {
     }
 
     /// Removes the items from `offer` that would fill the cluster, and returns their failures. A copy that frees space
-    /// may use the reserve.
-    async fn refuse_without_space(&self, offer: &mut Offer) -> Result<Vec<om::WorkResult>, Error> {
+    /// may use the reserve. `in_flight` is the length of the objects that were already leased.
+    async fn refuse_without_space(&self, offer: &mut Offer, mut in_flight: u64) -> Result<Vec<om::WorkResult>, Error> {
         let (mut tolerances, mut refused) = (BTreeMap::new(), Vec::new());
         for item in std::mem::take(&mut offer.items) {
             let replication: Replication = item.replication.parse()?;
@@ -222,17 +232,18 @@ impl<L: Log> Om<L> {
                 Entry::Vacant(slot) => slot.insert(self.write_tolerance(replication).await),
             };
             let is_shrinking = item.id.as_ref().is_some_and(|id| offer.shrinking.contains(&id.row));
-            let percent = if is_shrinking { 0 } else { RESERVED_PERCENT };
+            let free =
+                |found: &WriteTolerance| if is_shrinking { found.usable_free } else { free_beyond_reserve(found) };
             let error = match tolerance {
                 Err(error) => Some(error.clone()),
                 // The worker's first allocation fails with the exact cause.
                 Ok(found) if found.fallback || !found.refusal.is_empty() => None,
-                Ok(found) if found.usable_free.saturating_sub(found.usable_capacity / 100 * percent) >= item.length => {
-                    found.usable_free -= item.length;
+                Ok(found) if free(found).saturating_sub(in_flight) >= item.length => {
+                    in_flight += item.length;
                     None
                 }
                 Ok(_) => {
-                    let reserve = format!(" beyond the {percent} % that stay free for clients and repair");
+                    let reserve = format!(" beyond the {RESERVED_PERCENT} % that stay free for clients and repair");
                     let reserve = if is_shrinking { "" } else { &reserve };
                     let text = format!("no space for a copy with {replication}{reserve}; add disks or delete data");
                     Some(Error::new(ErrorCode::DiskFull, text))
@@ -335,7 +346,7 @@ impl<L: Log> Om<L> {
             match leases.rows.get_mut(&id.row) {
                 Some(lease) if exists && lease.holder == holder => lease.expires = expires,
                 None if exists && has_space => {
-                    leases.rows.insert(id.row, Lease { holder, expires, replication: None });
+                    leases.rows.insert(id.row, Lease { holder, expires, replication: None, length: 0 });
                 }
                 _ => obsolete.push(id),
             }

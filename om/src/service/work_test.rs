@@ -178,8 +178,21 @@ async fn only_a_copy_that_frees_space_uses_the_last_of_it() {
         assert_eq!(keys(&lease(&fixture, 1, 8).await), "ab");
         let om::WorkProblem { key, cause, .. } = work_as(&fixture, "alice").await.problems.remove(0);
         assert_eq!((&key[..], cause.unwrap().code), (&b"c"[..], ErrorCode::DiskFull as u32));
+        *fixture.scm.usable_free.lock() += 4096;
         fixture.clock.advance(5_000);
         assert_eq!(keys(&lease(&fixture, 2, 8).await), "c");
+    }
+}
+
+#[tokio::test]
+async fn workers_share_the_free_space() {
+    let fixture = converting("THREE@SSD").await;
+    *fixture.scm.usable_free.lock() = 5_000_000 + 2 * 4096;
+    let check = Op::CheckReplication(om::CheckReplication { replication: "THREE@SSD".into() });
+    let Ok(Reply::ReplicationWarnings(checked)) = fixture.call(check).await else { panic!() };
+    assert_eq!(checked.available_bytes, 2 * 4096);
+    for (number, expected) in [(1, "a"), (2, "b"), (3, "")] {
+        assert_eq!(keys(&lease(&fixture, number, 1).await), expected);
     }
 }
 
