@@ -227,8 +227,11 @@ impl Keeper<'_> {
         let has_disk = |plan: &Plan| plan.settings.disk_for(role).is_some();
         while plans.wait_for(has_disk).await.is_ok() {
             let checked = self.blocking(move |settings, env| {
+                if volume.is_some() && !settings.admit(role, env).is_ok_and(|current| current == volume) {
+                    return Ok(false);
+                }
                 settings.update_disk(role, env)?;
-                Ok(volume.is_none() || settings.admit(role, env).is_ok_and(|current| current == volume))
+                Ok(true)
             });
             let log = |error: &str| tracing::warn!(role = role.name(), error, "failed to update a disk");
             if failure.update(checked.await, log) == Some(false) {

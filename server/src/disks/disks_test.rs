@@ -264,6 +264,19 @@ fn a_pair_that_was_retired_without_its_disk_is_deleted_when_the_disk_returns() {
 }
 
 #[test]
+fn a_retired_pair_that_cannot_be_deleted_leaves_no_stale_layout() {
+    let host = Host::new("");
+    let settings = host.found("a/o3 b/o3 c/o3");
+    RealDisk.rename(&host.path("b/o3"), &host.path("absent")).unwrap();
+    let settings = DiskChange::Retire(2).apply(&settings, &host.env).unwrap();
+    RealDisk.rename(&host.path("absent"), &host.path("b/o3")).unwrap();
+    RealDisk.remove_dir_all(&host.path("b/o3/manager")).unwrap();
+    RealDisk.write_atomic(&host.path("b/o3/manager"), b"not a directory").unwrap();
+    assert!(settings.update_disk(Role::Datanode(2), &host.env).unwrap_err().to_string().contains("manager"));
+    assert_eq!(DiskLayout::read(&host.path("b/o3"), &host.env).unwrap(), Some(settings.disk_layout));
+}
+
+#[test]
 fn a_move_that_fails_leaves_no_copy_behind() {
     let host = Host::new("");
     let (settings, unreadable) = (host.found("a/o3 b/o3 c/o3 d/o3"), host.path("a/o3/manager/scm/unreadable"));

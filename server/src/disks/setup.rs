@@ -183,9 +183,8 @@ impl Settings {
         let Some(volume) = self.live_volume(disk, env) else { return Ok(()) };
         let is_retired = self.disk_layout.pairs.iter().any(|pair| pair.is_retired && pair.disk == Some(disk.number));
         let pair = disk.path().join(offline::MANAGER_DIRECTORY);
-        if is_retired && env.disk.exists(&pair) {
-            env.disk.remove_dir_all(&pair).map_err(io_error(&pair))?;
-        }
-        self.disk_layout.write(disk.path(), &offline::guarded(disk.path(), volume, env)).map_err(io_error(disk.path()))
+        let removed = if is_retired && env.disk.exists(&pair) { env.disk.remove_dir_all(&pair) } else { Ok(()) };
+        let written = self.disk_layout.write(disk.path(), &offline::guarded(disk.path(), volume, env));
+        removed.map_err(io_error(&pair)).and(written.map_err(io_error(disk.path())))
     }
 }
