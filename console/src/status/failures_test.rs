@@ -154,9 +154,16 @@ fn a_failed_disk_is_one_warning_with_its_managers() {
     scm(&mut evidence).nodes[2].volumes[0].failed = true;
     scm(&mut evidence).nodes[2].volumes[0].failure = "disk volume `/disk 2`: unmounted".into();
     let expected = "The disk /disk 2 on h0 has failed or is missing (unmounted). The host has also lost an OM and an \
-                    SCM. Repair is running. To replace it, mount an empty disk there and run \
-                    `ozone admin datanode disk replace h0 '/disk 2'`.";
+                    SCM. Repair is running. To replace it, mount an empty disk, create that directory for the \
+                    server's user, and run `ozone admin datanode disk replace h0 '/disk 2'`.";
     assert_eq!(warnings(&assess(&evidence)), [expected]);
+
+    // Either disk may have held the managers, so they become problems of their own.
+    scm(&mut evidence).nodes[0].volumes[0].failed = true;
+    let status = assess(&evidence);
+    assert!(status.problems.iter().all(|problem| !problem.message.contains("has also lost")));
+    let unreachable = status.problems.iter().filter(|problem| problem.code.ends_with("MEMBER_UNREACHABLE"));
+    assert_eq!(unreachable.map(|problem| problem.caused_by).collect::<Vec<_>>(), [None, None]);
 }
 
 #[test]

@@ -220,6 +220,13 @@ fn check_disks(
         let text = format!("{} disks have failed or are missing: {}.{next}", listed.len(), names(&listed));
         return vec![Code::DiskFailed.with(text)];
     }
+    // With fewer lost managers than failed disks, it is unknown which of the disks held them.
+    let is_on_each_disk = |host: &str, service: &str| {
+        let managers = lost.iter().filter(|manager| manager.host == host && manager.service == service);
+        managers.count() >= failed.iter().filter(|(other, ..)| *other == host).count()
+    };
+    let certain: BTreeSet<_> =
+        lost.iter().map(|it| (it.host, it.service)).filter(|(host, service)| is_on_each_disk(host, service)).collect();
     for (host, node, DiskVolumeReport { path, failure, .. }) in failed {
         if path.is_empty() {
             problems.push(Code::DiskFailed.with(format!("A disk of the datanode {} has failed.{next}", address(node))));
@@ -229,9 +236,10 @@ fn check_disks(
         let has_own_datanode = node.volumes.len() == 1 && needed().filter(|it| with_host(it).0 == host).count() > 1;
         let stopped: Vec<&str> = ["om", "scm"]
             .into_iter()
+            .filter(|service| has_own_datanode && certain.contains(&(host, *service)))
             .filter(|service| {
                 let index = lost.iter().position(|manager| manager.host == host && manager.service == *service);
-                index.filter(|_| has_own_datanode).map(|index| lost.remove(index)).is_some()
+                index.map(|index| lost.remove(index)).is_some()
             })
             .collect();
         let managers = match stopped.is_empty() {
@@ -242,7 +250,7 @@ fn check_disks(
         let cause = if failure.is_empty() { String::new() } else { format!(" ({failure})") };
         problems.push(Code::DiskFailed.with(format!(
             "The disk {path} on {host} has failed or is missing{cause}.{managers}{next} To replace it, mount an empty \
-             disk there and run `ozone admin datanode disk replace {} {}`.",
+             disk, create that directory for the server's user, and run `ozone admin datanode disk replace {} {}`.",
             quoted(host),
             quoted(path)
         )));

@@ -1,5 +1,7 @@
 //! Reports the conversions of buckets, and the objects that have less redundancy than their bucket asks for.
 
+use std::collections::BTreeMap;
+
 use ozone_client::proto::om::v1::{BucketWork, ConversionState, WorkAmount, WorkProgress, WorkReason, WorkSummary};
 
 use super::model::ConversionStatus;
@@ -16,6 +18,12 @@ fn amount(work: &BucketWork, field: fn(&WorkProgress) -> Option<WorkAmount>) -> 
 
 fn is_converting(work: &BucketWork) -> bool {
     matches!(work.conversion(), ConversionState::Running | ConversionState::Waiting)
+}
+
+fn skip_cause(work: &BucketWork) -> &str {
+    let mut skips = work.problems.iter().filter(|problem| problem.attempts == 0);
+    // Objects that snapshots retain need not have a row, and so a problem.
+    skips.find_map(|problem| problem.cause.as_ref()).map_or("a snapshot retains the data", |cause| &cause.message)
 }
 
 /// Returns the number of objects in `buckets`, as in `3 objects in /v/a, /v/b`.
@@ -66,11 +74,14 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         let objects = objects_in(&waiting, |it| it.left);
         problems.push(Code::ConversionStalled.with(format!("No gateway is rewriting {objects}. Start one.")));
     } else if !skipping.is_empty() {
-        let skips = skipping.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts == 0);
-        // Objects that snapshots retain need not have a row, and so a problem.
-        let cause = skips.filter_map(|problem| problem.cause.as_ref()).map(|cause| &*cause.message).next();
-        let (objects, cause) = (objects_in(&skipping, |it| it.skipped), cause.unwrap_or("a snapshot retains the data"));
-        let text = format!("The conversion of {objects} waits: {cause}.");
+        let mut by_cause: BTreeMap<&str, Vec<&BucketWork>> = BTreeMap::new();
+        for work in skipping {
+            by_cause.entry(skip_cause(work)).or_default().push(work);
+        }
+        let sentences = by_cause.iter().map(|(cause, buckets)| {
+            format!("The conversion of {} waits: {cause}.", objects_in(buckets, |it| it.skipped))
+        });
+        let text = sentences.collect::<Vec<_>>().join(" ");
         problems.push(Code::ConversionStalled.with(text).informational_if(true));
     }
 
@@ -86,4 +97,31 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         }
     };
     summary.buckets.iter().filter(|work| is_converting(work)).map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_client::proto::om::v1::{BucketAddress, WorkProblem};
+    use ozone_common::Error;
+
+    use super::*;
+
+    #[test]
+    fn each_waiting_conversion_is_reported_with_its_own_cause() {
+        let waiting = |bucket: &str, problems| BucketWork {
+            bucket: Some(BucketAddress { volume: "v".into(), bucket: bucket.into() }),
+            conversion: ConversionState::Waiting as i32,
+            progress: Some(WorkProgress { skipped: Some(WorkAmount { keys: 1, bytes: 1 }), ..Default::default() }),
+            problems,
+            ..Default::default()
+        };
+        let locked = WorkProblem { cause: Some(Error::invalid("object lock").into()), ..Default::default() };
+        let (buckets, mut problems) = (vec![waiting("a", Vec::new()), waiting("b", vec![locked])], Vec::new());
+        assess(&WorkSummary { buckets, has_workers: true, ..Default::default() }, &mut problems);
+        assert_eq!(
+            problems[0].message,
+            "The conversion of 1 object in /v/a waits: a snapshot retains the data. \
+             The conversion of 1 object in /v/b waits: object lock."
+        );
+    }
 }
