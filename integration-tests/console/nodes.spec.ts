@@ -155,6 +155,9 @@ test("a blocked decommission says why, and damage leads to the keys", async ({ p
   await cluster.ozone("admin", "replicationmanager", "start");
   await expect(page.getByText(`ozone admin datanode remove ${leaving.id}`)).toBeVisible();
   expect(await stateOf(cluster, leaving.id)).toBe("DECOMMISSIONED");
+  await page.goto(`/nodes/${victim.id}`);
+  await click(page, "Decommission");
+  await expect(page.getByRole("dialog")).toContainText("The other datanodes cannot replace this one");
 
   await cluster.kill(cluster.roles.find(({ address }) => address === victim.address)?.role ?? victim.address);
   await page.goto(`/nodes/${victim.id}`);

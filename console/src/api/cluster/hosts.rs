@@ -13,7 +13,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::disks::DatanodeDisk;
-use super::nodes::StopReason;
+use super::nodes::DrainVerdict;
 use super::non_empty;
 use crate::auth::Admin;
 use crate::error::ApiError;
@@ -135,13 +135,6 @@ async fn get_host(state: State, admin: Admin, Path(path): Path<HostPath>) -> Res
     Ok(Json(Datanodes::read(&state, &admin).await?.describe(&host)))
 }
 
-/// Whether a host can be drained.
-#[derive(Serialize, ToSchema)]
-struct DrainVerdict {
-    /// Why the drain could not finish, or would leave data less protected. Empty if neither is the case.
-    reasons: Vec<StopReason>,
-}
-
 /// Check whether a host can be drained
 ///
 /// This is the check of `ozone admin host drain`. The SCM scans all containers for it.
@@ -153,8 +146,7 @@ async fn check_host_drain(
     Path(path): Path<HostPath>,
 ) -> Result<Json<DrainVerdict>, ApiError> {
     let host = hosts::find(&state.client, &admin.context(), &path.name).await?;
-    let obstacles = hosts::check_drain(&state.client, &admin.context(), &hosts::datanodes(&host)).await?;
-    Ok(Json(DrainVerdict { reasons: obstacles.into_iter().map(StopReason::from).collect() }))
+    DrainVerdict::fetch(&state, &admin, &hosts::datanodes(&host)).await.map(Json)
 }
 
 /// The start or the cancellation of a drain.

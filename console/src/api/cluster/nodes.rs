@@ -1,5 +1,6 @@
 //! Lists datanodes, and takes them out of service or back into it.
 
+use bytes::Bytes;
 use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, SetNodeOperation, StopObstacle, Wait};
 use ozone_common::id::DatanodeId;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use super::{DatanodeRef, non_empty};
 use crate::auth::Admin;
 use crate::error::ApiError;
 use crate::extract::{Json, Path, Query};
-use crate::nodes::{Space, StopCheck, node_address, percent_done, uuid, wire_id};
+use crate::nodes::{Space, StopCheck, hosts, node_address, percent_done, uuid, wire_id};
 use crate::page::{Page, Paging, decode_cursor, encode_cursor};
 use crate::state::State;
 use crate::time::Time;
@@ -24,6 +25,7 @@ pub(super) fn routes() -> OpenApiRouter<State> {
         .routes(routes!(list_datanodes))
         .routes(routes!(get_datanode))
         .routes(routes!(check_datanode_stop))
+        .routes(routes!(check_datanode_drain))
         .routes(routes!(set_datanode_state))
 }
 
@@ -199,7 +201,7 @@ struct StopVerdict {
 
 /// A reason why processes cannot be stopped now.
 #[derive(Serialize, ToSchema)]
-pub(super) struct StopReason {
+struct StopReason {
     /// A code, such as `NO_REDUNDANCY`, `NO_WRITES` or `OM_QUORUM`.
     reason: String,
     text: String,
@@ -247,6 +249,34 @@ struct NodeStateChange {
     /// How long the maintenance lasts. Without it, the maintenance lasts until the datanode is returned to service.
     #[schema(minimum = 1, maximum = 31536000, example = 14400)]
     maintenance_seconds: Option<u32>,
+}
+
+/// Whether a host or a datanode can be drained.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DrainVerdict {
+    /// Why the drain could not finish, or would leave data less protected. Empty if neither is the case.
+    reasons: Vec<StopReason>,
+}
+
+impl DrainVerdict {
+    pub(super) async fn fetch(state: &State, admin: &Admin, nodes: &[Bytes]) -> Result<Self, ApiError> {
+        let obstacles = hosts::check_drain(&state.client, &admin.context(), nodes).await?;
+        Ok(Self { reasons: obstacles.into_iter().map(StopReason::from).collect() })
+    }
+}
+
+/// Check whether a datanode can be decommissioned
+///
+/// This is the check of `ozone admin datanode decommission`. The SCM scans all containers for it.
+#[utoipa::path(get, path = "/nodes/{id}/drain-check", tag = "cluster", params(NodePath), security(("admin" = [])),
+    responses((status = 200, description = "The verdict", body = DrainVerdict)))]
+async fn check_datanode_drain(
+    state: State,
+    admin: Admin,
+    Path(path): Path<NodePath>,
+) -> Result<Json<DrainVerdict>, ApiError> {
+    let node = find(&state, &admin, &path.id, false).await?;
+    DrainVerdict::fetch(&state, &admin, &[wire_id(&node)]).await.map(Json)
 }
 
 /// Decommission a datanode, start its maintenance, or return it to service

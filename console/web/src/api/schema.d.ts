@@ -154,6 +154,13 @@ export interface paths {
     };
     get: operations["list_datanode_disks"];
   };
+  "/nodes/{id}/drain-check": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["check_datanode_drain"];
+  };
   "/nodes/{id}/state": {
     parameters: {
       query?: never;
@@ -2004,6 +2011,25 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["DatanodeDisks"];
+        };
+      };
+    };
+  };
+  check_datanode_drain: {
+    parameters: {
+      query?: never;
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DrainVerdict"];
         };
       };
     };

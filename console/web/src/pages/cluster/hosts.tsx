@@ -17,7 +17,7 @@ import {
   PagedTable,
 } from "../../kit";
 import { plural, Table, Time, useGet, usePaged, useParams, type Schema } from "../../kit";
-import { Fill, State } from "./parts";
+import { Fill, Reasons, State } from "./parts";
 
 type Host = Schema["Host"];
 
@@ -189,13 +189,7 @@ function Drain({ host, onClose }: { host: Host; onClose: () => void }) {
       {reasons.length > 0 && (
         <>
           <Notice tone="warning">
-            <ul class="plain-list">
-              {reasons.map(({ text }) => (
-                <li key={text}>
-                  <Message text={text} />
-                </li>
-              ))}
-            </ul>
+            <Reasons reasons={reasons} />
           </Notice>
           <Checkbox label="Drain it anyway" value={force} onChange={setForce} />
         </>

@@ -1,9 +1,9 @@
 // The dialogs that take a datanode out of service and back into it.
 
 import { useState } from "preact/hooks";
-import { api, confirm, ErrorNotice, formatBytes, FormDialog, Loading, Message, Notice, openDialog } from "../../kit";
+import { api, confirm, ErrorNotice, formatBytes, FormDialog, Loading, Notice, openDialog } from "../../kit";
 import { plural, Select, useGet, type Schema } from "../../kit";
-import { isUsable, sum } from "./parts";
+import { isUsable, Reasons, sum } from "./parts";
 
 type Datanode = Schema["Datanode"];
 
@@ -29,13 +29,7 @@ function StopCheck({ node, host }: { node: Datanode; host: boolean }) {
   return (
     <Notice tone="warning">
       <b>It is not safe to stop {subject} at present.</b>
-      <ul class="plain-list">
-        {data.reasons.map(({ text }) => (
-          <li key={text}>
-            <Message text={text} />
-          </li>
-        ))}
-      </ul>
+      <Reasons reasons={data.reasons} />
     </Notice>
   );
 }
@@ -45,11 +39,22 @@ function Destination({ node }: { node: Datanode }) {
   if (data?.next !== null) return null;
   const others = data.items.filter((other) => other.id !== node.id && isUsable(other));
   const free = sum(others, (other) => other.available);
-  const isTight = others.length < 3 || free < node.used;
   return (
-    <Notice tone={isTight ? "warning" : "info"}>
+    <Notice tone="info">
       This leaves {plural(others.length, "datanode")} in service, with {formatBytes(free)} free.
-      {isTight && " That may be too little for all replicas, in which case the decommission cannot finish."}
+    </Notice>
+  );
+}
+
+/** Says why the decommission could not finish, or would leave data less protected. */
+function DrainCheck({ node }: { node: Datanode }) {
+  const { data, error } = useGet("/nodes/{id}/drain-check", { path: { id: node.id } }, { every: 0 });
+  if (data === undefined) return error ? <ErrorNotice error={error} /> : <Loading />;
+  if (data.reasons.length === 0) return null;
+  return (
+    <Notice tone="warning">
+      <b>The other datanodes cannot replace this one.</b>
+      <Reasons reasons={data.reasons} />
     </Notice>
   );
 }
@@ -65,6 +70,7 @@ export function decommission(node: Datanode) {
           then. You can return it to service at any time.
         </p>
         <Destination node={node} />
+        <DrainCheck node={node} />
         <StopCheck node={node} host={false} />
       </>
     ),

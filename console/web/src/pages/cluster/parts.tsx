@@ -1,6 +1,6 @@
 // Pieces that the cluster's pages share.
 
-import { Badge, fillTone, formatBytes, formatEnum, formatPercent, href, Progress } from "../../kit";
+import { Badge, fillTone, formatBytes, formatEnum, formatPercent, href, Message, Progress } from "../../kit";
 import type { Schema, Tone } from "../../kit";
 import "./cluster.css";
 
@@ -82,4 +82,17 @@ export function isUsable(node: Schema["Datanode"]): boolean {
 
 export function sum<T>(items: T[], value: (item: T) => number): number {
   return items.reduce((total, item) => total + value(item), 0);
+}
+
+/** The SCM's reasons against a stop or a drain. */
+export function Reasons({ reasons }: { reasons: Schema["StopReason"][] }) {
+  return (
+    <ul class="plain-list">
+      {reasons.map(({ text }) => (
+        <li key={text}>
+          <Message text={text} />
+        </li>
+      ))}
+    </ul>
+  );
 }
