@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use ozone_client::proto::scm::v1::{
     ChangeSetting, DifferenceKind, ListSettings, SettingDifference, SettingsReport, StoredSetting,
 };
+use ozone_common::replication::Replication;
+use ozone_common::telemetry::print_stderr;
 use ozone_server::{Origin, is_cluster_setting, is_reloadable, resolve_cluster_setting};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -70,6 +72,9 @@ impl Command {
             entry if entry.starts_with("s3.storage_classes.") => request.value.as_ref().map(|v| v.replace('"', "")),
             _ => None,
         };
+        if let Some(value) = request.value.as_ref().filter(|_| replication.is_some()) {
+            check_replication(&request.name, value.trim_matches(['"', ' ']))?;
+        }
         let report = cluster.run(Manager::Scm, None, async |connection| {
             connection.client.scm()?.change_setting(&connection.context(), request).await?;
             let deadline = Instant::now() + CONFIRM_TIMEOUT;
@@ -93,6 +98,15 @@ impl Command {
         };
         Ok(output.show(&listing, || result + &listing.notes())?)
     }
+}
+
+/// Refuses an empty replication, and warns of one without redundancy. The SCM refuses a malformed one.
+fn check_replication(name: &str, value: &str) -> Result<()> {
+    ensure!(!value.is_empty(), "the value of `{name}` is empty; to remove it, run `ozone admin config unset {name}`");
+    if value.parse().is_ok_and(|replication: Replication| replication.replicas() == 1) {
+        print_stderr(format_args!("warning: data that is written with {value} survives no failure"));
+    }
+    Ok(())
 }
 
 async fn list(connection: &Connection) -> Result<SettingsReport> {

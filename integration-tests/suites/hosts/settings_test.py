@@ -137,7 +137,9 @@ def test_the_default_of_a_standalone_host_is_stored_but_yields_to_its_own_settin
     wait_for_differences(host, {})
 
     assert "needs 3 datanodes" in host.attempt("admin config set om.replication THREE").stderr
-    host.run("admin config set om.replication ONE")
+    unprotected = host.attempt("admin config set om.replication ONE")
+    assert unprotected.returncode == 0 and "survives no failure" in unprotected.stderr
+    host.fails("admin config set om.replication ''", "is empty")
     restart()
     assert replication_of_new_bucket(host, "stored") == "RATIS/ONE"
 
