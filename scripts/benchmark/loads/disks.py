@@ -4,6 +4,7 @@ Each disk is a loop device with ext4, so this load needs root. The mounts are in
 """
 
 import ctypes
+import json
 import os
 import time
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ from pathlib import Path
 from .. import programs
 from ..catalog import GIB, PARITY_SHARDS, S3_LARGE, WORKLOADS
 from ..errors import BenchmarkError
-from ..processes import run
+from ..processes import run, wait_for
 from ..results import Sample
 from ..systems import o3
 from ..systems.cluster import Cluster
@@ -75,10 +76,19 @@ def _conversion(turn: Turn, client: S3Client) -> Samples:
     }
     for name, load in loads.items():
         yield f"{name} 256 KiB, before a conversion", client.measure(load)
-    convert = [*o3.on_disks(turn.program, client.cluster.directory), "sh", "bucket", "convert", "/s3v/benchmark"]
-    run([*convert, "--replication=THREE", "--yes"])
+    bucket = [*o3.on_disks(turn.program, client.cluster.directory), "sh", "bucket"]
+
+    def progress(kind: str) -> int:
+        return int(json.loads(run([*bucket, "info", "/s3v/benchmark", "--json"]))["conversion"][kind]["bytes"])
+
+    run([*bucket, "convert", "/s3v/benchmark", "--replication=THREE", "--yes"])
+    wait_for("the first converted object", lambda: progress("done"))
+    started, done = time.monotonic(), progress("done")
     for name, load in loads.items():
         yield f"{name} 256 KiB, during a conversion", client.send(load)
+    if not progress("left"):
+        raise BenchmarkError("the conversion ended before the loads; use a larger --scale")
+    yield "conversion beside these loads", Sample(time.monotonic() - started, bytes=progress("done") - done)
 
 
 def compare(turn: Turn) -> Samples:
