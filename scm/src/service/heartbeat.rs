@@ -243,7 +243,12 @@ pub(crate) async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, 
         if scm.log.status().leader {
             match log_record(scm, connection, node).await {
                 // This member lost its leadership, so the new leader will log the record.
-                Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) => {
+                Err(error)
+                    if matches!(
+                        error.code,
+                        ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::ShuttingDown
+                    ) =>
+                {
                     timeout_error = Error::new(ErrorCode::Unavailable, error.message);
                 }
                 result => return result,

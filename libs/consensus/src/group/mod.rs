@@ -681,7 +681,11 @@ impl<E: Executor> Group<E> {
                     {
                         tracing::error!(group = name, %error, "failed to write the corruption marker");
                     }
-                    Error::new(ErrorCode::Unavailable, format!("this member of the {name} group has stopped: {reason}"))
+                    // After `ShuttingDown`, a client sends its call to the next leader. A call that has met a corrupt
+                    // row could stop that one too.
+                    let can_fail_over = member.shared().get().voters > 1 && !reason.is_corruption();
+                    let code = if can_fail_over { ErrorCode::ShuttingDown } else { ErrorCode::Unavailable };
+                    Error::new(code, format!("this member of the {name} group has stopped: {reason}"))
                 }
             };
             close_guard.close_with(&error);

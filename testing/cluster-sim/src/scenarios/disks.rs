@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::probe::{Load, Probe};
+use super::probe::{Bucket, Load, Probe};
 use super::steps::{FAILOVER, GROUPS, elect_among, members, verify_without_any_two, victim, wait, within};
 use crate::checks;
 use crate::cluster::{Cluster, Group, Node};
@@ -35,6 +35,22 @@ pub async fn failed_sync_on_leader(context: &Context) -> Result<()> {
     context.await_recovery().await?;
     probe.expect("while the leader's syncs fail", FAILOVER).await?;
     probe.finish().await
+}
+
+/// The call whose entry the leader fails to sync succeeds on the next leader.
+pub async fn failed_sync_of_a_call(context: &Context) -> Result<()> {
+    let cluster = &context.cluster;
+    let (leader, _) = members(context, Group::Om).await?;
+    let device = leader.disk().device(&leader.data_directory());
+    let before = Bucket::create(cluster, "THREE").await?;
+    device.inject(Fault::FailSyncs(u32::MAX));
+    let during = Bucket::create(cluster, "THREE").await?;
+    wait(5).await;
+    ensure!(!leader.exits().is_empty(), "{leader} continues after a failed sync");
+    device.heal();
+    context.await_recovery().await?;
+    before.delete(cluster).await?;
+    during.delete(cluster).await
 }
 
 /// A datanode whose sync fails takes the disk volume out of use, and writes continue elsewhere.

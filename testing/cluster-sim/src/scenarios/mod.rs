@@ -88,6 +88,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
     scenario!("shard-loss", seven_datanodes, crashes::shard_loss),
     scenario!("failed-sync-on-leader", basic, disks::failed_sync_on_leader),
+    scenario!("failed-sync-of-a-call", basic, disks::failed_sync_of_a_call),
     scenario!("failed-sync-on-datanode", basic, disks::failed_sync_on_datanode),
     scenario!("lying-sync-on-datanode", basic, disks::lying_sync_on_datanode),
     scenario!("lying-sync-on-manager", basic, disks::lying_sync_on_manager),
