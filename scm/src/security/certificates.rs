@@ -171,7 +171,8 @@ pub(crate) async fn revoke(scm: &Scm, caller: &Subject, request: &RevokeCertific
     if role == CertificateRole::Scm {
         // An SCM holds every key, and the root's private key.
         purposes = Purpose::ALL.to_vec();
-        quorum = Some((trust::running_scms(scm)?, scm.log.status().voters as usize / 2 + 1));
+        let needed = scm.log.status().voters as usize / 2 + 1;
+        quorum = Some((trust::running_scms(scm, id, needed).await?, needed));
         root = secrets(scm)?.root(Stage::Active).map(|active| rotation::successor(scm, active)).transpose()?;
     }
     if request.keeps_keys {

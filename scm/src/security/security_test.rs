@@ -222,6 +222,18 @@ async fn revocation_keeps_an_admin_and_a_quorum_of_scms() {
 }
 
 #[tokio::test]
+async fn new_leader_waits_for_the_other_scms_before_it_refuses_a_revocation() {
+    let cluster = TestCluster::start().await;
+    let mut first = Member::new(&cluster.address, cluster.tls.clone());
+    first.sync().await;
+    cluster.scm.security.polls.lock().clear();
+    let (running, _) = tokio::join!(super::trust::running_scms(&cluster.scm, "scm2", 1), first.sync());
+    assert_eq!(running.unwrap(), ["scm1"]);
+    drop(first);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn root_is_retired_only_when_nothing_depends_on_it() {
     let mut cluster = TestCluster::start().await;
     let mut scm = Member::new(&cluster.address, cluster.tls.clone());

@@ -6,6 +6,7 @@ use ozone_common::{Error, Result};
 use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{SyncTrust, Trust, TrustUpdate};
 use ozone_rpc::pki::{CertificateRole, Subject};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Poll, first_certificate, issued, read, roots_pem, secrets, seed, submit};
 use crate::core::security::holders::require_unrevoked;
@@ -16,6 +17,8 @@ use crate::tables::security::{self, Holder, NamedRow, Revocation, Secrets, Stage
 
 /// LIMIT: the maximum size of a reported certificate in PEM, in bytes.
 pub(super) const CERTIFICATE_BYTES_MAX: usize = 8192;
+/// The time after an election in which a running SCM polls the new leader.
+const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a holder's poll.
 pub(crate) async fn sync(scm: &Scm, caller: &Subject, request: &SyncTrust) -> Result<TrustUpdate> {
@@ -134,12 +137,27 @@ pub(super) fn live_nodes(scm: &Scm, view: &dyn Read, secrets: &Secrets) -> Resul
     Ok(nodes)
 }
 
-/// Returns the IDs of the SCMs that have polled this member within `scm.stale_after`.
-pub(super) fn running_scms(scm: &Scm) -> Result<Vec<String>> {
-    let (now, timeout) = (scm.env.clock.boot(), scm.config.stale_after.duration());
-    let holders = read(scm, |view| Ok(Holder::all(view)?))?;
-    let polls = scm.security.polls.lock();
-    let is_running = |id: &String| polls.get(id).is_some_and(|poll| now.saturating_sub(poll.at) < timeout);
-    let scms = holders.into_iter().filter(|(_, holder)| holder.role == CertificateRole::Scm.name());
-    Ok(scms.map(|(id, _)| id).filter(is_running).collect())
+/// Returns the unrevoked IDs of the SCMs other than `leaving` that have polled this member within `scm.stale_after`.
+/// A new leader first gives them time to find it, unless `needed` of them have, or there are not that many.
+pub(super) async fn running_scms(scm: &Scm, leaving: &str, needed: usize) -> Result<Vec<String>> {
+    let others = read(scm, |view| {
+        let mut others = Vec::new();
+        for (id, holder) in Holder::all(view)? {
+            if holder.role == CertificateRole::Scm.name() && id != leaving && Revocation::get(view, &id)?.is_none() {
+                others.push(id);
+            }
+        }
+        Ok(others)
+    })?;
+    let deadline = Instant::now() + FIRST_POLL_TIMEOUT.saturating_sub(time_as_leader(scm));
+    loop {
+        let (now, timeout) = (scm.env.clock.boot(), scm.config.stale_after.duration());
+        let is_recent = |poll: &Poll| now.saturating_sub(poll.at) < timeout;
+        let is_running = |id: &&String| scm.security.polls.lock().get(*id).is_some_and(is_recent);
+        let running: Vec<String> = others.iter().filter(is_running).cloned().collect();
+        if running.len() >= needed || others.len() < needed || Instant::now() >= deadline {
+            return Ok(running);
+        }
+        sleep_until(deadline.min(Instant::now() + interval(scm) / 4)).await;
+    }
 }
