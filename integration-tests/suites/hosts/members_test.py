@@ -120,7 +120,7 @@ def test_one_machine_grows_and_the_other_hosts_outlive_it(site):
     assert re.fullmatch(r"ozone join h1,h2 \S+\n", h1.run("admin token create --role host"))
     h3 = add_manager(site, h2, "h3")
     wait_for_one_pair_each(h2, "h1", "h2", "h3")
-    wait_for("the pairs' files are gone", lambda: len(h1.shell("ls -d /data*/ozone/*/om").split()), TIMEOUT, 1)
+    wait_for("one pair is left", lambda: len(h1.shell("compgen -G '/data*/ozone/*/om'").split()), TIMEOUT, 1)
     assert revoked(h2) == ["om2-h1", "om3-h1", "scm2-h1", "scm3-h1"]
     assert h2.shell("cat /var/lib/ozone/certificates/ca.pem") == roots, "the root was replaced"
     stop(h1)

@@ -139,7 +139,7 @@ def test_the_default_of_a_standalone_host_is_stored_but_yields_to_its_own_settin
     assert "needs 3 datanodes" in host.attempt("admin config set om.replication THREE").stderr
     unprotected = host.attempt("admin config set om.replication ONE")
     assert unprotected.returncode == 0 and "survives no failure" in unprotected.stderr
-    host.fails("admin config set om.replication ''", "is empty")
+    host.fails('admin config set om.replication ""', "is empty")
     restart()
     assert replication_of_new_bucket(host, "stored") == "RATIS/ONE"
 
