@@ -11,6 +11,11 @@ pub fn prompt_yes(prompt: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }
+    read_yes(prompt)
+}
+
+/// Like [`prompt_yes`], but also takes the answer from a pipe.
+pub fn read_yes(prompt: &str) -> io::Result<Option<bool>> {
     write!(io::stderr(), "{prompt} Type `yes` to confirm: ")?;
     io::stderr().flush()?;
     let mut input = String::new();

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
+use clap::builder::{StringValueParser, TypedValueParser};
 use ozone_client::credentials::Source;
 use ozone_client::proto::om::v1::GetCaller;
 use ozone_client::{CallContext, Client, Config, Identity, UserCredential};
@@ -27,6 +28,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::credential::{CredentialArgs, Selected};
 use crate::exit::{Interrupted, Usage};
+use crate::properties::Properties;
 use crate::service::ServiceIds;
 use crate::{address, runtime};
 
@@ -44,7 +46,8 @@ pub struct ClusterArgs {
     om: Vec<String>,
     /// SCM addresses for `ozone admin`, comma-separated [default: the `client.scm_addresses` setting, or
     /// 127.0.0.1:9860]
-    #[arg(long, global = true, env = "OZONE_SCM_ADDRESS", value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(long, global = true, env = "OZONE_SCM_ADDRESS", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    #[arg(value_parser = StringValueParser::new().map(with_scm_port))]
     scm: Vec<String>,
     /// Name of the cluster, which must be one of `client.service_ids` if that is set (also `-id`)
     #[arg(long, global = true, visible_alias = "om-service-id", value_name = "ID")]
@@ -69,12 +72,22 @@ pub struct ClusterArgs {
     timeout: TimeSpan,
     /// Ignored by most commands, which always print all details; accepted for compatibility with Apache Ozone
     #[arg(id = "verbose", long = "verbose", global = true, hide = true)]
-    _verbose: bool,
+    verbose: bool,
+    #[command(flatten)]
+    pub properties: Properties,
 }
 
 fn is_host_and_port(text: &str) -> bool {
     let has_port = address::is_authority(text) && address::split_port(text).1.is_some();
     has_port || text.parse::<std::net::SocketAddr>().is_ok()
+}
+
+/// Adds the SCM's default port to a host. Any other text is checked only if the command uses it.
+fn with_scm_port(text: String) -> String {
+    match address::split_port(text.trim()) {
+        (host, None) if address::is_authority(host) => format!("{host}:9860"),
+        _ => text,
+    }
 }
 
 fn parse_om_host(text: &str) -> Result<String, &'static str> {
@@ -207,6 +220,11 @@ impl ClusterArgs {
                 addresses.join(", ")
             ));
         }
+        if let Some(name) = self.properties.unapplied() {
+            print_stderr(format_args!(
+                "warning: `{name}` in --conf has no effect: keys get their bucket's replication"
+            ));
+        }
         let host = om.filter(|name| address::split_port(name).1.is_none() && !service_ids.contains(name));
         let configured = addresses.len();
         block_on(async {
@@ -273,6 +291,11 @@ impl ClusterArgs {
     /// Returns the path of the given settings file, or of the default one if the user can read it.
     pub fn settings_file(&self) -> Option<PathBuf> {
         self.config.clone().or_else(|| ozone_server::settings_file(None).filter(|path| File::open(path).is_ok()))
+    }
+
+    /// Returns whether `--verbose` was given.
+    pub fn is_verbose(&self) -> bool {
+        self.verbose
     }
 
     /// Returns the file with the cluster secret, if one was given.
@@ -368,7 +391,20 @@ impl ClusterArgs {
     }
 
     fn settings(&self) -> Result<ClientConfig> {
-        Ok(ClientConfig::load(&Sources::of_process(self.settings_file()))?)
+        let sources = Sources { flags: self.properties.settings()?, ..Sources::of_process(self.settings_file()) };
+        let settings = ClientConfig::load(&sources)?;
+        for (role, given, set) in
+            [("om", &self.om, &settings.om_addresses), ("scm", &self.scm, &settings.scm_addresses)]
+        {
+            let is_other = |address: &&str| !address.is_empty() && !set.iter().any(|one| one == address);
+            if sources.flags.iter().any(|(name, _)| *name == format!("client.{role}_addresses"))
+                && let Some(other) = given.iter().map(|address| address.trim()).find(is_other)
+            {
+                let text = format!("-D or --conf selects {}, but --{role} or its variable {other}", set.join(", "));
+                return Err(Usage(text).into());
+            }
+        }
+        Ok(settings)
     }
 }
 
@@ -498,8 +534,8 @@ mod tests {
                 ("a:1, b_2.example:65535", true),
                 ("[::1]:7", true),
                 ("", false),
-                ("nonsense", false),
-                ("a:1,b", false),
+                ("host", used == Manager::Scm),
+                ("a:1,b", used == Manager::Scm),
                 ("a:", false),
                 (":1", false),
                 ("a:65536", false),

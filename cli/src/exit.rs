@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 
-use crate::render;
+use crate::{apache, render};
 
 /// The user interrupted the command with Ctrl-C (SIGINT).
 #[derive(Debug, thiserror::Error)]
@@ -51,27 +51,35 @@ pub fn after_check(is_healthy: bool) -> ExitCode {
 /// Prints `error` as one line on stderr and returns its exit code. A broken pipe is not printed.
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
     let code = exit_code(error);
-    if code != 141 {
-        print_stderr(format_args!("{program}: {}", render::name(describe(error).as_bytes())));
+    if code == 141 {
+        return ExitCode::from(code);
     }
+    let own = || (format!("{program}: {}", describe(error)), code);
+    let (text, code) = apache::errors::describe(error).filter(|_| code != 130).unwrap_or_else(own);
+    print_stderr(format_args!("{}", render::name(text.as_bytes())));
     ExitCode::from(code)
+}
+
+/// Returns whether `code` stands for SIGINT or a closed pipe.
+pub fn is_signal(code: ExitCode) -> bool {
+    [130, 141].map(ExitCode::from).contains(&code)
 }
 
 /// Like [`report`], but for a monitoring check, whose own failure means UNKNOWN.
 pub fn report_unknown(program: &str, error: &anyhow::Error) -> ExitCode {
     let code = report(program, error);
-    if matches!(exit_code(error), 130 | 141) { code } else { ExitCode::from(3) }
+    if is_signal(code) { code } else { ExitCode::from(3) }
 }
 
 /// Returns whether a command that has more items to process must stop after `error`, because the error does not concern
 /// only one item.
 pub fn ends_command(error: &anyhow::Error) -> bool {
-    !matches!(exit_code(error), 1 | 3)
+    !matches!(exit_code(error), 1 | 3) || matches!(error.downcast_ref(), Some(apache::errors::Refusal::FlatBucket(_)))
 }
 
 /// Joins an error and its causes. A cause is left out if the text already ends with it, because many errors include
 /// their source in their own message.
-fn describe(error: &anyhow::Error) -> String {
+pub fn describe(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
         if !text.ends_with(&cause) {

@@ -11,6 +11,7 @@ use ozone_server::Settings;
 use serde_json::Value;
 
 use crate::address::split_port;
+use crate::apache::errors::Refusal;
 use crate::config::show::effective_values;
 use crate::connect::ClusterArgs;
 
@@ -62,7 +63,9 @@ impl Getconf {
                 let mut settings = crate::config::show::with_stored(own).settings;
                 settings.client.om_addresses = config.om_addresses;
                 settings.client.scm_addresses = config.scm_addresses;
-                find(&settings, &key)?
+                // A site's file may contain passwords.
+                let given = self.cluster.properties.get(&key).filter(|_| crate::properties::is_supported(&key));
+                given.map_or_else(|| find(&settings, &key), |value| Ok(value.to_owned()))?
             }
         };
         writeln!(io::stdout(), "{text}")?;
@@ -84,7 +87,7 @@ fn find(settings: &Settings, key: &str) -> Result<String> {
         Some(Value::Array(items)) => Ok(items.iter().map(text).collect::<Vec<_>>().join(",")),
         None | Some(Value::Null | Value::Object(_)) => {
             let message = format!("setting `{key}` does not exist or is not set; `ozone config show --all` lists all");
-            Err(Error::new(ErrorCode::EntityNotFound, message).into())
+            Err(Refusal::NoSetting(key.to_owned()).or(Error::new(ErrorCode::EntityNotFound, message)))
         }
         Some(value) => Ok(text(value)),
     }

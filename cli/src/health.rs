@@ -72,7 +72,7 @@ impl HealthArgs {
             }
             text
         };
-        Output { json: self.json }.show(&roles, text)?;
+        Output::new(self.json).show(&roles, text)?;
         let unready: Vec<&str> =
             roles.iter().filter(|role| !role.is_acceptable()).map(|role| role.role.as_str()).collect();
         ensure!(unready.is_empty(), "not ready: {}", unready.join(", "));

@@ -9,7 +9,9 @@
 
 mod address;
 mod admin;
+mod apache;
 mod apply;
+mod batch;
 #[cfg(test)]
 mod compatibility;
 mod completion;
@@ -29,6 +31,7 @@ mod init;
 mod login;
 mod man_pages;
 mod progress;
+mod properties;
 mod recover;
 #[cfg(test)]
 mod reference;
@@ -49,7 +52,9 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use ozone_common::telemetry::print_stderr;
 use ozone_server::Role;
 
 #[global_allocator]
@@ -179,14 +184,25 @@ enum Command {
 }
 
 impl Command {
-    /// Runs the command. `leaf` is the name of its innermost subcommand.
-    fn run(mut self, leaf: &str) -> anyhow::Result<ExitCode> {
+    /// Runs the command. `names` are those of its subcommands, such as `["sh", "key", "put"]`.
+    fn run(mut self, names: &[&str]) -> anyhow::Result<ExitCode> {
+        apache::check_variable()?;
+        apache::errors::begin(names);
+        if let Self::Sh(sh::Shell { batch, output, cluster, .. })
+        | Self::S3(s3::S3 { batch, output, cluster, .. })
+        | Self::Tenant(tenant::Tenant { batch, output, cluster, .. }) = &mut self
+        {
+            batch.require_absent()?;
+            apache::shell::adjust(output, names, cluster.is_verbose());
+        }
         if let Self::Sh(sh::Shell { output, .. })
         | Self::Admin(admin::Admin { output, .. })
         | Self::S3(s3::S3 { output, .. })
         | Self::Tenant(tenant::Tenant { output, .. }) = &mut self
         {
-            output.apply_default(leaf, std::env::var_os(render::OUTPUT_VARIABLE).as_deref())?;
+            let leaf = names.last().unwrap_or(&"");
+            let format = std::env::var_os(render::OUTPUT_VARIABLE).filter(|_| !apache::is_selected());
+            output.apply_default(leaf, format.as_deref())?;
         }
         match self {
             Self::Dev(args) => dev::run(&args),
@@ -225,33 +241,71 @@ impl Command {
     }
 }
 
-/// Returns the name and the arguments of the innermost subcommand.
-fn leaf(matches: &ArgMatches) -> (&str, &ArgMatches) {
-    std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()).last().unwrap_or(("", matches))
+/// The name under which the binary was invoked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Program {
+    Ozone,
+    Shell,
 }
 
-/// Parses the command line, and returns it with the name of the innermost subcommand. Exits if the command line is
-/// invalid or requests help.
-fn parse<T: CommandFactory + FromArgMatches>(words: &[OsString]) -> (T, String) {
-    let parsed = spelling::parse(T::command(), words)
-        .and_then(|matches| Ok((T::from_arg_matches(&matches)?, leaf(&matches).0.to_owned())));
-    parsed.unwrap_or_else(|error| error.exit())
+impl Program {
+    fn name(self) -> &'static str {
+        if self == Self::Shell { "ozone-sh" } else { "ozone" }
+    }
+
+    fn definition(self) -> clap::Command {
+        if self == Self::Shell { ShellCli::command() } else { Cli::command() }
+    }
+
+    /// Completes the names of subcommands with the one that the program implies.
+    fn names<'a>(self, given: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+        (self == Self::Shell).then_some("sh").into_iter().chain(given).collect()
+    }
+
+    /// Runs one command line, and reports its failure.
+    fn run(self, words: &[OsString]) -> ExitCode {
+        let outcome = spelling::parse(self.definition(), words).and_then(|matches| {
+            let command = match self {
+                Self::Ozone => Cli::from_arg_matches(&matches)?.command,
+                Self::Shell => Command::Sh(ShellCli::from_arg_matches(&matches)?.shell),
+            };
+            Ok(command.run(&self.names(spelling::subcommands(&matches).map(|(name, _)| name))))
+        });
+        let outcome = outcome.unwrap_or_else(|error| self.run_unparsed(words, &error));
+        outcome.unwrap_or_else(|error| exit::report(self.name(), &error))
+    }
+
+    /// Handles a command line that is not one command: a batch, a request for help, or a mistake.
+    fn run_unparsed(self, words: &[OsString], error: &clap::Error) -> anyhow::Result<ExitCode> {
+        let mut program = self.definition();
+        program.build();
+        let (_, commands) = spelling::respell(&program, words);
+        let names = self.names(commands.iter().map(|command| command.get_name()));
+        if let ([tool], ErrorKind::MissingSubcommand) = (&names[..], error.kind())
+            && let Some(batch) = batch::Batch::find(words)
+        {
+            return batch.run(&format!("ozone {tool}"), |words| self.run(words));
+        }
+        let help = || commands.last().copied().unwrap_or(&program).clone().render_help().to_string();
+        if let Some((text, code)) = apache::errors::describe_usage(&names, error, help) {
+            print_stderr(format_args!("{}", text.trim_end()));
+            return Ok(ExitCode::from(code));
+        }
+        // As in clap's own `exit`, a closed pipe does not change the exit code.
+        if let Err(cause) = error.print() {
+            tracing::debug!(%cause, "failed to print the help");
+        }
+        Ok(ExitCode::from(if error.use_stderr() { 2 } else { 0 }))
+    }
 }
 
 fn main() -> ExitCode {
     ozone_server::set_version(version::BUILD);
     let words: Vec<OsString> = std::env::args_os().collect();
-    let (program, outcome) = match words.first().and_then(|invoked_as| Path::new(invoked_as).file_name()) {
-        Some(name) if name == "ozone-sh" => {
-            let (ShellCli { shell }, leaf) = parse(&words);
-            ("ozone-sh", Command::Sh(shell).run(&leaf))
-        }
-        _ => {
-            let (Cli { command }, leaf) = parse(&words);
-            ("ozone", command.run(&leaf))
-        }
-    };
-    outcome.unwrap_or_else(|error| exit::report(program, &error))
+    match words.first().and_then(|invoked_as| Path::new(invoked_as).file_name()) {
+        Some(name) if name == "ozone-sh" => Program::Shell.run(&words),
+        _ => Program::Ozone.run(&words),
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use ozone_common::time::Utc;
 use serde::Serialize;
 
+use crate::apache;
 use crate::exit::Usage;
 
 /// The environment variable that selects the default output format of the commands in [`JSON_BY_VARIABLE`].
@@ -27,10 +28,13 @@ pub struct Output {
     /// Print the output as JSON; `list` and `info` also do so if OZONE_OUTPUT=json is set
     #[arg(short, long, global = true)]
     pub json: bool,
+    /// Whether the command prints no text, as in Apache Ozone.
+    #[arg(skip)]
+    pub is_silent: bool,
 }
 
 /// The output of a command that has no `--json` option.
-pub const TEXT_OUTPUT: Output = Output { json: false };
+pub const TEXT_OUTPUT: Output = Output::new(false);
 
 /// The heading and alignment of a table column.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +46,11 @@ pub enum Column {
 }
 
 impl Output {
+    /// Returns the output of a command that has its own `--json` option.
+    pub const fn new(json: bool) -> Self {
+        Self { json, is_silent: false }
+    }
+
     /// Applies `value`, the value of [`OUTPUT_VARIABLE`], to the command whose innermost subcommand is `command`.
     ///
     /// # Errors
@@ -58,17 +67,20 @@ impl Output {
 
     /// Prints one line of text, or nothing in JSON mode.
     pub fn line(self, text: impl std::fmt::Display) -> io::Result<()> {
-        if self.json { Ok(()) } else { writeln!(io::stdout(), "{text}") }
+        if self.json || self.is_silent { Ok(()) } else { writeln!(io::stdout(), "{text}") }
     }
 
     /// Prints `value` in JSON mode, and otherwise the text that `to_text` returns.
     pub fn show<T: Serialize>(self, value: &T, to_text: impl FnOnce() -> String) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
-            serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
+            match apache::is_selected() {
+                true => apache::json::write(&mut out, value)?,
+                false => serde_json::to_writer_pretty(&mut out, value)?,
+            }
             writeln!(out)
         } else {
-            let text = to_text();
+            let text = if self.is_silent { String::new() } else { to_text() };
             out.write_all(text.as_bytes())?;
             if text.is_empty() || text.ends_with('\n') { Ok(()) } else { writeln!(out) }
         }
@@ -89,14 +101,21 @@ impl JsonList {
 
     /// Writes one item.
     pub fn item(&mut self, out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-        out.write_all(if self.has_items { b",\n  " } else { b"\n  " })?;
+        out.write_all(self.separators()[usize::from(self.has_items)].as_bytes())?;
         self.has_items = true;
-        serde_json::to_writer(out, value).map_err(io::Error::from)
+        if apache::is_selected() { apache::json::write(out, value) } else { Ok(serde_json::to_writer(out, value)?) }
     }
 
     /// Writes the closing bracket.
     pub fn end(&mut self, out: &mut impl Write) -> io::Result<()> {
-        out.write_all(if self.has_items { b"\n]\n" } else { b"]\n" })
+        writeln!(out, "{}]", self.separators()[2])
+    }
+
+    fn separators(&self) -> [&'static str; 3] {
+        match apache::is_selected() {
+            true => apache::json::LIST_SEPARATORS,
+            false => ["\n  ", ",\n  ", if self.has_items { "\n" } else { "" }],
+        }
     }
 }
 
@@ -225,7 +244,7 @@ mod tests {
             (true, "list", Some("text"), Some(true)),
             (true, "create", Some("yaml"), None),
         ] {
-            let mut output = Output { json };
+            let mut output = Output::new(json);
             let actual = output.apply_default(command, value.map(OsStr::new)).ok().map(|()| output.json);
             assert_eq!(actual, expected, "{command} {value:?}");
         }

@@ -163,6 +163,6 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
         rejoining = runtime.block_on(restore.invite()).context(incomplete)?;
         report.command = rejoining.as_ref().map(rejoin_command);
     }
-    Output { json: args.json }.show(&report, || report.describe(rejoining.as_ref()))?;
+    Output::new(args.json).show(&report, || report.describe(rejoining.as_ref()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -28,29 +28,51 @@ pub fn parse(mut program: Command, words: &[OsString]) -> Result<ArgMatches, cla
     program.try_get_matches_from_mut(words).or_else(|_| {
         // This copies the global options into the subcommands.
         program.build();
-        let respelled = respell(&program, words);
+        let (respelled, _) = respell(&program, words);
         program.try_get_matches_from(respelled)
     })
 }
 
-/// Rewrites single-dash words to clap's spelling. Values of options and words after `--` stay as they are.
-fn respell(program: &Command, words: &[OsString]) -> Vec<OsString> {
-    let (mut command, mut words) = (program, words.to_vec());
-    let mut rest = words.iter_mut().skip(1);
+/// Returns the name and the arguments of each subcommand, outermost first.
+pub fn subcommands(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
+    std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand())
+}
+
+/// Rewrites words to clap's spelling, and also returns the subcommands that they name. Values of options and words
+/// after `--` stay as they are.
+pub fn respell<'a>(program: &'a Command, words: &[OsString]) -> (Vec<OsString>, Vec<&'a Command>) {
+    let (mut rest, mut commands) = (words.iter().cloned(), Vec::new());
+    let mut respelled = Vec::from_iter(rest.next());
     while let Some(word) = rest.next() {
-        let Some(text) = word.to_str() else { continue };
-        if text == "--" {
-            break;
-        }
+        let command = commands.last().copied().unwrap_or(program);
+        let Some(text) = word.to_str() else {
+            respelled.push(word);
+            continue;
+        };
         let text = respell_word(command, text).unwrap_or_else(|| text.to_owned());
-        if let Some(subcommand) = command.find_subcommand(&text) {
-            command = subcommand;
+        let Some(text) = without_boolean(command, text) else { continue };
+        respelled.push((&text).into());
+        if text == "--" {
+            respelled.extend(&mut rest);
+        } else if let Some(subcommand) = command.find_subcommand(&text) {
+            commands.push(subcommand);
         } else if is_followed_by_value(command, &text) {
-            rest.next();
+            respelled.extend(rest.next());
         }
-        *word = text.into();
     }
-    words
+    (respelled, commands)
+}
+
+/// Rewrites `--flag=true` to `--flag`, and `--flag=false` to `--no-flag` or, if there is no such option, to nothing.
+fn without_boolean(command: &Command, word: String) -> Option<String> {
+    let is_flag = |name| find_long(command, name).is_some_and(|arg| !arg.get_action().takes_values());
+    match word.strip_prefix("--").and_then(|option| option.split_once('=')) {
+        Some((name, "true")) if is_flag(name) => Some(format!("--{name}")),
+        Some((name, "false")) if is_flag(name) => {
+            find_long(command, &format!("no-{name}")).map(|_| format!("--no-{name}"))
+        }
+        _ => Some(word),
+    }
 }
 
 /// Returns clap's spelling of a single-dash word, or `None` if the word needs no change.
@@ -70,7 +92,7 @@ fn respell_word(command: &Command, word: &str) -> Option<String> {
     let long = [renamed, Some(name)].into_iter().flatten().find(|long| find_long(command, long).is_some());
     match long {
         Some(long) => Some(format!("--{long}{value}")),
-        None => (has_dashed_subcommands && option.len() > 1).then(|| option.to_owned()),
+        None => (has_dashed_subcommands && option.len() > 1 && !option.starts_with('D')).then(|| option.to_owned()),
     }
 }
 
@@ -125,13 +147,15 @@ mod tests {
             ("fs -put - /v/b/f", "fs put - /v/b/f"),
             ("getconf -confKey k", "getconf confKey k"),
             ("fs -id c1 -unknown", "fs --service-id c1 unknown"),
+            ("fs -Da=b -D -ls -conf f -ls /", "fs -Da=b -D -ls --conf f ls /"),
+            ("sh key list --all=true --json=false -p --all=true", "sh key list --all -p --all=true"),
             ("sh -volume", "sh -volume"),
             ("sh volume info -al x", "sh volume info -al x"),
             ("fs --help", "fs --help"),
             ("sh -h", "sh -h"),
             ("fs", "fs"),
         ] {
-            assert_eq!(respell(&program, &words(line)), words(expected));
+            assert_eq!(respell(&program, &words(line)).0, words(expected));
         }
     }
 
@@ -146,7 +170,11 @@ mod tests {
         for (line, expected) in [("-prefix", "refix"), ("-prefix=a", "refix=a"), ("-prefix a", "a"), ("-p=-id", "-id")]
         {
             let matches = parse(Cli::command(), &words(&format!("sh bucket list /vol {line}"))).unwrap();
-            assert_eq!(crate::leaf(&matches).1.get_one::<String>("prefix").unwrap(), expected, "{line}");
+            assert_eq!(
+                subcommands(&matches).last().unwrap().1.get_one::<String>("prefix").unwrap(),
+                expected,
+                "{line}"
+            );
         }
     }
 }

@@ -8,7 +8,10 @@ use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1::{self as om, TenantRole, TenantUserChange};
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
+use serde_json::json;
 
+use crate::apache;
+use crate::batch::BatchArgs;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
@@ -24,7 +27,9 @@ pub struct Tenant {
     #[command(flatten)]
     pub output: Output,
     #[command(flatten)]
-    cluster: ClusterArgs,
+    pub batch: BatchArgs,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 #[derive(Subcommand, Debug)]
@@ -55,8 +60,9 @@ enum Command {
     User(User),
 }
 
+// The subcommands of `ozone tenant user` and `ozone sh user`.
 #[derive(Subcommand, Debug)]
-enum User {
+pub enum User {
     /// Add a user to a tenant, and print the new S3 credentials as shell `export` commands
     Assign {
         /// Name of the user
@@ -101,7 +107,7 @@ enum User {
         /// Also allow the user to assign other admins
         #[arg(short, long)]
         delegated: bool,
-        /// Ignored, because the access ID names the tenant; accepted for compatibility with Apache Ozone
+        /// Must be the tenant in the access ID; accepted for compatibility with Apache Ozone
         #[arg(short, long, hide = true)]
         tenant: Option<String>,
     },
@@ -110,7 +116,7 @@ enum User {
     RevokeAdmin {
         /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
-        /// Ignored, because the access ID names the tenant; accepted for compatibility with Apache Ozone
+        /// Must be the tenant in the access ID; accepted for compatibility with Apache Ozone
         #[arg(short, long, hide = true)]
         tenant: Option<String>,
     },
@@ -133,7 +139,7 @@ enum User {
 impl Tenant {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let Self { command, output, cluster } = self;
+        let Self { command, output, cluster, .. } = self;
         match command {
             Command::Create { tenant, force } => cluster.run(Manager::Om, None, async |connection| {
                 let create = om::CreateVolume { volume: tenant.clone(), tenant: true, ..Default::default() };
@@ -143,16 +149,20 @@ impl Tenant {
                     }
                     result => drop(result?),
                 }
-                Ok(output.line(format_args!("tenant {tenant} created with volume /{tenant}"))?)
+                Ok(output.show(&json!({ "tenantId": tenant }), || {
+                    format!("tenant {tenant} created with volume /{tenant}")
+                })?)
             }),
             Command::Delete { tenant } => cluster.run(Manager::Om, None, async |connection| {
                 require_tenant(&connection, &tenant).await?;
                 set_tenant(&connection, &tenant, false).await?;
-                Ok(output.line(format_args!("tenant {tenant} deleted; volume /{tenant} was kept"))?)
+                let json = json!({ "tenantId": tenant, "volumeName": tenant, "volumeRefCount": 0 });
+                Ok(output.show(&json, || format!("tenant {tenant} deleted; volume /{tenant} was kept"))?)
             }),
             Command::List => cluster.run(Manager::Om, None, async |connection| {
                 let names: Vec<String> = list_tenants(&connection).await?;
-                Ok(output.show(&names, || names.iter().map(|name| format!("{name}\n")).collect())?)
+                let json = if apache::is_selected() { apache::shell::tenants(&names) } else { json!(names) };
+                Ok(output.show(&json, || names.iter().map(|name| format!("{name}\n")).collect())?)
             }),
             Command::Linkbucket(link) => link.run(&cluster, output),
             Command::User(command) => command.run(&cluster, output),
@@ -197,7 +207,8 @@ fn split_access_id(access_id: &str) -> Result<(String, String)> {
 }
 
 impl User {
-    fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+    /// Runs the command.
+    pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let change_user = |access_id: &str, change: TenantUserChange, secret_key: String| {
             let (tenant, user) = split_access_id(access_id)?;
             let request = om::ChangeTenantUser { tenant, user, change: change as i32, secret_key };
@@ -205,9 +216,13 @@ impl User {
                 Ok(connection.client.change_tenant_user(&connection.context(), request).await?)
             })
         };
-        let change_and_report = |access_id: &str, change, outcome: &str| {
+        let set_role = |access_id: &str, tenant: Option<String>, change, role, outcome: &str| {
+            let user = TenantUserJson::new(access_id, role);
+            if let Some(other) = tenant.filter(|tenant| *tenant != user.tenant_id) {
+                return Err(Usage(format!("--tenant {other} is not the tenant of `{access_id}`")).into());
+            }
             change_user(access_id, change, String::new())?;
-            Ok(output.line(format_args!("{access_id} {outcome}"))?)
+            Ok(output.show(&user, || format!("{access_id} {outcome}"))?)
         };
         match self {
             Self::Assign { user, tenant, access_id: requested } => {
@@ -219,20 +234,30 @@ impl User {
                 // Print `export` commands, as Apache Ozone does.
                 show_secret(output, &secret, true)
             }
-            Self::GetSecret { access_id, export } => {
-                show_secret(output, &change_user(&access_id, TenantUserChange::GetTenantSecret, String::new())?, export)
+            Self::GetSecret { access_id, export } => show_secret(
+                output,
+                &change_user(&access_id, TenantUserChange::GetTenantSecret, String::new())?,
+                export || apache::is_selected(),
+            ),
+            Self::SetSecret { access_id, secret } => show_secret(
+                output,
+                &change_user(&access_id, TenantUserChange::SetTenantSecret, secret)?,
+                apache::is_selected(),
+            ),
+            Self::Revoke { access_id } => {
+                change_user(&access_id, TenantUserChange::RevokeUser, String::new())?;
+                Ok(output.line(format_args!("{access_id} revoked"))?)
             }
-            Self::SetSecret { access_id, secret } => {
-                show_secret(output, &change_user(&access_id, TenantUserChange::SetTenantSecret, secret)?, false)
+            Self::AssignAdmin { access_id, delegated, tenant } => {
+                let (change, role) = match delegated {
+                    true => (TenantUserChange::AssignDelegatedAdmin, TenantRole::TenantDelegatedAdmin),
+                    false => (TenantUserChange::AssignAdmin, TenantRole::TenantAdmin),
+                };
+                set_role(&access_id, tenant, change, role, "is now a tenant admin")
             }
-            Self::Revoke { access_id } => change_and_report(&access_id, TenantUserChange::RevokeUser, "revoked"),
-            Self::AssignAdmin { access_id, delegated, tenant: _ } => {
-                let change =
-                    if delegated { TenantUserChange::AssignDelegatedAdmin } else { TenantUserChange::AssignAdmin };
-                change_and_report(&access_id, change, "is now a tenant admin")
-            }
-            Self::RevokeAdmin { access_id, tenant: _ } => {
-                change_and_report(&access_id, TenantUserChange::RevokeAdmin, "is no longer a tenant admin")
+            Self::RevokeAdmin { access_id, tenant } => {
+                let outcome = "is no longer a tenant admin";
+                set_role(&access_id, tenant, TenantUserChange::RevokeAdmin, TenantRole::TenantUser, outcome)
             }
             Self::List { tenant, prefix } => cluster.run(Manager::Om, None, async |connection| {
                 let prefix = format!("{tenant}${prefix}");
@@ -241,7 +266,7 @@ impl User {
                 if users.is_empty() {
                     require_tenant(&connection, &tenant).await?;
                 }
-                Ok(print_users(output, users.into_iter().filter(|user| user.role() != TenantRole::NoTenant))?)
+                Ok(print_users(output, None, users.into_iter().filter(|user| user.role() != TenantRole::NoTenant))?)
             }),
             Self::Info { user } if user.contains('$') => {
                 Err(Usage(format!("`{user}` is an access ID: give the user's name without 'TENANT$'")).into())
@@ -259,7 +284,7 @@ impl User {
                     let text = format!("user `{user}` does not belong to any tenant");
                     return Err(Error::new(ErrorCode::EntityNotFound, text).into());
                 }
-                Ok(print_users(output, found)?)
+                Ok(print_users(output, Some(&user), found)?)
             }),
         }
     }
@@ -268,26 +293,37 @@ impl User {
 /// The JSON output for a tenant's user. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct TenantUserJson {
-    user: String,
-    tenant_id: String,
-    access_id: String,
-    is_admin: bool,
-    is_delegated_admin: bool,
+pub struct TenantUserJson {
+    pub user: String,
+    pub tenant_id: String,
+    pub access_id: String,
+    pub is_admin: bool,
+    pub is_delegated_admin: bool,
 }
 
-fn print_users(output: Output, users: impl IntoIterator<Item = om::Identity>) -> std::io::Result<()> {
-    let to_json = |identity: om::Identity| {
-        let (tenant, user) = identity.name.split_once('$').unwrap_or_default();
-        TenantUserJson {
+impl TenantUserJson {
+    fn new(access_id: &str, role: TenantRole) -> Self {
+        let (tenant, user) = access_id.split_once('$').unwrap_or_default();
+        Self {
             user: user.to_owned(),
             tenant_id: tenant.to_owned(),
-            is_admin: identity.role() >= TenantRole::TenantAdmin,
-            is_delegated_admin: identity.role() == TenantRole::TenantDelegatedAdmin,
-            access_id: identity.name,
+            access_id: access_id.to_owned(),
+            is_admin: role >= TenantRole::TenantAdmin,
+            is_delegated_admin: role == TenantRole::TenantDelegatedAdmin,
         }
-    };
-    let users: Vec<TenantUserJson> = users.into_iter().map(to_json).collect();
+    }
+}
+
+/// Prints the users of a tenant or, with `user`, the memberships of that user.
+fn print_users(
+    output: Output,
+    user: Option<&str>,
+    users: impl IntoIterator<Item = om::Identity>,
+) -> std::io::Result<()> {
+    let users: Vec<_> = users.into_iter().map(|user| TenantUserJson::new(&user.name, user.role())).collect();
+    if apache::is_selected() {
+        return apache::shell::tenant_users(output, user, &users);
+    }
     output.show(&users, || {
         let columns = [Column::Text("USER"), Column::Text("ACCESS ID"), Column::Text("ADMIN")];
         let admin = |user: &TenantUserJson| match (user.is_admin, user.is_delegated_admin) {

@@ -32,7 +32,7 @@ impl Version {
     pub fn run(self) -> Result<ExitCode> {
         let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("OZONE_BUILD_COMMIT"));
         let FormatVersions { om_layout, scm_layout, raft_log, segment, shard } = FORMAT_VERSIONS;
-        Output { json: self.json }.show(&VersionJson { version, commit, formats: FORMAT_VERSIONS }, || {
+        Output::new(self.json).show(&VersionJson { version, commit, formats: FORMAT_VERSIONS }, || {
             render::pairs([
                 ("Version", version.to_owned()),
                 ("Commit", commit.to_owned()),

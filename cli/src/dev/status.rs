@@ -52,7 +52,7 @@ pub fn run(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
             health: health.to_string(),
         });
     }
-    Output { json }.show(&roles, || {
+    Output::new(json).show(&roles, || {
         let columns = ["ROLE", "PID", "ADDRESS", "HTTP", "HEALTH"].map(Column::Text);
         let rows = roles.iter().map(|role| {
             let pid = role.pid.map_or("-".to_owned(), |pid| pid.to_string());

@@ -32,7 +32,7 @@ pub async fn show(shell: &FsShell, paths: &[String], human: bool) -> Result<Exit
 }
 
 /// Formats a size as Hadoop does, such as `512`, `2 K` or `1.5 G`.
-fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let power = bytes.max(1).ilog2() as usize / 10;
     let (unit, prefix) = (1_u64 << (10 * power), ["", "K", "M", "G", "T", "P", "E"][power]);
     match power {

@@ -35,7 +35,7 @@ pub async fn expand(shell: &FsShell, paths: &[String]) -> Result<Vec<String>> {
 /// Returns the paths that a glob matches, sorted. A path without wildcards is returned as it is, even if it does not
 /// exist.
 pub async fn expand_one(shell: &FsShell, path: &str, allow_no_match: bool) -> Result<Vec<String>> {
-    shell.resolve(path)?;
+    shell.resolve_checked(path).await?;
     let (origin, glob) = address::split(path);
     if !glob.contains(['*', '?', '[', '{', '\\']) {
         return Ok(vec![path.to_owned()]);

@@ -1,8 +1,11 @@
 //! The commands that print metadata, in the formats of `hdfs dfs`: `ls`, `du`, `count` and `stat`.
 
+use std::cmp::Reverse;
 use std::io::{self, Write};
+use std::process::ExitCode;
 
 use anyhow::Result;
+use clap::Args;
 use futures::TryStreamExt;
 use ozone_client::fs::Summary;
 use ozone_client::fs::path::ResolvedPath;
@@ -10,15 +13,36 @@ use ozone_client::fs::status::FileStatus;
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 
-use super::FsShell;
-use crate::render;
+use super::{FsShell, visit};
+use crate::{apache, render};
 
-/// The options of `ls`.
-#[derive(Clone, Copy)]
-pub struct ListOptions {
-    pub recursive: bool,
-    pub directory: bool,
-    pub human: bool,
+// The arguments of `ls`.
+#[derive(Args, Debug)]
+pub struct ListArgs {
+    /// List subdirectories recursively
+    #[arg(short = 'R')]
+    recursive: bool,
+    /// List directories themselves instead of their contents
+    #[arg(short = 'd')]
+    directory: bool,
+    /// Print sizes with units, such as 1.50 MiB (`-h` also works)
+    #[arg(short = 'H', long = "human")]
+    human: bool,
+    /// Print only the paths
+    #[arg(short = 'C')]
+    only_paths: bool,
+    /// Sort by modification time, newest first
+    #[arg(short = 't')]
+    by_time: bool,
+    /// Sort by size, largest first
+    #[arg(short = 'S')]
+    by_size: bool,
+    /// Reverse the order
+    #[arg(short = 'r')]
+    reversed: bool,
+    /// Paths or globs to list, such as /VOLUME/BUCKET/DIR
+    #[arg(required = true)]
+    paths: Vec<String>,
 }
 
 /// Formats a timestamp to the minute, such as `2026-12-21 07:20`.
@@ -28,7 +52,11 @@ fn format_time(ms: u64) -> String {
 }
 
 fn format_size(bytes: u64, human: bool) -> String {
-    if human { render::bytes(bytes) } else { bytes.to_string() }
+    match human {
+        true if apache::is_selected() => super::capacity::format_size(bytes),
+        true => render::bytes(bytes),
+        false => bytes.to_string(),
+    }
 }
 
 /// Formats the type and permissions of a file, such as `drwxr-xr-x`.
@@ -44,43 +72,73 @@ fn format_mode(status: &FileStatus) -> String {
     text
 }
 
-fn print_entry(out: &mut impl Write, path: &str, status: &FileStatus, human: bool) -> io::Result<()> {
-    let replication = if status.is_directory { "-".to_owned() } else { status.replication.to_string() };
-    let (owner, group) = (&status.owner, status.group());
-    let (length, time) = (format_size(status.length, human), format_time(status.modified_ms));
-    let path = render::name(path.as_bytes());
-    writeln!(out, "{}{replication:>4} {owner:<10} {group:<10} {length:>12} {time} {path}", format_mode(status))
-}
-
 /// Returns the path of the entry `name` in the directory `path`.
 pub fn child_path(path: &str, name: &[u8]) -> String {
     format!("{}/{}", path.trim_end_matches('/'), String::from_utf8_lossy(name))
 }
 
-pub async fn list(shell: &FsShell, paths: &[String], options: ListOptions) -> Result<()> {
-    for path in paths {
-        let location = shell.resolve(path)?;
-        let status = shell.fs.status(&shell.context(), &location).await?;
-        if options.directory || !status.is_directory {
-            print_entry(&mut io::stdout().lock(), path, &status, options.human)?;
-        } else {
-            list_directory(shell, path, &location, options).await?;
-        }
+impl ListArgs {
+    /// Runs the command.
+    pub async fn run(self, shell: &FsShell) -> Result<ExitCode> {
+        visit::matches(shell, &self.paths, async |path| {
+            let location = shell.resolve(path)?;
+            let status = shell.fs.status(&shell.context(), &location).await?;
+            if self.directory || !status.is_directory {
+                return Ok(writeln!(io::stdout(), "{}", self.lines(&[status], |_| path.to_owned()).concat())?);
+            }
+            self.list_directory(shell, path, &location).await
+        })
+        .await
     }
-    Ok(())
-}
 
-async fn list_directory(shell: &FsShell, path: &str, location: &ResolvedPath, options: ListOptions) -> Result<()> {
-    for_each_entry(shell, location, async |entry| {
-        let path = child_path(path, &entry.name);
-        print_entry(&mut io::stdout().lock(), &path, &entry, options.human)?;
-        if options.recursive && entry.is_directory {
-            let child = location.join(&entry.name)?;
-            skip_unlistable_bucket(location, Box::pin(list_directory(shell, &path, &child, options)).await)?;
+    /// Keeps the whole directory in memory only if it must be sorted or counted.
+    async fn list_directory(&self, shell: &FsShell, path: &str, location: &ResolvedPath) -> Result<()> {
+        let print = async |entries: &[FileStatus]| {
+            for (entry, line) in entries.iter().zip(self.lines(entries, |name| child_path(path, name))) {
+                writeln!(io::stdout(), "{line}")?;
+                if self.recursive && entry.is_directory {
+                    let (path, child) = (child_path(path, &entry.name), location.join(&entry.name)?);
+                    skip_unlistable_bucket(location, Box::pin(self.list_directory(shell, &path, &child)).await)?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        if !(self.by_time || self.by_size || self.reversed || apache::is_selected()) {
+            return for_each_entry(shell, location, async |entry| print(&[entry]).await).await;
         }
-        Ok(())
-    })
-    .await
+        let mut entries: Vec<FileStatus> = shell.fs.entries(|| shell.context(), location).try_collect().await?;
+        if self.by_time || self.by_size {
+            entries.sort_by_key(|entry| Reverse(if self.by_time { entry.modified_ms } else { entry.length }));
+        }
+        if self.reversed {
+            entries.reverse();
+        }
+        if let Some(line) = apache::fs::found(entries.len()).filter(|_| !self.recursive && !self.only_paths) {
+            writeln!(io::stdout(), "{line}")?;
+        }
+        print(&entries).await
+    }
+
+    /// Formats one line for each entry. `path_of` returns an entry's path from its name.
+    fn lines(&self, entries: &[FileStatus], path_of: impl Fn(&[u8]) -> String) -> Vec<String> {
+        let path = |status: &FileStatus| render::name(path_of(&status.name).as_bytes());
+        if self.only_paths {
+            return entries.iter().map(path).collect();
+        }
+        let rows = entries.iter().map(|status| {
+            let replication = if status.is_directory { "-".to_owned() } else { status.replication.to_string() };
+            let (owner, group) = (status.owner.clone(), status.group().to_owned());
+            let rest = format!("{} {}", format_time(status.modified_ms), path(status));
+            [format_mode(status), replication, owner, group, format_size(status.length, self.human), rest]
+        });
+        if apache::is_selected() {
+            return apache::fs::listing(&rows.collect::<Vec<_>>()).collect();
+        }
+        rows.map(|[mode, copies, owner, group, size, rest]| {
+            format!("{mode}{copies:>4} {owner:<10} {group:<10} {size:>12} {rest}")
+        })
+        .collect()
+    }
 }
 
 /// Returns the `outcome` of processing an entry of `parent`. If the entry is a bucket that cannot be listed, prints a
@@ -114,26 +172,21 @@ pub async fn for_each_entry(
     Ok(())
 }
 
-pub async fn disk_usage(shell: &FsShell, paths: &[String], summary: bool, human: bool) -> Result<()> {
+pub async fn disk_usage(shell: &FsShell, path: &str, summary: bool, human: bool) -> Result<()> {
     let show = async |path: &str, location: &ResolvedPath| -> Result<()> {
         let used = shell.fs.summary(&shell.context(), location).await?.used;
         let (length, replicated) = (format_size(used.length, human), format_size(used.space_consumed, human));
         writeln!(io::stdout(), "{length:<12} {replicated:<12} {}", render::name(path.as_bytes()))?;
         Ok(())
     };
-    for path in paths {
-        let location = shell.resolve(path)?;
-        if summary || !shell.fs.status(&shell.context(), &location).await?.is_directory {
-            show(path, &location).await?;
-        } else {
-            for_each_entry(shell, &location, async |entry| {
-                skip_unlistable_bucket(
-                    &location,
-                    show(&child_path(path, &entry.name), &location.join(&entry.name)?).await,
-                )
-            })
-            .await?;
-        }
+    let location = shell.resolve(path)?;
+    if summary || !shell.fs.status(&shell.context(), &location).await?.is_directory {
+        show(path, &location).await?;
+    } else {
+        for_each_entry(shell, &location, async |entry| {
+            skip_unlistable_bucket(&location, show(&child_path(path, &entry.name), &location.join(&entry.name)?).await)
+        })
+        .await?;
     }
     Ok(())
 }
@@ -146,47 +199,43 @@ fn format_quota(limit: Option<u64>, used: u64, width: usize) -> String {
     }
 }
 
-pub async fn count(shell: &FsShell, paths: &[String], quotas: bool) -> Result<()> {
-    for path in paths {
-        let Summary { used, quota_names, quota_bytes } =
-            shell.fs.summary(&shell.context(), &shell.resolve(path)?).await?;
-        if quotas {
-            let names = format_quota(quota_names, used.files + used.directories, 12);
-            write!(io::stdout(), "{names}{}", format_quota(quota_bytes, used.space_consumed, 15))?;
-        }
-        let path = render::name(path.as_bytes());
-        writeln!(io::stdout(), "{:>12} {:>12} {:>18} {path}", used.directories, used.files, used.length)?;
+pub async fn count(shell: &FsShell, path: &str, quotas: bool) -> Result<()> {
+    let Summary { used, quota_names, quota_bytes } = shell.fs.summary(&shell.context(), &shell.resolve(path)?).await?;
+    if quotas {
+        let names = format_quota(quota_names, used.files + used.directories, 12);
+        write!(io::stdout(), "{names}{}", format_quota(quota_bytes, used.space_consumed, 15))?;
     }
+    let path = render::name(path.as_bytes());
+    writeln!(io::stdout(), "{:>12} {:>12} {:>18} {path}", used.directories, used.files, used.length)?;
     Ok(())
 }
 
-pub async fn stat(shell: &FsShell, format: &str, paths: &[String]) -> Result<()> {
-    for path in paths {
-        let location = shell.resolve(path)?;
-        let status = shell.fs.status(&shell.context(), &location).await?;
-        let mut text = String::new();
-        let mut characters = format.chars();
-        while let Some(character) = characters.next() {
-            if character != '%' {
-                text.push(character);
-                continue;
-            }
-            match characters.next() {
-                Some('b') => text += &status.length.to_string(),
-                Some('n') => text += &render::name(location.name()),
-                Some('F') => text += if status.is_directory { "directory" } else { "regular file" },
-                Some('o') => text += &status.block_size.to_string(),
-                Some('r') => text += &status.replication.to_string(),
-                Some('u') => text += &status.owner,
-                Some('g') => text += status.group(),
-                Some('a') => text += &format!("{:o}", status.mode),
-                Some('y') => text += &format_time(status.modified_ms),
-                Some('Y') => text += &status.modified_ms.to_string(),
-                Some(other) => text.push(other),
-                None => text.push('%'),
-            }
+pub async fn stat(shell: &FsShell, format: &str, path: &str) -> Result<()> {
+    let location = shell.resolve(path)?;
+    let status = shell.fs.status(&shell.context(), &location).await?;
+    let mut text = String::new();
+    let mut characters = format.chars();
+    while let Some(character) = characters.next() {
+        if character != '%' {
+            text.push(character);
+            continue;
         }
-        writeln!(io::stdout(), "{text}")?;
+        match characters.next() {
+            Some('b') => text += &status.length.to_string(),
+            Some('n') => text += &render::name(location.name()),
+            Some('F') => text += if status.is_directory { "directory" } else { "regular file" },
+            Some('o') => text += &status.block_size.to_string(),
+            Some('r') => text += &status.replication.to_string(),
+            Some('u') => text += &status.owner,
+            Some('g') => text += status.group(),
+            Some('a') => text += &format!("{:o}", status.mode),
+            Some('y') if apache::is_selected() => text += &apache::fs::stat_time(status.modified_ms),
+            Some('y') => text += &format_time(status.modified_ms),
+            Some('Y') => text += &status.modified_ms.to_string(),
+            Some(other) => text.push(other),
+            None => text.push('%'),
+        }
     }
+    writeln!(io::stdout(), "{text}")?;
     Ok(())
 }

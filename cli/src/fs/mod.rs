@@ -11,6 +11,8 @@ mod content;
 mod find;
 mod globs;
 mod list;
+mod mode;
+mod remove;
 mod snapshot;
 mod transfer;
 mod trash;
@@ -23,12 +25,14 @@ use clap::{Args, Subcommand};
 use ozone_client::CallContext;
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::{ResolvedPath, Root};
-use ozone_client::proto::om::v1::{BucketAddress, DeletePath, InfoBucket, SetAttributes};
+use ozone_client::proto::om::v1::{BucketAddress, InfoBucket, SetAttributes};
 use ozone_common::{Error, ErrorCode};
 
+use crate::apache::errors::Refusal;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::service::ServiceIds;
+use crate::{apache, properties};
 
 /// The umask of new files and directories, which is Hadoop's default.
 const UMASK: u32 = 0o022;
@@ -38,6 +42,9 @@ const UMASK: u32 = 0o022;
 pub struct Fs {
     #[command(subcommand)]
     command: Command,
+    /// Filesystem of plain paths, such as o3fs://BUCKET.VOLUME, before the subcommand (also `-fs`)
+    #[arg(long = "fs", value_name = "URI")]
+    default_fs: Option<String>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
@@ -45,20 +52,7 @@ pub struct Fs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// List files and directories
-    Ls {
-        /// List subdirectories recursively
-        #[arg(short = 'R')]
-        recursive: bool,
-        /// List directories themselves instead of their contents
-        #[arg(short = 'd')]
-        directory: bool,
-        /// Print sizes with units, such as 1.50 MiB (`-h` also works)
-        #[arg(short = 'H', long = "human")]
-        human: bool,
-        /// Paths or globs to list, such as /VOLUME/BUCKET/DIR
-        #[arg(required = true)]
-        paths: Vec<String>,
-    },
+    Ls(list::ListArgs),
     /// Create directories, volumes or buckets
     ///
     /// A path with one component creates a volume, and a path with two creates a bucket.
@@ -135,20 +129,7 @@ enum Command {
     /// Delete files and directories
     ///
     /// If the cluster has a trash (`om.trash_interval`), they are moved to the trash instead.
-    Rm {
-        /// Delete directories and their contents recursively
-        #[arg(short, short_alias = 'R')]
-        recursive: bool,
-        /// Do not fail if a path does not exist
-        #[arg(short)]
-        force: bool,
-        /// Delete permanently, bypassing the trash
-        #[arg(long = "skipTrash")]
-        skip_trash: bool,
-        /// Paths or globs to delete, such as /VOLUME/BUCKET/FILE
-        #[arg(required = true)]
-        paths: Vec<String>,
-    },
+    Rm(remove::RemoveArgs),
     /// Checkpoint or empty your trash in every bucket
     ///
     /// The cluster deletes a trash checkpoint after `om.trash_interval`.
@@ -162,6 +143,9 @@ enum Command {
     },
     /// Delete empty directories
     Rmdir {
+        /// Keep a directory that is not empty, without failing
+        #[arg(long)]
+        ignore_fail_on_non_empty: bool,
         /// Paths or globs of the directories, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
@@ -214,6 +198,9 @@ enum Command {
         /// Test whether the path is an empty file
         #[arg(short = 'z', group = "condition")]
         empty: bool,
+        /// Test whether the path is a file that is not empty
+        #[arg(short = 's', group = "condition")]
+        has_data: bool,
         /// Path or glob to test; with a glob, the condition must be true for every match
         path: String,
     },
@@ -222,7 +209,7 @@ enum Command {
         /// Also change everything below a directory
         #[arg(short = 'R')]
         recursive: bool,
-        /// Permissions in octal, such as 750; symbolic modes are not supported
+        /// Permissions in octal, such as 750, or symbolic, such as u+x,go=rX
         mode: String,
         /// Paths or globs to change, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
@@ -263,6 +250,10 @@ struct FsShell {
     connection: Connection,
     fs: FileSystem,
     service_ids: ServiceIds,
+    /// The `SCHEME://AUTHORITY` of plain paths, or an empty string.
+    default_fs: String,
+    /// The bucket that is mounted at `/tmp`, if any.
+    tmp_bucket: Option<String>,
 }
 
 impl FsShell {
@@ -272,14 +263,20 @@ impl FsShell {
 
     /// Resolves a path argument.
     fn resolve(&self, path: &str) -> Result<ResolvedPath> {
-        self.service_ids.check_authority(address::authority(path))?;
-        Ok(self.fs.find(&address::resolve(path)?)?)
+        let is_plain = address::split(path).0.is_empty() && path.starts_with('/');
+        let uri = format!("{}{path}", if is_plain { &self.default_fs } else { "" });
+        self.service_ids.check_authority(address::authority(&uri))?;
+        let location = self.fs.find(&address::resolve(&uri)?)?;
+        Ok(match self.tmp_bucket.as_ref().filter(|_| !uri.starts_with("o3fs:")) {
+            Some(bucket) => apache::fs::mount_tmp(location, bucket),
+            None => location,
+        })
     }
 
     /// Resolves the destination of a source called `name`. If `to` is an existing directory, the destination is `name`
     /// within it.
     async fn resolve_destination(&self, to: &str, name: &[u8], has_several_sources: bool) -> Result<ResolvedPath> {
-        let location = self.resolve(to)?;
+        let location = self.resolve_checked(to).await?;
         match self.fs.try_status(&self.context(), &location).await? {
             Some(status) if status.is_directory => Ok(location.join(name)?),
             _ if has_several_sources => {
@@ -290,49 +287,17 @@ impl FsShell {
         }
     }
 
-    async fn remove_matches(&self, glob: &str, recursive: bool, force: bool, skip_trash: bool) -> Result<()> {
-        for path in globs::expand_one(self, glob, force).await? {
-            // `BUCKET/*` also matches the trash. Skip it, because the other matches are being moved there.
-            let is_trash =
-                matches!(self.resolve(&path)?, ResolvedPath::In(_, relative_path) if relative_path == ".Trash");
-            if !is_trash || skip_trash || path == glob {
-                self.remove(&path, recursive, force, skip_trash).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn remove(&self, path: &str, recursive: bool, force: bool, skip_trash: bool) -> Result<()> {
+    /// Resolves a path that the user gave. With Ozone's rendering, a bucket without directories is refused.
+    async fn resolve_checked(&self, path: &str) -> Result<ResolvedPath> {
         let location = self.resolve(path)?;
-        let not_found = || Error::new(ErrorCode::KeyNotFound, format!("`{path}`: No such file or directory"));
-        match &location {
-            ResolvedPath::In(bucket, relative_path) if !relative_path.is_empty() => {
-                let status = self.fs.try_status(&self.context(), &location).await?;
-                if !recursive && status.is_some_and(|status| status.is_directory) {
-                    return Err(Error::new(
-                        ErrorCode::NotAFile,
-                        format!("`{path}`: Is a directory (use -r to delete it)"),
-                    )
-                    .into());
-                }
-                let (bucket, path) = (Some(bucket.clone()), relative_path.clone());
-                let request = DeletePath { bucket, path, recursive, to_trash: !skip_trash, if_closed_at: 0 };
-                match self.connection.client.delete_path(&self.context(), request).await {
-                    Err(error) if error.code == ErrorCode::KeyNotFound && force => Ok(()),
-                    Err(error) if error.code == ErrorCode::KeyNotFound => Err(not_found().into()),
-                    deleted => deleted.map(drop).map_err(Into::into),
-                }
-            }
-            ResolvedPath::In(bucket, _) if recursive && !skip_trash && self.is_bucket(bucket).await? => {
-                let text =
-                    format!("cannot move bucket `{path}` to the trash; use --skipTrash to delete it permanently");
-                Err(Error::invalid(text).into())
-            }
-            _ => match self.fs.delete(&self.context(), &location, recursive).await? || force {
-                true => Ok(()),
-                false => Err(not_found().into()),
-            },
+        // If the bucket cannot be described, the command itself reports why.
+        if apache::is_selected()
+            && let ResolvedPath::In(bucket, _) = &location
+            && self.fs.bucket(&self.context(), bucket).await.is_ok_and(|info| info.layout == "OBJECT_STORE")
+        {
+            return Err(Refusal::FlatBucket(bucket.bucket.clone()).into());
         }
+        Ok(location)
     }
 
     /// Returns whether the bucket exists and is not a link to another bucket.
@@ -348,10 +313,18 @@ impl FsShell {
         if recursive {
             return attributes::set(self, paths, true, change).await;
         }
-        for path in &globs::expand(self, paths).await? {
-            self.fs.set_attributes(&self.context(), &self.resolve(path)?, change.clone()).await?;
+        visit::matches(self, paths, async |path| {
+            Ok(self.fs.set_attributes(&self.context(), &self.resolve(path)?, change.clone()).await?)
+        })
+        .await
+    }
+
+    async fn make_directory(&self, path: &str, with_parents: bool) -> Result<()> {
+        let location = self.resolve_checked(path).await?;
+        if !with_parents && self.fs.try_status(&self.context(), &location).await?.is_some() {
+            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}`: File exists")).into());
         }
-        Ok(ExitCode::SUCCESS)
+        Ok(self.fs.make_directory(&self.context(), &location, 0o777, !with_parents).await?)
     }
 }
 
@@ -363,11 +336,23 @@ fn split_last(paths: &[String]) -> (&[String], &str) {
 impl Fs {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let Self { command, cluster } = self;
-        let service_ids = cluster.service_ids()?;
+        let Self { command, default_fs, cluster } = self;
+        let (service_ids, property) = (cluster.service_ids()?, |name| cluster.properties.get(name));
+        let umask = property(properties::UMASK).map_or(Ok(UMASK), mode::parse_umask)?;
+        let default_fs = match default_fs.as_deref().or(property(properties::DEFAULT_FS)).map(address::split) {
+            Some(("", text)) => {
+                return Err(Usage(format!("invalid default filesystem `{text}`: expected a URI")).into());
+            }
+            parts => parts.unwrap_or_default().0.to_owned(),
+        };
         cluster.run(Manager::Om, None, async |connection| {
-            let fs = FileSystem::new(connection.client.clone(), Root::Volumes).with_umask(UMASK);
-            command.run(&FsShell { connection, fs, service_ids }).await
+            let tmp_bucket = match property(properties::SHARED_TMP) {
+                Some(value) if value.eq_ignore_ascii_case("true") => Some(apache::fs::tmp_bucket(None)),
+                _ if apache::is_selected() => Some(apache::fs::tmp_bucket(Some(&connection.user().await?))),
+                _ => None,
+            };
+            let fs = FileSystem::new(connection.client.clone(), Root::Volumes).with_umask(umask);
+            command.run(&FsShell { connection, fs, service_ids, default_fs, tmp_bucket }).await
         })
     }
 }
@@ -375,96 +360,67 @@ impl Fs {
 impl Command {
     async fn run(self, shell: &FsShell) -> Result<ExitCode> {
         match self {
-            Self::Ls { recursive, directory, human, paths } => {
-                list::list(
-                    shell,
-                    &globs::expand(shell, &paths).await?,
-                    list::ListOptions { recursive, directory, human },
-                )
-                .await?;
+            Self::Ls(list) => list.run(shell).await,
+            Self::Mkdir { p, paths } => visit::paths(&paths, async |path| shell.make_directory(path, p).await).await,
+            Self::Touchz { paths } => visit::paths(&paths, async |path| transfer::touch(shell, path).await).await,
+            Self::Put(put) => transfer::put(shell, &put).await,
+            Self::MoveFromLocal(put) => transfer::move_from_local(shell, &put).await,
+            Self::Df { human, paths } => capacity::show(shell, &paths, human).await,
+            Self::Find(find) => find.run(shell).await,
+            Self::Content(command) => command.run(shell).await,
+            Self::Attributes(command) => command.run(shell).await,
+            Self::Snapshot(command) => command.run(shell).await,
+            Self::Get { force, paths } => {
+                let (from, to) = if paths.len() == 1 { (&paths[..], ".") } else { split_last(&paths) };
+                transfer::get(shell, &globs::expand(shell, from).await?, to.as_ref(), force).await
             }
-            Self::Mkdir { p, paths } => {
-                for path in &paths {
-                    let location = shell.resolve(path)?;
-                    if !p && shell.fs.try_status(&shell.context(), &location).await?.is_some() {
-                        return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}`: File exists")).into());
-                    }
-                    shell.fs.make_directory(&shell.context(), &location, 0o777, !p).await?;
-                }
-            }
-            Self::Touchz { paths } => transfer::touch(shell, &paths).await?,
-            Self::Put(put) => transfer::put(shell, &put).await?,
-            Self::MoveFromLocal(put) => return transfer::move_from_local(shell, &put).await,
-            Self::Df { human, paths } => return capacity::show(shell, &paths, human).await,
-            Self::Find(find) => return find.run(shell).await,
-            Self::Content(command) => return command.run(shell).await,
-            Self::Attributes(command) => return command.run(shell).await,
-            Self::Snapshot(command) => return command.run(shell).await,
-            Self::Get { force, paths } => match &paths[..] {
-                [only] => {
-                    transfer::get(shell, &globs::expand_one(shell, only, false).await?, ".".as_ref(), force).await?
-                }
-                _ => {
-                    let (from, to) = split_last(&paths);
-                    transfer::get(shell, &globs::expand(shell, from).await?, to.as_ref(), force).await?;
-                }
-            },
             Self::Cat { paths } => {
-                for path in &globs::expand(shell, &paths).await? {
-                    transfer::cat(shell, path, None).await?;
-                }
+                visit::matches(shell, &paths, async |path| transfer::cat(shell, path, None).await).await
             }
             Self::Tail { path } => {
-                for path in &globs::expand_one(shell, &path, false).await? {
-                    transfer::cat(shell, path, Some(1024)).await?;
-                }
+                visit::matches(shell, &[path], async |path| transfer::cat(shell, path, Some(1024)).await).await
             }
-            Self::Checksum { paths } => transfer::checksum(shell, &globs::expand(shell, &paths).await?).await?,
+            Self::Checksum { paths } => {
+                visit::matches(shell, &paths, async |path| transfer::checksum(shell, path).await).await
+            }
             Self::Cp { force, paths } => {
                 let (from, to) = split_last(&paths);
-                transfer::copy(shell, &globs::expand(shell, from).await?, to, force).await?;
+                transfer::copy(shell, &globs::expand(shell, from).await?, to, force).await
             }
             Self::Mv { paths } => {
                 let (from, to) = split_last(&paths);
                 let from = globs::expand(shell, from).await?;
-                for path in &from {
+                visit::paths(&from, async |path| {
                     let source = shell.resolve(path)?;
                     let target = shell.resolve_destination(to, source.name(), from.len() > 1).await?;
-                    shell.fs.rename(&shell.context(), &source, &target, false, 0).await?;
-                }
+                    let renamed = shell.fs.rename(&shell.context(), &source, &target, false, 0).await;
+                    visit::blame_destination(to, renamed.map_err(Into::into))
+                })
+                .await
             }
-            Self::Rm { recursive, force, skip_trash, paths } => {
-                for path in &paths {
-                    shell.remove_matches(path, recursive, force, skip_trash).await?;
-                }
-            }
+            Self::Rm(remove) => remove.run(shell).await,
             Self::Expunge { immediate, scope } => {
-                trash::expunge(shell, &shell.connection.user().await?, &scope, immediate).await?
+                trash::expunge(shell, &shell.connection.user().await?, &scope, immediate).await?;
+                Ok(ExitCode::SUCCESS)
             }
-            Self::Rmdir { paths } => {
-                for path in &globs::expand(shell, &paths).await? {
-                    let location = shell.resolve(path)?;
-                    if !shell.fs.status(&shell.context(), &location).await?.is_directory {
-                        return Err(
-                            Error::new(ErrorCode::NotADirectory, format!("`{path}`: Is not a directory")).into()
-                        );
-                    }
-                    shell.fs.delete(&shell.context(), &location, false).await?;
-                }
+            Self::Rmdir { paths, ignore_fail_on_non_empty: may_keep } => {
+                visit::matches(shell, &paths, async |path| remove::directory(shell, path, may_keep).await).await
             }
             Self::Du { summary, human, paths } => {
-                list::disk_usage(shell, &globs::expand(shell, &paths).await?, summary, human).await?
+                visit::matches(shell, &paths, async |path| list::disk_usage(shell, path, summary, human).await).await
             }
-            Self::Count { quotas, paths } => list::count(shell, &globs::expand(shell, &paths).await?, quotas).await?,
+            Self::Count { quotas, paths } => {
+                visit::matches(shell, &paths, async |path| list::count(shell, path, quotas).await).await
+            }
             Self::Stat { arguments } => {
                 let (format, paths) = match &arguments[..] {
                     [only] => ("%y", std::slice::from_ref(only)),
                     [format, paths @ ..] => (format.as_str(), paths),
                     [] => return Err(Usage("a path is required".into()).into()),
                 };
-                list::stat(shell, format, &globs::expand(shell, paths).await?).await?;
+                visit::matches(shell, paths, async |path| list::stat(shell, format, path).await).await
             }
-            Self::Test { exists, directory, file, empty, path } => {
+            Self::Test { exists, directory, file, empty, has_data, path } => {
                 let paths = globs::expand_one(shell, &path, true).await?;
                 let mut is_true = !paths.is_empty();
                 for path in &paths {
@@ -474,24 +430,30 @@ impl Command {
                             || directory && status.is_directory
                             || file && !status.is_directory
                             || empty && !status.is_directory && status.length == 0
+                            || has_data && status.length != 0
                     });
                 }
-                return Ok(if is_true { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+                Ok(if is_true { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Chmod { recursive, mode, paths } => {
-                let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o1777);
-                let bits = bits.ok_or_else(|| Usage(format!("invalid mode `{mode}`: expected octal, such as 750")))?;
-                let set = SetAttributes { mode: Some(bits), ..SetAttributes::default() };
-                return shell.set_attributes(&paths, recursive, set).await;
+                let change = |bits| SetAttributes { mode: Some(bits), ..SetAttributes::default() };
+                let bits = mode::apply(&mode, 0, false)?;
+                if mode::is_octal(&mode) {
+                    return shell.set_attributes(&paths, recursive, change(bits)).await;
+                }
+                visit::each(shell, &paths, recursive, async |item| {
+                    let bits = mode::apply(&mode, item.status.mode, item.status.is_directory)?;
+                    Ok(shell.fs.set_attributes(&shell.context(), &item.location, change(bits)).await?)
+                })
+                .await
             }
             Self::Chown { recursive, owner, paths } => {
                 let (owner, group) = owner.split_once(':').unwrap_or((&owner, ""));
                 let non_empty = |name: &str| (!name.is_empty()).then(|| name.to_owned());
                 let set =
                     SetAttributes { owner: non_empty(owner), group: non_empty(group), ..SetAttributes::default() };
-                return shell.set_attributes(&paths, recursive, set).await;
+                shell.set_attributes(&paths, recursive, set).await
             }
         }
-        Ok(ExitCode::SUCCESS)
     }
 }

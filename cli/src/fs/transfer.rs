@@ -16,7 +16,7 @@ use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::Error;
 
 use super::list::for_each_entry;
-use super::visit::Failures;
+use super::visit::{self, Failures};
 use super::{FsShell, split_last};
 use crate::exit::Usage;
 use crate::render;
@@ -47,19 +47,17 @@ const fn create_options(overwrite: bool) -> Creation {
     Creation { overwrite, mode: 0o666, block_size: 0, only_last: true }
 }
 
-pub async fn touch(shell: &FsShell, paths: &[String]) -> Result<()> {
-    for path in paths {
-        let location = shell.resolve(path)?;
-        if shell
-            .fs
-            .try_status(&shell.context(), &location)
-            .await?
-            .is_some_and(|status| status.is_directory || status.length != 0)
-        {
-            bail!("`{path}`: Not a zero-length file");
-        }
-        create_empty(shell, &location, true).await?;
+pub async fn touch(shell: &FsShell, path: &str) -> Result<()> {
+    let location = shell.resolve_checked(path).await?;
+    if shell
+        .fs
+        .try_status(&shell.context(), &location)
+        .await?
+        .is_some_and(|status| status.is_directory || status.length != 0)
+    {
+        bail!("`{path}`: Not a zero-length file");
     }
+    create_empty(shell, &location, true).await?;
     Ok(())
 }
 
@@ -83,16 +81,16 @@ async fn upload(shell: &FsShell, from: impl io::Read + Send + 'static, to: &Reso
     Ok(committed?)
 }
 
-pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<()> {
+pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<ExitCode> {
     let (from, to) = split_last(&args.paths);
-    for path in from {
-        if path == "-" {
-            upload(shell, io::stdin(), &shell.resolve(to)?, args.force).await?;
-        } else {
-            put_one(shell, path.as_ref(), &destination(shell, path.as_ref(), args).await?, args, false).await?;
-        }
-    }
-    Ok(())
+    visit::paths(from, async |path| {
+        let stored = match path {
+            "-" => upload(shell, io::stdin(), &shell.resolve_checked(to).await?, args.force).await,
+            _ => put_one(shell, path.as_ref(), &destination(shell, path.as_ref(), args).await?, args, false).await,
+        };
+        visit::blame_destination(to, stored)
+    })
+    .await
 }
 
 /// Uploads like [`put`], and deletes each local file once its upload is committed.
@@ -174,16 +172,16 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
     removed.with_context(|| format!("`{}` was uploaded, but cannot be deleted", from.display()))
 }
 
-pub async fn get(shell: &FsShell, from: &[String], to: &Path, force: bool) -> Result<()> {
+pub async fn get(shell: &FsShell, from: &[String], to: &Path, force: bool) -> Result<ExitCode> {
     if from.len() > 1 && !to.is_dir() {
         bail!("`{}` must be a directory for multiple sources", to.display());
     }
-    for path in from {
+    visit::paths(from, async |path| {
         let location = shell.resolve(path)?;
         let to = if to.is_dir() { to.join(String::from_utf8_lossy(location.name()).as_ref()) } else { to.to_owned() };
-        get_one(shell, &location, &to, force).await.with_context(|| format!("`{path}`"))?;
-    }
-    Ok(())
+        get_one(shell, &location, &to, force).await.with_context(|| format!("`{path}`"))
+    })
+    .await
 }
 
 #[expect(clippy::disallowed_methods, reason = "the directory is the user's, not the cluster's")]
@@ -232,28 +230,27 @@ pub async fn cat(shell: &FsShell, path: &str, last: Option<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Prints one line per file, with its path, checksum algorithm and checksum.
-pub async fn checksum(shell: &FsShell, paths: &[String]) -> Result<()> {
-    for path in paths {
-        let error_context = || format!("`{path}`");
-        let (status, reader) =
-            shell.fs.open(&shell.context(), &shell.resolve(path)?, 0, None).await.with_context(error_context)?;
-        let sum = FileChecksum::read(&status, reader).await.with_context(error_context)?;
-        writeln!(io::stdout(), "{}\t{}\t{}", render::name(path.as_bytes()), sum.algorithm, hex::encode(&sum.bytes))?;
-    }
+/// Prints a file's path, checksum algorithm and checksum.
+pub async fn checksum(shell: &FsShell, path: &str) -> Result<()> {
+    let error_context = || format!("`{path}`");
+    let (status, reader) =
+        shell.fs.open(&shell.context(), &shell.resolve(path)?, 0, None).await.with_context(error_context)?;
+    let sum = FileChecksum::read(&status, reader).await.with_context(error_context)?;
+    writeln!(io::stdout(), "{}\t{}\t{}", render::name(path.as_bytes()), sum.algorithm, hex::encode(&sum.bytes))?;
     Ok(())
 }
 
-pub async fn copy(shell: &FsShell, from: &[String], to: &str, force: bool) -> Result<()> {
-    for path in from {
+pub async fn copy(shell: &FsShell, from: &[String], to: &str, force: bool) -> Result<ExitCode> {
+    visit::paths(from, async |path| {
         let location = shell.resolve(path)?;
         let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
         if is_within(&target, &location) {
             bail!("cannot copy `{path}` into itself");
         }
-        copy_one(shell, &location, &target, force).await.with_context(|| format!("`{path}`"))?;
-    }
-    Ok(())
+        let copied = copy_one(shell, &location, &target, force).await.with_context(|| format!("`{path}`"));
+        visit::blame_destination(to, copied)
+    })
+    .await
 }
 
 /// Returns whether `location` is `ancestor` or is below it.

@@ -12,7 +12,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::list::{child_path, is_unlistable};
 use super::{FsShell, globs};
-use crate::exit;
+use crate::{apache, exit};
 
 /// An existing file or directory that a command applies to.
 pub struct Item {
@@ -62,6 +62,17 @@ impl Failures {
         }
     }
 
+    /// Like [`Self::record`], for the commands that stop at the first failure unless Ozone's rendering is selected.
+    pub fn record_or_stop<T>(&mut self, path: &str, outcome: Result<T>) -> Result<Option<T>> {
+        if !apache::is_selected() {
+            return outcome.map(Some);
+        }
+        let names_path = |error: &anyhow::Error| error.to_string().starts_with('`') || exit::ends_command(error);
+        self.record(
+            outcome.map_err(|error| if names_path(&error) { error } else { error.context(format!("`{path}`")) }),
+        )
+    }
+
     /// Returns the command's exit code.
     pub fn exit_code(&self) -> ExitCode {
         if self.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
@@ -72,6 +83,39 @@ impl Failures {
 pub fn once(outcome: Result<()>) -> Result<ExitCode> {
     let mut failures = Failures::default();
     failures.record(outcome)?;
+    Ok(failures.exit_code())
+}
+
+/// Names the destination `to` in an error that it has caused, as Hadoop does.
+pub fn blame_destination(to: &str, outcome: Result<()>) -> Result<()> {
+    outcome.map_err(|error| match error.downcast_ref::<Error>().map(|cause| cause.code) {
+        Some(ErrorCode::KeyAlreadyExists | ErrorCode::DirectoryNotFound) if apache::is_selected() => {
+            error.context(format!("`{to}`"))
+        }
+        _ => error,
+    })
+}
+
+/// Calls `visit` for each path. See [`Failures::record_or_stop`].
+pub async fn paths(paths: &[String], mut visit: impl AsyncFnMut(&str) -> Result<()>) -> Result<ExitCode> {
+    let mut failures = Failures::default();
+    for path in paths {
+        failures.record_or_stop(path, visit(path).await)?;
+    }
+    Ok(failures.exit_code())
+}
+
+/// Like [`paths`], for the matches of globs.
+pub async fn matches(
+    shell: &FsShell,
+    globs: &[String],
+    visit: impl AsyncFnMut(&str) -> Result<()>,
+) -> Result<ExitCode> {
+    let (mut failures, mut all) = (Failures::default(), Vec::new());
+    for glob in globs {
+        all.extend(failures.record_or_stop(glob, globs::expand_one(shell, glob, false).await)?.unwrap_or_default());
+    }
+    failures.has_failed |= paths(&all, visit).await? != ExitCode::SUCCESS;
     Ok(failures.exit_code())
 }
 

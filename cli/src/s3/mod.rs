@@ -14,6 +14,8 @@ use ozone_common::config::TimeSpan;
 use ozone_common::env::{Clock, SystemClock};
 use serde::Serialize;
 
+use crate::apache::shell::Report;
+use crate::batch::BatchArgs;
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
@@ -25,7 +27,9 @@ pub struct S3 {
     #[command(flatten)]
     pub output: Output,
     #[command(flatten)]
-    cluster: ClusterArgs,
+    pub batch: BatchArgs,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 #[derive(Subcommand, Debug)]
@@ -141,7 +145,8 @@ impl S3 {
                     .client
                     .revoke_secret(&connection.context(), om::RevokeSecret { user: user.clone(), ..Default::default() })
                     .await?;
-                Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
+                Ok(Report::SecretRevoked
+                    .print_or(output, format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
             }),
             Command::AccessKey(AccessKey::Create { user, export, expires_in }) => {
                 self.cluster.run(Manager::Om, None, async |connection| {

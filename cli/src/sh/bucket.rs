@@ -16,6 +16,7 @@ use super::quota::{ClearQuota, NewQuota, SetQuota};
 use super::replication::ReplicationArgs;
 use super::{delete, encryption, with_om, work_output};
 use crate::address::{self, Address};
+use crate::apache::shell::Report;
 use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
 use crate::render::Output;
@@ -335,9 +336,10 @@ impl Command {
                     }
                     connection
                         .client
-                        .delete_bucket(&connection.context(), om::DeleteBucket { address: Some(address) })
+                        .delete_bucket(&connection.context(), om::DeleteBucket { address: Some(address.clone()) })
                         .await?;
-                    Ok(output.line(format_args!("bucket {bucket} deleted"))?)
+                    Ok(Report::BucketDeleted(&address.bucket)
+                        .print_or(output, format_args!("bucket {bucket} deleted"))?)
                 })
             }
         }

@@ -139,6 +139,8 @@ pub struct BucketJson<'a> {
     link: bool,
     owner: &'a str,
     bucket_layout: &'a str,
+    /// `SSD` if the replication prefers SSDs, and otherwise `DISK`.
+    storage_type: &'static str,
     posix_permissions: bool,
     replication_config: ReplicationConfig,
     /// Whether versioning is enabled.
@@ -185,6 +187,7 @@ impl<'a> From<&'a om::BucketInfo> for BucketJson<'a> {
             link: info.source.is_some(),
             owner: &info.owner,
             bucket_layout: &info.layout,
+            storage_type: if info.replication.ends_with("@SSD") { "SSD" } else { "DISK" },
             posix_permissions: info.posix_permissions,
             replication_config: ReplicationConfig::from_text(&info.replication),
             versioning: info.versioning() == Versioning::Enabled,

@@ -37,7 +37,8 @@ impl RecursiveArgs {
         if !self.recursive || self.yes {
             return Ok(());
         }
-        match confirm::prompt_yes(&format!("Delete {target}?"))? {
+        let ask = if crate::apache::is_selected() { confirm::read_yes } else { confirm::prompt_yes };
+        match ask(&format!("Delete {target}?"))? {
             Some(true) => Ok(()),
             Some(false) => bail!("nothing was deleted"),
             None => Err(Usage(format!("--recursive deletes {target}; pass --yes to confirm")).into()),

@@ -101,7 +101,10 @@ impl DownloadTarget {
             path = path.canonicalize().with_context(|| format!("`{}`", path.display()))?;
         }
         match fs::symlink_metadata(&path) {
-            Ok(_) if !replace => bail!("`{}` already exists; use --force to overwrite it", path.display()),
+            Ok(_) if !replace => {
+                let own = anyhow::anyhow!("`{}` already exists; use --force to overwrite it", path.display());
+                return Err(crate::apache::errors::Refusal::LocalFileExists(path.display().to_string()).or(own));
+            }
             Ok(metadata) if !metadata.is_file() => {
                 bail!("`{}` is not a regular file; use `ozone sh key cat` to write to stdout", path.display())
             }

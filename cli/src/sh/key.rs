@@ -1,6 +1,5 @@
 //! `ozone sh key`: uploads, downloads, copies, lists, rewrites, renames and deletes keys.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -15,14 +14,15 @@ use serde::Serialize;
 use super::acl::{self, ObjectKind};
 use super::checksum::ChecksumArgs;
 use super::get::KeyDownload;
-use super::list::{Page, Pagination, print_truncation_notice};
+use super::key_list::ListArgs;
 use super::put::{Destination, StoredKey};
 use super::replication::{ReplicationArgs, ReplicationConfig};
 use super::{get, put, with_om};
 use crate::address::{self, Address};
-use crate::connect::{ClusterArgs, Connection};
+use crate::apache::shell::Report;
+use crate::connect::ClusterArgs;
 use crate::exit::Usage;
-use crate::render::{self, Column, JsonList, Output};
+use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone sh key`.
 #[derive(Subcommand, Debug)]
@@ -102,24 +102,9 @@ pub enum Command {
         #[arg(value_parser = address::parser())]
         key: Address,
     },
-    /// List the keys in a bucket or snapshot
+    /// List the keys in a bucket, a snapshot or a volume
     #[command(visible_alias = "ls")]
-    List {
-        /// Address of the bucket, as /VOLUME/BUCKET, or of a snapshot, as /VOLUME/BUCKET/.snapshot/NAME
-        #[arg(value_parser = address::parser())]
-        bucket: Address,
-        /// List only keys that start with this prefix
-        #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
-        prefix: Bytes,
-        /// List only keys that sort after this one
-        #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
-        start: Bytes,
-        /// Group keys by their name up to the first occurrence of this string after the prefix, such as `/`
-        #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
-        delimiter: Bytes,
-        #[command(flatten)]
-        pages: Pagination,
-    },
+    List(ListArgs),
     /// Rename a key or directory within its bucket
     Rename {
         /// Address of the bucket, as /VOLUME/BUCKET
@@ -219,17 +204,7 @@ impl Command {
                         .show(&KeyDetailsJson::new(&bucket, &info, &found), || describe(&bucket, &info, &found))?)
                 })
             }
-            Self::List { bucket: address, prefix, start, delimiter, pages } => {
-                let (bucket, snapshot_prefix) = address.bucket_or_snapshot()?;
-                let [prefix, start] = [prefix, start].map(|name| match (&*snapshot_prefix, &*name) {
-                    ("", _) => name,
-                    _ => [snapshot_prefix.as_bytes(), &name].concat().into(),
-                });
-                let request = om::ListKeys { bucket: Some(bucket.clone()), prefix, delimiter, ..Default::default() };
-                with_om(cluster, &address, async |connection| {
-                    list(&connection, output, &bucket, request, start, pages).await
-                })
-            }
+            Self::List(list) => list.run(cluster, output),
             Self::Rename { bucket: address, from, to } => {
                 let bucket = Some(address.require_bucket()?);
                 let line = format!("{} renamed to {}", render::name(&from), render::name(&to));
@@ -253,10 +228,13 @@ impl Command {
                 with_om(cluster, &address, async |connection| {
                     let deleted = connection.client.delete_path(&connection.context(), request).await?;
                     let name = render::name(address.to_string().as_bytes());
-                    Ok(output.line(match &*deleted.trash {
-                        b"" => format!("key {name} deleted"),
-                        trash => format!("key {name} moved to the trash as {}", render::name(trash)),
-                    })?)
+                    Ok(Report::KeyDeleted(&deleted.trash).print_or(
+                        output,
+                        match &*deleted.trash {
+                            b"" => format!("key {name} deleted"),
+                            trash => format!("key {name} moved to the trash as {}", render::name(trash)),
+                        },
+                    )?)
                 })
             }
         }
@@ -334,75 +312,6 @@ fn parse_copy_arguments(arguments: &[std::ffi::OsString]) -> Result<(Address, Ad
     }
 }
 
-/// An entry of a listing.
-enum Entry {
-    Key(om::KeyInfo),
-    Prefix(Bytes),
-}
-
-async fn list(
-    connection: &Connection,
-    output: Output,
-    bucket: &BucketAddress,
-    request: om::ListKeys,
-    start: Bytes,
-    pages: Pagination,
-) -> Result<()> {
-    let fetch = async |start: Vec<u8>, limit| {
-        let request = om::ListKeys { start_after: start.into(), limit, ..request.clone() };
-        let page = connection.client.list_keys(&connection.context(), request).await?;
-        let next = page.truncated.then(|| page.last.to_vec());
-        let mut entries: Vec<Entry> = page.keys.into_iter().map(Entry::Key).collect();
-        entries.extend(page.common_prefixes.into_iter().map(Entry::Prefix));
-        entries.sort_by(|a, b| a.name().cmp(b.name()));
-        Ok(Page { entries, next })
-    };
-    // Print each page as it arrives, because a listing may not fit in memory.
-    let mut out = io::BufWriter::new(io::stdout());
-    let mut json = JsonList::default();
-    let mut has_started = false;
-    let next = pages
-        .for_each_page(start.to_vec(), fetch, |entries| {
-            // Print nothing before the first response, so that an error leaves stdout empty.
-            match (has_started, output.json) {
-                (true, _) => {}
-                (false, true) => json.begin(&mut out)?,
-                (false, false) => writeln!(out, "{:>10}  {:<24}  KEY", "SIZE", "MODIFIED")?,
-            }
-            has_started = true;
-            for entry in &entries {
-                match (output.json, entry) {
-                    (true, Entry::Key(info)) => json.item(&mut out, &KeyJson::new(bucket, info))?,
-                    (true, Entry::Prefix(prefix)) => json.item(&mut out, &PrefixJson::new(prefix))?,
-                    (false, Entry::Key(info)) => {
-                        let (size, time) = (render::bytes(info.length), render::time(info.modified_ms));
-                        writeln!(out, "{size:>10}  {time}  {}", render::name(&info.key))?;
-                    }
-                    (false, Entry::Prefix(prefix)) => {
-                        writeln!(out, "{:>10}  {:<24}  {}", "PREFIX", "", render::name(prefix))?;
-                    }
-                }
-            }
-            Ok(out.flush()?)
-        })
-        .await?;
-    if output.json {
-        json.end(&mut out)?;
-    }
-    out.flush()?;
-    print_truncation_notice(next.as_deref());
-    Ok(())
-}
-
-impl Entry {
-    fn name(&self) -> &[u8] {
-        match self {
-            Self::Key(info) => &info.key,
-            Self::Prefix(prefix) => prefix,
-        }
-    }
-}
-
 /// Returns the key's S3 ETag, if it was written with one.
 fn etag(meta: &om::ObjectMeta) -> Option<String> {
     let md5 = hex::encode(&meta.etag_md5);
@@ -470,7 +379,7 @@ fn sorted(map: std::collections::HashMap<String, String>) -> std::collections::B
 /// The JSON output for a key in a listing. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct KeyJson<'a> {
+pub struct KeyJson<'a> {
     volume_name: &'a str,
     bucket_name: &'a str,
     name: std::borrow::Cow<'a, str>,
@@ -482,12 +391,14 @@ struct KeyJson<'a> {
     modification_time: String,
     replication_config: ReplicationConfig,
     generation: u64,
+    /// Whether the key is not a directory.
+    file: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
 }
 
 impl<'a> KeyJson<'a> {
-    fn new(bucket: &'a BucketAddress, info: &'a om::KeyInfo) -> Self {
+    pub fn new(bucket: &'a BucketAddress, info: &'a om::KeyInfo) -> Self {
         let (name, name_hex) = render::json_name(&info.key);
         Self {
             volume_name: &bucket.volume,
@@ -500,24 +411,9 @@ impl<'a> KeyJson<'a> {
             modification_time: render::time(info.modified_ms),
             replication_config: ReplicationConfig::from_text(&info.replication),
             generation: info.generation,
+            file: !info.is_directory,
             etag: info.meta.as_ref().and_then(etag),
         }
-    }
-}
-
-/// The JSON output for a common prefix in a listing.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct PrefixJson<'a> {
-    prefix: std::borrow::Cow<'a, str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    prefix_hex: Option<String>,
-}
-
-impl<'a> PrefixJson<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
-        let (prefix, prefix_hex) = render::json_name(bytes);
-        Self { prefix, prefix_hex }
     }
 }
 

@@ -12,6 +12,7 @@ mod encryption;
 pub mod file;
 mod get;
 mod key;
+mod key_list;
 pub mod list;
 mod prefix;
 mod put;
@@ -29,6 +30,7 @@ pub use bucket::{DurabilityArg, InlineArg, LinkArgs};
 use clap::{Args, Subcommand};
 
 use crate::address::Address;
+use crate::batch::BatchArgs;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::Output;
 
@@ -40,7 +42,9 @@ pub struct Shell {
     #[command(flatten)]
     pub output: Output,
     #[command(flatten)]
-    cluster: ClusterArgs,
+    pub batch: BatchArgs,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 #[derive(Subcommand, Debug)]
@@ -65,6 +69,9 @@ enum Command {
     /// Manage delegation tokens for Hadoop clients
     #[command(subcommand)]
     Token(token::Command),
+    /// Manage the users of tenants (same as `ozone tenant user`)
+    #[command(subcommand)]
+    User(crate::tenant::User),
 }
 
 impl Shell {
@@ -78,6 +85,7 @@ impl Shell {
             Command::Prefix(command) => command.run(&self.cluster, output),
             Command::Snapshot(command) => command.run(&self.cluster, output),
             Command::Token(command) => command.run(&self.cluster, output),
+            Command::User(command) => command.run(&self.cluster, output),
         };
         result.map(|()| ExitCode::SUCCESS)
     }

@@ -14,6 +14,7 @@ use ozone_common::name::KeyName;
 use super::file::read_ahead;
 use super::get::KeyDownload;
 use super::replication::ReplicationArgs;
+use crate::apache::errors::Refusal;
 use crate::connect::Connection;
 use crate::progress::Progress;
 
@@ -52,7 +53,10 @@ impl Source {
             return Ok(Self::Stream(io::stdin()));
         }
         let error_context = || format!("cannot read `{}`", path.display());
-        let file = File::open(path).with_context(error_context)?;
+        let file = File::open(path).with_context(error_context).map_err(|error| match path.try_exists() {
+            Ok(false) => Refusal::NoLocalFile(path.display().to_string()).or(error),
+            _ => error,
+        })?;
         let metadata = file.metadata().with_context(error_context)?;
         if metadata.is_dir() {
             bail!("cannot read `{}`: it is a directory", path.display());

@@ -86,6 +86,8 @@ pub struct ReplicationConfig {
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     code: Option<CodeJson>,
     required_nodes: usize,
+    /// The number of replicas or shards that a read needs.
+    minimum_nodes: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     media: Option<String>,
 }
@@ -106,7 +108,7 @@ impl ReplicationConfig {
         let (kind, factor) = config.split_once('/').unwrap_or((config, ""));
         let parsed = text.parse::<Replication>().ok();
         let code = parsed.and_then(Replication::scheme).map(|scheme| CodeJson {
-            codec: scheme.to_string().split('-').next().unwrap_or_default().to_owned(),
+            codec: crate::apache::json::codec(scheme.to_string().split('-').next().unwrap_or_default()),
             data: scheme.code().data(),
             parity: scheme.code().parity(),
             ec_chunk_size: scheme.cell_size(),
@@ -114,6 +116,7 @@ impl ReplicationConfig {
         Self {
             replication_type: kind.to_owned(),
             replication_factor: code.is_none().then(|| factor.to_owned()),
+            minimum_nodes: code.as_ref().map_or(1, |code| code.data),
             code,
             required_nodes: parsed.map_or(0, Replication::replicas),
             media: (!media.is_empty()).then(|| media.to_owned()),
@@ -153,6 +156,7 @@ mod tests {
         let json = serde_json::to_value(ReplicationConfig::from_text("EC/rs-6-3-1024k")).unwrap();
         let expected = serde_json::json!({
             "replicationType": "EC", "codec": "rs", "data": 6, "parity": 3, "ecChunkSize": 1 << 20, "requiredNodes": 9,
+            "minimumNodes": 6,
         });
         assert_eq!(json, expected);
         let json = serde_json::to_value(ReplicationConfig::from_text("RATIS/THREE@SSD")).unwrap();

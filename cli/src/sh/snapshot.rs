@@ -1,10 +1,11 @@
 //! `ozone sh snapshot`: creates, lists, compares and deletes bucket snapshots.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use ozone_client::proto::om::v1::{self as om, DiffKind};
 use ozone_client::snapshot_diff;
 use ozone_common::env::Env;
+use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::time::Utc;
 use serde::Serialize;
 
@@ -13,6 +14,7 @@ use super::list::{Page, Pagination, print_truncation_notice};
 use super::with_om;
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
+use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone sh snapshot`.
@@ -87,6 +89,19 @@ pub enum Command {
         /// Ignored, because the report is always printed immediately; accepted for compatibility with Apache Ozone
         #[arg(short = 'r', long)]
         get_report: bool,
+        /// Print at most this many changes, and then a token if more may follow [default: all]
+        #[arg(short, long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        page_size: Option<u32>,
+        /// Continue at the token that the previous page printed
+        #[arg(short, long)]
+        token: Option<String>,
+        /// Not supported, because no job runs in the background
+        #[arg(short, long, hide = true)]
+        cancel: bool,
+        /// Ignored, because the result is the same; accepted for compatibility with Apache Ozone
+        #[arg(long, hide = true, action = clap::ArgAction::Count)]
+        #[arg(aliases = ["ffd", "dnld", "disable-native-libs-diff"])]
+        force_full_diff: u8,
     },
     /// List the diffs between snapshots by their state, like Apache Ozone's diff jobs
     ///
@@ -142,10 +157,16 @@ impl Command {
                 })
             }
             Self::ListDiff(list) => list.run(cluster, output),
-            Self::Diff { bucket, from, to, get_report: _ } => {
-                let request =
-                    om::DiffSnapshots { bucket: Some(bucket.require_bucket()?), from, to, ..Default::default() };
-                with_om(cluster, &bucket, async |connection| diff(&connection, output, request).await)
+            Self::Diff { bucket, from, to, page_size, token: cursor, cancel, .. } => {
+                ensure!(!cancel, Usage("--cancel is not supported, because a diff has no background job".into()));
+                let request = om::DiffSnapshots {
+                    bucket: Some(bucket.require_bucket()?),
+                    from,
+                    to,
+                    cursor,
+                    ..Default::default()
+                };
+                with_om(cluster, &bucket, async |connection| diff(&connection, output, request, page_size).await)
             }
         }
     }
@@ -190,11 +211,35 @@ async fn list(
     Ok(())
 }
 
-async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshots) -> Result<()> {
-    let (mut entries, mut pages) = (Vec::new(), connection.client.diff_pages(request.clone()));
-    while let Some(page) = pages.next(&connection.context()).await? {
-        entries.extend(page);
+/// Returns at most `limit` changes from the request's cursor, and the cursor after them unless the diff is complete.
+async fn read_diff(
+    connection: &Connection,
+    mut request: om::DiffSnapshots,
+    limit: Option<u32>,
+) -> Result<(Vec<om::DiffEntry>, Option<String>)> {
+    let mut entries = Vec::new();
+    if limit.is_none() && request.cursor.is_none() {
+        let mut pages = connection.client.diff_pages(request);
+        while let Some(page) = pages.next(&connection.context()).await? {
+            entries.extend(page);
+        }
+        return Ok((entries, None));
     }
+    request.cursor.get_or_insert_default();
+    let mut remaining = limit.unwrap_or(u32::MAX);
+    while remaining != 0 && request.cursor.is_some() {
+        request.limit = remaining.min(LIST_LIMIT_MAX);
+        let page = connection.client.diff_snapshots(&connection.context(), request.clone()).await?;
+        ensure!(page.next.is_some(), "--page-size and --token need an OM of this release");
+        remaining = remaining.saturating_sub(page.entries.len() as u32);
+        entries.extend(page.entries);
+        request.cursor = page.next.filter(|_| page.truncated);
+    }
+    Ok((entries, request.cursor))
+}
+
+async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshots, limit: Option<u32>) -> Result<()> {
+    let (mut entries, token) = read_diff(connection, request.clone(), limit).await?;
     snapshot_diff::sort(&mut entries);
     let address = request.bucket.clone().unwrap_or_default();
     let report = DiffReportJson {
@@ -204,6 +249,7 @@ async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshot
             from_snapshot: &request.from,
             to_snapshot: &request.to,
             diff_list: entries.iter().map(DiffEntryJson::from).collect(),
+            next_token: token.as_deref(),
         },
         job_status: "DONE",
     };
@@ -217,6 +263,7 @@ async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshot
             }
             text.push('\n');
         }
+        text.extend(token.iter().map(|token| format!("Next token: {token}")));
         text
     })?)
 }
@@ -282,6 +329,8 @@ struct DiffJson<'a> {
     from_snapshot: &'a str,
     to_snapshot: &'a str,
     diff_list: Vec<DiffEntryJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_token: Option<&'a str>,
 }
 
 #[derive(Serialize)]

@@ -14,6 +14,7 @@ use ozone_common::delegation::{
 use ozone_common::peer::write_private;
 use serde_json::json;
 
+use crate::apache::shell::Report;
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
@@ -86,7 +87,7 @@ impl Command {
                         .cancel_token(&connection.context(), om::CancelToken { identifier, password })
                         .await?)
                 })?;
-                Ok(output.line(format!("token in {} canceled", file.path.display()))?)
+                Ok(Report::TokenCanceled.print_or(output, format!("token in {} canceled", file.path.display()))?)
             }
             Self::CancelAll { user } => cluster.run(Manager::Om, None, async |connection| {
                 let (request, mut count) = (om::CancelUserTokens { user: connection.user_or_own(user).await? }, 0);

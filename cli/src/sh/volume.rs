@@ -2,7 +2,9 @@
 
 use anyhow::Result;
 use clap::Subcommand;
+use futures::{StreamExt, TryStreamExt, stream};
 use ozone_client::proto::om::v1 as om;
+use ozone_common::ErrorCode;
 use serde::Serialize;
 
 use super::acl::{self, ObjectKind};
@@ -10,8 +12,12 @@ use super::list::{Filter, Page, print_truncation_notice};
 use super::quota::{self, ClearQuota, NewQuota, SetQuota};
 use super::{delete, with_om};
 use crate::address::{self, Address};
+use crate::apache::shell::Report;
 use crate::connect::{ClusterArgs, Connection};
 use crate::render::{self, Column, Output};
+
+/// LIMIT: concurrent requests for the ACLs of a listing.
+const ACL_REQUESTS_MAX: usize = 16;
 
 /// The subcommands of `ozone sh volume`.
 #[derive(Subcommand, Debug)]
@@ -100,7 +106,9 @@ impl Command {
                         tenant: false,
                     };
                     let info = connection.client.create_volume(&connection.context(), request).await?;
-                    Ok(output.show(&VolumeJson::from(&info), || format!("volume {} created", info.name))?)
+                    Ok(output.show(&VolumeJson::new(&connection, output, &info).await?, || {
+                        format!("volume {} created", info.name)
+                    })?)
                 })
             }
             Self::Info { volume } => {
@@ -108,7 +116,7 @@ impl Command {
                 with_om(cluster, &volume, async |connection| {
                     let info =
                         connection.client.info_volume(&connection.context(), om::InfoVolume { volume: name }).await?;
-                    Ok(output.show(&VolumeJson::from(&info), || describe(&info))?)
+                    Ok(output.show(&VolumeJson::new(&connection, output, &info).await?, || describe(&info))?)
                 })
             }
             Self::Update { volume, user } => {
@@ -130,7 +138,7 @@ impl Command {
                         .client
                         .delete_volume(&connection.context(), om::DeleteVolume { volume: name.to_string() })
                         .await?;
-                    Ok(output.line(format_args!("volume {name} deleted"))?)
+                    Ok(Report::VolumeDeleted(name.as_str()).print_or(output, format_args!("volume {name} deleted"))?)
                 })
             }
         }
@@ -147,7 +155,7 @@ fn update(cluster: &ClusterArgs, output: Output, volume: &Address, change: om::U
     with_om(cluster, volume, async |connection| {
         let info =
             connection.client.update_volume(&connection.context(), om::UpdateVolume { volume: name, ..change }).await?;
-        Ok(output.show(&VolumeJson::from(&info), || describe(&info))?)
+        Ok(output.show(&VolumeJson::new(&connection, output, &info).await?, || describe(&info))?)
     })
 }
 
@@ -173,7 +181,8 @@ async fn list(connection: &Connection, output: Output, filter: &Filter) -> Resul
         Ok(page)
     };
     let (volumes, next) = filter.pages.collect(filter.start.as_bytes().to_vec(), fetch).await?;
-    let json: Vec<_> = volumes.iter().map(VolumeJson::from).collect();
+    let json = stream::iter(&volumes).map(|volume| VolumeJson::new(connection, output, volume));
+    let json: Vec<_> = json.buffered(ACL_REQUESTS_MAX).try_collect().await?;
     output.show(&json, || {
         let columns = [
             Column::Text("NAME"),
@@ -225,11 +234,25 @@ struct VolumeJson<'a> {
     used_namespace: u64,
     creation_time: String,
     modification_time: String,
+    /// The number of tenants that use the volume.
+    ref_count: u32,
+    /// Absent if the caller may not read the ACL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acls: Option<Vec<acl::AclEntryJson>>,
 }
 
-impl<'a> From<&'a om::VolumeInfo> for VolumeJson<'a> {
-    fn from(info: &'a om::VolumeInfo) -> Self {
-        Self {
+impl<'a> VolumeJson<'a> {
+    /// Also fetches the volume's ACL, if `output` will show it.
+    async fn new(connection: &Connection, output: Output, info: &'a om::VolumeInfo) -> Result<Self> {
+        let mut acls = None;
+        if output.json {
+            let object = Some(om::AclObject { volume: info.name.clone(), ..Default::default() });
+            match connection.client.get_acl(&connection.context(), om::GetAcl { object }).await {
+                Err(error) if matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::VolumeNotFound) => {}
+                found => acls = Some(acl::to_json(&found?)?),
+            }
+        }
+        Ok(Self {
             name: &info.name,
             owner: &info.owner,
             used_bytes: info.used_bytes,
@@ -238,6 +261,8 @@ impl<'a> From<&'a om::VolumeInfo> for VolumeJson<'a> {
             used_namespace: info.bucket_count,
             creation_time: render::time(info.created_ms),
             modification_time: render::time(info.modified_ms),
-        }
+            ref_count: info.tenant.into(),
+            acls,
+        })
     }
 }

@@ -57,7 +57,7 @@ fn documented_command_lines_have_their_effects() {
     let cluster = Cluster::start(Options { datanodes: 5, set, ..Options::default() });
     cluster.give_to_servers(temp_dir.path());
     wait_until_ready(&cluster);
-    for transcript in ["shell.txt", "fs.txt", "admin.txt"] {
+    for transcript in ["shell.txt", "fs.txt", "admin.txt", "apache.txt"] {
         check_transcript(&cluster, transcript);
     }
     run(&mut python(&cluster, "s3_rewrite.py"));

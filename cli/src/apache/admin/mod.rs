@@ -1,0 +1,1 @@
+//! Apache Ozone's text for `ozone admin` and `ozone freon`.
