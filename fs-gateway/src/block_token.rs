@@ -86,7 +86,7 @@ pub(crate) struct BlockClaims {
     /// as Hadoop's before a handshake, so the first tag must be above Hadoop's 9 and fit in one byte.
     #[prost(bytes = "bytes", tag = "15")]
     pub detached_digest: Bytes,
-    /// For reads: the file's inode ID, by which it is found after a rename.
+    /// The file's inode ID, by which it is found after a rename.
     #[prost(uint64, tag = "20")]
     pub inode: u64,
     /// For writes: whether the file is encrypted.

@@ -61,6 +61,7 @@ const ERROR_CHECKSUM: u32 = 2;
 const ERROR_INVALID: u32 = 3;
 const ERROR_ACCESS_TOKEN: u32 = 5;
 const ERROR_UNSUPPORTED: u32 = 7;
+const OOB_RESTART: u32 = 8;
 /// LIMIT: maximum size of a request in bytes. A request contains only a path and some names.
 const REQUEST_MAX: usize = 64 << 10;
 /// Time for which a connection may wait for its next operation. Clients cache idle connections for less than this.

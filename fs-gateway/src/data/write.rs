@@ -6,17 +6,18 @@ use std::io;
 
 use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::open_block::{Backup, OpenBlock};
 use super::peer::Link;
 use super::pending_acks::{ClientKind, PendingAcks};
 use super::receive::{Receiver, keep_alive};
 use super::standby::Standby;
-use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, SUCCESS, fan_out, unsynced};
+use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, OOB_RESTART, SUCCESS, fan_out, unsynced};
 use crate::block_token::BlockClaims;
 use crate::hadoop::{BlockOpResponse, OpWriteBlock};
 use crate::state::Gateway;
+use crate::state::stopped_writer::StoppedWriter;
 
 /// Values of `stage`: a new block, recovery of a pipeline that failed mid-block, and recovery of one that lost only the
 /// last acknowledgement.
@@ -35,6 +36,7 @@ async fn open<'a>(
     span: &Span,
 ) -> Result<Option<OpenBlock<'a>>, Error> {
     match request.stage {
+        _ if gateway.stopped_writers.get(&claims.lease).is_some_and(|writer| writer.expects_restart) => Ok(None),
         NEW_BLOCK if !claims.is_recovery() => {
             let holder = Some(&*request.header.client_name);
             let mut block = OpenBlock::for_append(claims.into(), gateway, claims, holder, span).await?;
@@ -152,17 +154,28 @@ pub(super) async fn write_block(
         }
     };
     drop(stream);
+    let mut acks = final_acks(pending.take(None), &outcome);
     if let Err(error) = &outcome {
         tracing::warn!(%error, "failed to write a block for an HDFS client");
-        // ORDER: record the lost lease before the client learns of the failure. An acknowledgement cannot carry a
-        // reason, so the client gets the reason from its next NameNode call.
-        if error_code(error) == Some(ErrorCode::LeaseEnded) {
-            gateway.lost_leases.put(lease, ());
+        // ORDER: record the reason before the client learns of the failure.
+        let (ctx, bucket) = (gateway.block_context(&claims), claims.address());
+        if let Some(cause) = cause(error)
+            && let Some(error) = Box::pin(gateway.reason_to_stop(&ctx, &bucket, (lease, claims.inode), cause)).await
+        {
+            let expects_restart = client == ClientKind::Hadoop && !gateway.topology.has_others();
+            gateway.stopped_writers.put(lease, StoppedWriter { error, expects_restart });
+            if expects_restart {
+                acks = (vec![UNKNOWN_SEQNO], OOB_RESTART);
+            }
         }
     }
     span.finish(outcome.as_ref().err().map(|error| error_code(error).map_or("Interrupted", ErrorCode::name)));
-    let (seqnos, status) = final_acks(pending.take(None), &outcome);
+    let (seqnos, status) = acks;
     connection.acknowledge(seqnos, status).await?;
+    if status == OOB_RESTART {
+        // Closing a connection with unread packets resets it, and the client could miss the announcement.
+        timeout(connection.stall_timeout, tokio::io::copy_buf(&mut connection.read, &mut tokio::io::sink())).await??;
+    }
     Ok(ConnectionAction::Close)
 }
 
@@ -176,9 +189,13 @@ fn final_acks(pending: Vec<i64>, outcome: &io::Result<()>) -> (Vec<i64>, u32) {
     }
 }
 
-/// Returns the code of the O3 error that `error` wraps, or `None` for a connection error.
+/// Returns the O3 error that `error` wraps, or `None` for a connection error.
+fn cause(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
 fn error_code(error: &io::Error) -> Option<ErrorCode> {
-    error.get_ref()?.downcast_ref::<Error>().map(|error| error.code)
+    cause(error).map(|error| error.code)
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
         {
             Err(HdfsError::new(Exception::FileAlreadyExists, format!("Path is not a directory: {src}")))
         }
-        Err(error) => Err(HdfsError::with_path(error, &src)),
+        Err(error) => Err(HdfsError::of_create(error, &src)),
     }
 }
 

@@ -11,8 +11,8 @@ use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
 use ozone_client::write::with_replication;
-use ozone_common::ErrorCode;
 use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_id_of};
 use super::{Call, WRITE, admin, to_unnamed_hdfs_status};
@@ -22,9 +22,11 @@ use crate::data::unsynced::{Need, settle};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
-    FileStatusResponse, FsyncRequest, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
+    FileStatusResponse, FsyncRequest, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest,
+    UpdatePipelineRequest, Void,
 };
 use crate::state::group_commit::{SMALL_FILE_MAX, Step};
+use crate::state::stopped_writer::{StoppedWriter, lease_expired};
 use crate::state::topology::ConnectionAddresses;
 use crate::state::{self, BLOCK_SIZE_ALIGNMENT, is_hadoop_client};
 
@@ -64,11 +66,11 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     let creation = Creation { overwrite: create_flag & OVERWRITE != 0, mode, block_size, only_last: !create_parent };
     let _active = call.gateway.group_commit.client(&call.user, &client_name).join(Step::Create).await;
     let opened = fs.open_new(&call.ctx, &location, creation, client_name, call.id).await;
-    let status = Inode::from(opened.map_err(|error| HdfsError::with_path(error, &src))?.info.unwrap_or_default());
+    let opened = opened.map_err(|error| HdfsError::of_create(error, &src))?;
+    let status = Inode::from(opened.info.unwrap_or_default());
     if let ResolvedPath::In(bucket, _) = location {
-        call.gateway
-            .open_files
-            .put(status.lease, (bucket, state::OpenFile { length: 0, block_size, ..(&*status).into() }));
+        let file = state::OpenFile { length: 0, block_size, ..state::OpenFile::new(&status, opened.space_left) };
+        call.gateway.open_files.put(status.lease, (bucket, file));
     }
     Ok(FileStatusResponse { fs: Some(open_file_status(status)) })
 }
@@ -125,7 +127,7 @@ pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendRes
         }
         return Err(error.into());
     }
-    call.gateway.open_files.put(status.lease, (bucket, (&*status).into()));
+    call.gateway.open_files.put(status.lease, (bucket, state::OpenFile::new(&status, opened.space_left)));
     Ok(AppendResponse { block: None, stat: Some(open_file_status(status)) })
 }
 
@@ -134,13 +136,35 @@ fn block_end(block: ExtendedBlock) -> u64 {
     block.generation_stamp.saturating_add(block.num_bytes())
 }
 
-/// Fails with `LeaseExpired` if this gateway knows that the writer has lost its lease.
-fn check_lease(call: &Call, lease: u64, holder: &str) -> HdfsResult<()> {
-    if call.gateway.lost_leases.get(&lease).is_some() {
-        let text = format!("File (inode {lease}) is not open for writing. Holder {holder} has lost its lease.");
-        return Err(HdfsError::new(Exception::LeaseExpired, text));
+/// Fails if this gateway knows that the writer of `lease` cannot continue.
+fn check_writer(call: &Call, lease: u64) -> HdfsResult<()> {
+    call.gateway.stopped_writers.get(&lease).map_or(Ok(()), |writer| Err(writer.error))
+}
+
+/// Converts the error of a call on an open file.
+async fn writer_error(call: &Call, lease: u64, error: Error, src: &str) -> HdfsError {
+    let reason = match call.gateway.open_files.get(&lease) {
+        Some((bucket, file)) => {
+            Box::pin(call.gateway.reason_to_stop(&call.ctx, &bucket, (lease, file.inode), &error)).await
+        }
+        None => None,
+    };
+    reason.unwrap_or_else(|| HdfsError::with_path(error, src))
+}
+
+/// Checks that the quotas allow another block. As in HDFS, Hadoop's client needs space to fill the block. Other clients
+/// need one byte, because programs that use them rely on quotas below the block size.
+fn check_space(file: &state::OpenFile, client_name: &str, src: &str) -> HdfsResult<()> {
+    let length = if is_hadoop_client(client_name) { file.block_size - file.length % file.block_size } else { 1 };
+    let needed = file.replication.map_or(length, |replication| replication.stored(length));
+    match file.space_left.filter(|left| *left < needed) {
+        None => Ok(()),
+        Some(left) => {
+            let text =
+                format!("The DiskSpace quota of {src} is exceeded: a block needs {needed} B, but {left} B are left");
+            Err(HdfsError::new(Exception::QuotaExceeded, text))
+        }
     }
-    Ok(())
 }
 
 /// Returns the lease that a request names, either by its file ID or by a block of the file. Older native clients send
@@ -175,18 +199,21 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<Loca
         Some(lease) => lease,
         None => held_lease(call, &location, &call.status(&location, &src).await?, &src, &client_name).await?,
     };
-    check_lease(call, lease, &client_name)?;
+    check_writer(call, lease)?;
     let file = match (call.gateway.open_files.get(&lease), &location) {
         // The first block of a file that this gateway opened needs no OM call, which keeps small files fast.
         (Some((cached_bucket, file)), ResolvedPath::In(bucket, _))
-            if previous.is_none() && cached_bucket == *bucket =>
+            if previous.is_none() && cached_bucket == *bucket && check_space(&file, &client_name, &src).is_ok() =>
         {
             file
         }
         // Another gateway opened the file, or may have recovered its pipeline since.
         _ => {
             let claims = BlockClaims { lease, ..call.block_claims(&location, 0) };
-            call.gateway.resume(&claims, &client_name, 0).await.map_err(|error| HdfsError::with_path(error, &src))?
+            match call.gateway.resume(&claims, &client_name, 0).await {
+                Ok(file) => check_space(&file, &client_name, &src).map(|()| file)?,
+                Err(error) => return Err(writer_error(call, lease, error, &src).await),
+            }
         }
     };
     let start = previous.map_or(file.length, block_end);
@@ -217,6 +244,7 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<Loca
     }
     let claims = BlockClaims {
         lease,
+        inode: file.inode,
         block_size: file.block_size,
         is_encrypted: file.is_encrypted,
         replication: file.replication.map_or(0, Replication::number),
@@ -236,7 +264,11 @@ pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> HdfsResul
     let b = request.block;
     // Do not check the lease with the OM. If only the last block's final acknowledgement was lost, the OM has already
     // ended the lease, but recovery must still succeed.
-    check_lease(call, file_id_of(b.block_id), &request.client_name)?;
+    if let Some(StoppedWriter { error, expects_restart: false }) =
+        call.gateway.stopped_writers.get(&file_id_of(b.block_id))
+    {
+        return Err(error);
+    }
     let bucket = b.pool_id.strip_prefix(&call.gateway.block_pool_id).map(|bucket| Root::Volumes.find(bucket));
     let Some(Ok(location @ ResolvedPath::In(..))) = bucket else {
         return Err(HdfsError::new(Exception::Io, format!("block {} of pool {} is not open", b.block_id, b.pool_id)));
@@ -246,9 +278,9 @@ pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> HdfsResul
     Ok(LocatedBlockResponse { block: LocatedBlock { b, ..block } })
 }
 
-/// Does nothing, because the gateways of a pipeline are not recorded anywhere.
-pub async fn update_pipeline(_: &Call, _: Void) -> HdfsResult<Void> {
-    Ok(Void {})
+/// Changes nothing, because the gateways of a pipeline are not recorded anywhere.
+pub async fn update_pipeline(call: &Call, request: UpdatePipelineRequest) -> HdfsResult<Void> {
+    check_writer(call, file_id_of(request.old_block.block_id)).map(|()| Void {})
 }
 
 /// Does nothing, because a block's unsynced data never became part of the file.
@@ -260,7 +292,7 @@ pub async fn abandon_block(_: &Call, _: Void) -> HdfsResult<Void> {
 /// writes the block could not recognize it (`data/pending_acks.rs`).
 pub async fn fsync(call: &Call, request: FsyncRequest) -> HdfsResult<Void> {
     let (lease, flushed) = (request.file_id(), u64::try_from(request.last_block_length()).unwrap_or(0));
-    check_lease(call, lease, &request.client_name)?;
+    check_writer(call, lease)?;
     // The length is 0 if another thread has already begun the next block.
     if !(1..FULL_PACKET_MIN as u64).contains(&flushed)
         && is_hadoop_client(&request.client_name)
@@ -303,8 +335,7 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> HdfsResult<Bool>
             let status =
                 call.fs.status(&call.ctx, &location).await.map_err(|error| HdfsError::with_path(error, &src))?;
             if !is_complete(&status, lease, end) {
-                let text = format!("{src} (inode {lease}) Holder {client_name} does not have any open files.");
-                return Err(HdfsError::new(Exception::LeaseExpired, text));
+                return Err(writer_error(call, lease, error, &src).await);
             }
         }
         Err(error) => return Err(HdfsError::with_path(error, &src)),
@@ -344,7 +375,8 @@ pub async fn recover_lease(call: &Call, request: Src) -> HdfsResult<Bool> {
     if let Ok(current) = call.fs.status(&ctx, &location).await
         && (current.lease, current.last_lease) == (0, status.lease)
     {
-        call.gateway.lost_leases.put(status.lease, ());
+        let stopped = || StoppedWriter { error: lease_expired(status.lease), expects_restart: false };
+        call.gateway.stopped_writers.get_or_put(&status.lease, stopped);
     }
     Ok(Bool { result: true })
 }

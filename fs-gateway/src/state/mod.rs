@@ -8,6 +8,7 @@ mod pending_creates;
 mod renames;
 mod requests;
 pub(crate) mod standby_buffers;
+pub(crate) mod stopped_writer;
 pub(crate) mod streams;
 pub(crate) mod topology;
 mod transfers;
@@ -18,9 +19,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use ozone_client::CallContext;
-use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::{ResolvedPath, Root};
-use ozone_client::fs::status::FileStatus;
+use ozone_client::fs::{FileSystem, Inode};
 use ozone_client::memory::Memory;
 use ozone_client::proto::om::v1::{BucketAddress, CreateBucket, KeyFound, ResumeFile};
 use ozone_client::read::ReadLease;
@@ -45,6 +45,7 @@ use self::pending_creates::PendingCreates;
 use self::renames::RenameLog;
 use self::requests::Requests;
 use self::standby_buffers::StandbyBuffers;
+use self::stopped_writer::StoppedWriter;
 use self::streams::Streams;
 use self::topology::Topology;
 use self::transfers::Transfers;
@@ -78,15 +79,21 @@ pub(crate) struct OpenFile {
     pub replication: Option<Replication>,
     /// Whether the file is encrypted.
     pub is_encrypted: bool,
+    /// The file's inode ID, or 0 if it is unknown.
+    pub inode: u64,
+    /// The bytes after replication that the file's quotas allowed when the OM described it.
+    pub space_left: Option<u64>,
 }
 
-impl From<&FileStatus> for OpenFile {
-    fn from(status: &FileStatus) -> Self {
+impl OpenFile {
+    pub fn new(status: &Inode, space_left: Option<u64>) -> Self {
         Self {
             length: status.length,
             block_size: status.block_size,
             replication: status.kept,
             is_encrypted: status.is_encrypted,
+            inode: status.id,
+            space_left,
         }
     }
 }
@@ -99,6 +106,8 @@ impl From<&BlockClaims> for OpenFile {
             block_size: claims.block_size,
             replication: Replication::from_number(claims.replication).ok().filter(|_| claims.replication != 0),
             is_encrypted: claims.is_encrypted,
+            inode: claims.inode,
+            space_left: None,
         }
     }
 }
@@ -163,8 +172,8 @@ pub(crate) struct Gateway {
     pub group_commit: GroupCommit,
     /// Leases whose file was closed together with its last block. The client calls `complete` for them later.
     pub closed_leases: FifoCache<u64, ()>,
-    /// Leases that their writers are known to have lost.
-    pub lost_leases: FifoCache<u64, ()>,
+    /// The writers that have lost their lease or exceeded a quota, by lease.
+    pub stopped_writers: FifoCache<u64, StoppedWriter>,
     /// Cached block locations, so that the reads of an open stream need no OM call.
     location_cache: FifoCache<FileKey, Arc<KeyFound>>,
     /// Files that clients are reading sequentially.
@@ -225,7 +234,7 @@ impl Gateway {
             block_pool_id: format!("BP-{}", credentials.cluster),
             open_files: FifoCache::new(FILES_MAX),
             closed_leases: FifoCache::new(FILES_MAX),
-            lost_leases: FifoCache::new(FILES_MAX),
+            stopped_writers: FifoCache::new(FILES_MAX),
             location_cache: FifoCache::new(LOCATION_CACHE_MAX),
             downloads: FifoCache::new(FILES_MAX),
             pending_creates: PendingCreates::new(),
@@ -271,7 +280,7 @@ impl Gateway {
     pub async fn resume(&self, claims: &BlockClaims, client: &str, epoch: u64) -> Result<OpenFile, Error> {
         let request = ResumeFile { bucket: Some(claims.address()), lease: claims.lease, holder: client.into(), epoch };
         let opened = self.fs.client().resume_file(&self.block_context(claims), request).await?;
-        Ok((&FileStatus::from(opened.info.unwrap_or_default())).into())
+        Ok(OpenFile::new(&opened.info.unwrap_or_default().into(), opened.space_left))
     }
 
     /// Creates the context for one call on behalf of `user`.

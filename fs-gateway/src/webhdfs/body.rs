@@ -144,7 +144,7 @@ async fn create_file(req: &WebRequest) -> HdfsResult<(FileWriter, Flow)> {
     // ORDER: reserve memory before an existing file is overwritten, because the reservation can fail.
     let flow = req.upload_flow().await?;
     let writer = fs.create(&req.call.ctx, &location, creation).await;
-    Ok((writer.map_err(|error| HdfsError::with_path(error, &req.path))?, flow))
+    Ok((writer.map_err(|error| HdfsError::of_create(error, &req.path))?, flow))
 }
 
 pub(super) async fn append(req: WebRequest) -> HdfsResult<Reply> {

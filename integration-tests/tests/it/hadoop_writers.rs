@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use ozone_integration_tests::{Cluster, Options, aws, eventually, root, run};
 
+use crate::hadoop_metadata::webhdfs;
 use crate::rate_limits::curl;
 use crate::repair::ok;
 
@@ -96,7 +97,7 @@ fn synced_log_survives_writer_and_datanode_failure() {
     let mut writer = HadoopClient::start(&gateways);
     writer.run_steps("create /wal/3; write 700; hsync; write 700");
     assert_eq!(successor.run_steps("recover /wal/3"), 700);
-    writer.try_step("hsync").unwrap_err();
+    writer.assert_lease_lost();
     assert_eq!(successor.run_steps("verify /wal/3"), 700);
     // Recover the lease of a writer that has no block yet.
     writer.run_steps("create /wal/empty; write 700");
@@ -106,6 +107,28 @@ fn synced_log_survives_writer_and_datanode_failure() {
     writer.run_steps("create /wal/4; write 700; hsync; garble; write 700");
     writer.try_step("hsync").unwrap_err();
     assert_eq!(successor.run_steps("recover /wal/4; verify /wal/4"), 700);
+}
+
+#[test]
+fn writer_over_a_quota_gets_the_exception_of_hdfs() {
+    let cluster = Cluster::shared();
+    ok(&cluster, "fs -mkdir -p /hdfs-quota/files/d");
+    let (mut client, root) = (HadoopClient::start(&[gateway(&cluster)]), "/.reserved/volumes/hdfs-quota/files");
+    let set = |path: &str, quota: &str| {
+        assert!(webhdfs(&cluster, "root", "PUT", &format!("{root}{path}?op=SETQUOTA&{quota}")).is_null());
+    };
+    let assert_fails = |client: &mut HadoopClient, step: &str, exception: &str| {
+        let failure = client.try_step(step).unwrap_err();
+        assert!(failure.contains(exception), "{failure}");
+    };
+    client.run_steps(&format!("create {root}/d/within-block; write 700; hsync; write 9000"));
+    set("/d", "storagespacequota=5000");
+    assert_fails(&mut client, "hsync", "DSQuotaExceededException");
+    assert_eq!(client.run_steps(&format!("verify {root}/d/within-block")), 700);
+    client.run_steps(&format!("create {root}/d/new-block; write 1"));
+    assert_fails(&mut client, "close", "DSQuotaExceededException");
+    set("", "namespacequota=3");
+    assert_fails(&mut client, &format!("create {root}/name"), "NSQuotaExceededException");
 }
 
 /// Returns an address of the gateway on `127.0.0.HOST`. The cluster's own gateway keeps its ports reserved, so further

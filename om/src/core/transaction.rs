@@ -274,6 +274,14 @@ impl<'a> Tx<'a> {
         })
     }
 
+    /// Like [`Self::usage`], but the command does not write the row.
+    pub fn read_usage(&self, bucket: BucketId, directory: DirectoryId) -> Result<UsageRow, CoreError> {
+        match self.usage.get(&(bucket, directory)) {
+            Some(row) => Ok(row.after),
+            None => Ok(usage::get(self.view, bucket, directory)?),
+        }
+    }
+
     /// Returns the usage counters of a key prefix for updating.
     pub fn prefix_usage(&mut self, bucket: BucketId, prefix: Bytes) -> Result<&mut UsageRow, CoreError> {
         Ok(match self.prefix_usage.entry((bucket, prefix)) {

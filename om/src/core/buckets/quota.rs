@@ -19,7 +19,9 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
 use crate::core::CoreError;
+use crate::core::directories::path::EntryLocation;
 use crate::core::snapshots::history::directory_path;
+use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::usage::UsageRow;
 use crate::tables::volume::{self, VolumeUsageRow};
@@ -142,6 +144,20 @@ pub(crate) fn check_directory(
         }
     }
     Ok(())
+}
+
+/// Returns the bytes after replication by which an entry can grow within the quotas of its bucket and directories, or
+/// `None` if there is no such quota.
+pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocation) -> Result<Option<u64>, CoreError> {
+    let (id, mut left) = (BucketId(bucket.id), Vec::new());
+    if bucket.quota_bytes != 0 {
+        left.push(bucket.quota_bytes.saturating_sub(bucket_used_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
+    }
+    for directory in &location.ancestors {
+        let used = tx.read_usage(id, directory.id)?;
+        left.extend((used.quota_bytes != 0).then(|| used.quota_bytes.saturating_sub(used.replicated_bytes)));
+    }
+    Ok(left.into_iter().min())
 }
 
 /// Rejects new bucket quotas that the current usage already exceeds.

@@ -19,9 +19,10 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use crate::core::buckets::quota;
 use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, Operation, RequiredAccess, SyncFile};
 use crate::core::directories::inherit::{self, NewEntry};
-use crate::core::directories::path::{Entry, cached_path_of, find, path_of, require_ancestors};
+use crate::core::directories::path::{Entry, EntryLocation, cached_path_of, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
 use crate::core::identity::acl::is_owner;
@@ -49,7 +50,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
     let bucket = tx.bucket(&address)?;
     let id = BucketId(bucket.id);
     version::require_unversioned(&bucket, "an open file", "write the whole key in one commit")?;
-    let (name, row) = match mode {
+    let (location, row) = match mode {
         OpenMode::Append => {
             let found = find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?;
             let Entry { location, row } = found.ok_or_else(|| key_not_found(&path))?;
@@ -57,7 +58,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
             if is_opened_by(tx, id, &row, call_id)? {
-                return file_opened_response(tx, &bucket, &path, &row);
+                return file_opened_response(tx, &bucket, &path, &location, &row);
             }
             encryption::check_open(tx, &bucket, &path, row.meta.as_ref(), Destination::ExistingKey)?;
             tx.require_expired_lease(id, &path, &row, &holder)?;
@@ -65,7 +66,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
             let row = KeyRow { lease: tx.stamp.sequence, last_lease: tx.stamp.sequence, ..row };
             tx.put_lease_change(id, &location.name, &row)?;
-            (location.name, row)
+            (location, row)
         }
         OpenMode::Create | OpenMode::Overwrite => {
             if require_parent {
@@ -79,7 +80,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             if let Some(row) = &existing
                 && is_opened_by(tx, id, row, call_id)?
             {
-                return file_opened_response(tx, &bucket, &path, row);
+                return file_opened_response(tx, &bucket, &path, &location, row);
             }
             if let Some(row) = existing.as_ref().filter(|_| mode == OpenMode::Create) {
                 tx.require_expired_lease(id, &path, row, &holder)?;
@@ -100,10 +101,10 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             };
             let row = tx.with_enforced_owner(&bucket, row)?;
             tx.put_key(&bucket, &location, existing.as_ref(), row.clone())?;
-            (location.name, row)
+            (location, row)
         }
     };
-    let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles, 1)?);
+    let (name, user) = (Bytes::copy_from_slice(&location.name), tx.charge_user(UserCounter::OpenFiles, 1)?);
     // A writer whose new file belongs to the bucket's owner may have no other permission to finish it.
     let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && !tx.caller.is(&bucket.owner);
     let opener = if bucket.posix_permissions || is_given_away { tx.caller.user.clone() } else { String::new() };
@@ -112,7 +113,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
     tx.lease_holder(&opened.holder)?.files += 1;
     tx.renew_leases(&opened.holder)?;
     tx.batch.put(open::TABLE, open::key(id, row.lease), encode(&opened));
-    file_opened_response(tx, &bucket, &path, &row)
+    file_opened_response(tx, &bucket, &path, &location, &row)
 }
 
 /// Returns whether the file's current lease was acquired by an earlier attempt of the caller's call `call_id`.
@@ -122,7 +123,13 @@ fn is_opened_by(tx: &Tx<'_>, bucket: BucketId, row: &KeyRow, call_id: u64) -> Re
 }
 
 /// Builds the response that describes an open file to its writer.
-fn file_opened_response(tx: &Tx<'_>, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -> Result<Op, CoreError> {
+fn file_opened_response(
+    tx: &Tx<'_>,
+    bucket: &BucketRow,
+    path: &KeyName,
+    location: &EntryLocation,
+    row: &KeyRow,
+) -> Result<Op, CoreError> {
     let (inline, inline_crc32c) = value::get(tx.view, BucketId(bucket.id), row)?.unzip();
     let mut info = key_info(path.to_shared(), row, bucket, true);
     if bucket.posix_permissions && !tx.caller.admin && !tx.caller.superuser {
@@ -133,7 +140,8 @@ fn file_opened_response(tx: &Tx<'_>, bucket: &BucketRow, path: &KeyName, row: &K
     // Do not let the writer copy blocks for a merge that would be rejected.
     let can_merge = tx.stamp.layout >= REPLACED_SLICES_LAYOUT || bucket.last_snapshot < row.generation;
     let last_block_lengths = if can_merge { encryption::last_block_lengths(row, LAST_BLOCKS_MAX)? } else { Vec::new() };
-    Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default(), inline_crc32c, last_block_lengths }))
+    let (inline, space_left) = (inline.unwrap_or_default(), quota::space_left(tx, bucket, location)?);
+    Ok(Op::FileOpened(om::FileOpened { info, inline, inline_crc32c, last_block_lengths, space_left }))
 }
 
 /// Returns the lease row, the current path and the entry of the file that `lease` belongs to.
@@ -311,7 +319,7 @@ pub(crate) fn resume(
     if epoch > open.epoch {
         tx.batch.put(open::TABLE, open::key(BucketId(bucket.id), lease), encode(&OpenRow { epoch, ..open }));
     }
-    file_opened_response(tx, &bucket, &path, &entry.row)
+    file_opened_response(tx, &bucket, &path, &entry.location, &entry.row)
 }
 
 /// Closes a file at its last synced length, regardless of which writer has it open. Does nothing for a closed file.

@@ -46,7 +46,8 @@ enum KnownDifference {
   LOST_LEASE {
     @Override
     boolean explains(Difference d, Run run) {
-      return d.after("closeWithoutLease") && d.is("exception") && !d.hdfs().succeeded() && !d.o3().succeeded();
+      return d.after("closeWithoutLease") && d.is("exception") && d.hdfs().message.startsWith("All datanodes")
+          && d.actual().matches(".*(LeaseExpired|FileNotFound)Exception");
     }
   },
   BLOCK_RANGES {

@@ -40,6 +40,8 @@ class Target implements AutoCloseable {
     conf.setInt("dfs.client.block.write.locateFollowingBlock.retries", 14);
     // A writer that lost its lease must not keep the client's later writers from using the only DataNode.
     conf.setInt("dfs.client.write.exclude.nodes.cache.expiry.interval.millis", 1);
+    // O3 announces a restart to a writer that lost its lease, for which the client would wait 4 s.
+    conf.set("dfs.client.datanode-restart.timeout", "0s");
     if (user.equals("bob")) {
       conf.set("dfs.checksum.combine.mode", "COMPOSITE_CRC");
       conf.set("fs.permissions.umask-mode", "027");
