@@ -125,6 +125,7 @@ impl<'a> OpenBlock<'a> {
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
         writer.set_encrypted(file.is_encrypted);
         writer.set_epoch(claims.epoch());
+        writer.set_time_at_close();
         if let Some(holder) = holder {
             writer.set_holder(holder.to_owned());
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use ozone_client::flow::Flow;
-use ozone_client::fs::checksum::{BYTES_PER_CRC, BlockChecksum};
+use ozone_client::fs::checksum::BlockChecksum;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
 use ozone_client::read::{covers, is_fresh};
@@ -21,7 +21,7 @@ use ozone_rpc::connections::ConnectionHandle;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::packet::{self, CHECKSUM, CRC32C};
+use super::packet::{self, CHECKSUM, CRC32, CRC32C};
 use super::{Connection, ConnectionAction, SUCCESS, read_message};
 use crate::block_token::BlockClaims;
 use crate::hadoop::{
@@ -252,13 +252,13 @@ pub(super) async fn checksum(
             gateway.memory.reserve(if length > 0 { STREAM_MEMORY.min(length) } else { STREAM_MEMORY }).await?;
         let (mut reader, _) =
             open(gateway, &header, (length > 0).then_some(0..length), &connection.handle, &Span::default()).await?;
-        let mut sum = BlockChecksum::default();
+        let mut sum = BlockChecksum::for_reader(&reader);
         while let Some(bytes) = reader.next().await? {
             sum.update(&bytes);
         }
-        Ok::<_, Error>(sum.finish())
+        Ok::<_, Error>((sum.format(), sum.finish()))
     };
-    let sum = match compute.await {
+    let (format, sum) = match compute.await {
         Ok(sum) => sum,
         Err(error) => {
             connection.send_error(&error).await?;
@@ -273,10 +273,10 @@ pub(super) async fn checksum(
     };
     let options = BlockChecksumOptions { stripe_length: None, ..block_checksum_options.unwrap_or_default() };
     let checksum_response = OpBlockChecksumResponse {
-        bytes_per_crc: BYTES_PER_CRC as u32,
+        bytes_per_crc: format.chunk_size,
         crc_per_block: sum.count,
         block_checksum,
-        crc_type: Some(CRC32C),
+        crc_type: Some(if format.is_crc32 { CRC32 } else { CRC32C }),
         block_checksum_options: Some(options),
     };
     let checksum_response = Some(checksum_response);

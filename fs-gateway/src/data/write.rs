@@ -4,6 +4,8 @@
 
 use std::io;
 
+use ozone_client::fs::checksum::BYTES_PER_CRC;
+use ozone_client::proto::om::v1::CrcFormat;
 use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::{Instant, timeout};
@@ -13,7 +15,7 @@ use super::peer::Link;
 use super::pending_acks::{ClientKind, PendingAcks};
 use super::receive::{Receiver, keep_alive};
 use super::standby::Standby;
-use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, OOB_RESTART, SUCCESS, fan_out, unsynced};
+use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, OOB_RESTART, SUCCESS, fan_out, packet, unsynced};
 use crate::block_token::BlockClaims;
 use crate::hadoop::{BlockOpResponse, OpWriteBlock};
 use crate::state::Gateway;
@@ -126,6 +128,10 @@ pub(super) async fn write_block(
     connection.send_message(&response).await?;
     let Some(mut block) = block else { return Ok(ConnectionAction::Close) };
     let lease = block.writer.lease();
+    let checksum = request.requested_checksum;
+    let chunk_size =
+        if checksum.bytes_per_checksum as usize == BYTES_PER_CRC { 0 } else { checksum.bytes_per_checksum };
+    block.writer.set_crc_format(CrcFormat { is_crc32: checksum.r#type == packet::CRC32, chunk_size });
     let mut pending = PendingAcks::new(client);
     if client.recovers_pipeline() {
         let link = || Link::new(gateway, connection.protection);

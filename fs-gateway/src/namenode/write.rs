@@ -111,6 +111,7 @@ pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendRes
         let length = if opened.inline.is_empty() { status.length } else { 0 };
         let mut writer = fs.client().leased_writer(&call.ctx, bucket, status.lease, length);
         writer.set_encrypted(status.is_encrypted);
+        writer.set_time_at_close();
         if opened.inline.is_empty() {
             writer.merge_last_blocks(&opened).await;
             return Ok(());
@@ -323,7 +324,8 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> HdfsResult<Bool>
         return Ok(Bool { result: true });
     }
     let ResolvedPath::In(bucket, _) = &location else { return Err(HdfsError::not_a_file(&src)) };
-    let close = SyncFile { bucket: Some(bucket.clone()), lease, close: true, ..SyncFile::default() };
+    let close =
+        SyncFile { bucket: Some(bucket.clone()), lease, close: true, sets_time: Some(true), ..SyncFile::default() };
     let _active = match end {
         ..=SMALL_FILE_MAX => Some(groups.join(Step::Close).await),
         _ => None,

@@ -179,6 +179,7 @@ async fn write_body(mut writer: FileWriter, req: WebRequest, mut flow: Flow) -> 
         }
         writer.write(bytes).await?;
     }
+    writer.set_time_at_close();
     Ok(writer.close().await?)
 }
 

@@ -242,6 +242,8 @@ impl MeteredBucket {
             replaced_blocks,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         }));
         block

@@ -332,6 +332,8 @@ impl State {
             replaced_blocks: replaced_blocks as usize,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         }))
     }

@@ -296,7 +296,7 @@ pub fn attributes(request: om::SetAttributes) -> Result<SetAttributes, Error> {
 /// # Errors
 /// `InvalidArgument` if the mode exceeds 07777, the group name is too long, or extended attributes are present.
 pub fn new_attributes(attributes: Option<om::Attributes>) -> Result<Option<NewAttributes>, Error> {
-    let Some(om::Attributes { mode, group, accessed_ms, extended, block_size, unmasked_mode }) = attributes else {
+    let Some(om::Attributes { mode, group, accessed_ms, extended, block_size, unmasked_mode, .. }) = attributes else {
         return Ok(None);
     };
     check_mode(mode)?;
@@ -308,7 +308,7 @@ pub fn new_attributes(attributes: Option<om::Attributes>) -> Result<Option<NewAt
         return Err(Error::invalid("extended attributes can be set only after the file or directory is created"));
     }
     let mode = mode.map_or(0, |mode| mode + 1);
-    let requested = AttributesRow { mode, group, accessed_ms, extended: Vec::new(), block_size };
+    let requested = AttributesRow { mode, group, accessed_ms, block_size, ..AttributesRow::default() };
     Ok(Some(NewAttributes { requested, unmasked_mode }))
 }
 

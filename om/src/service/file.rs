@@ -78,6 +78,8 @@ impl<L: Log> Om<L> {
             replaced_blocks: request.replaces as usize,
             epoch: request.epoch,
             concat_id: request.concat,
+            sets_time: request.sets_time,
+            crc_format: request.crc_format.filter(|format| *format != om::CrcFormat::default()),
             members: self.member_count(),
         };
         self.propose_change(context, Command::SyncFile(sync)).await

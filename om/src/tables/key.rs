@@ -132,7 +132,7 @@ pub struct KeyRow {
     pub has_fallback: bool,
 }
 
-/// The filesystem attributes of a file or directory. Tags 1–5 in use.
+/// The filesystem attributes of a file or directory. Tags 1–6 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AttributesRow {
     /// The permission bits plus 1; 0 = never set.
@@ -150,6 +150,9 @@ pub struct AttributesRow {
     /// The block size that the writer requested, in bytes; 0 = not specified.
     #[prost(uint64, tag = "5")]
     pub block_size: u64,
+    /// The format of the file's HDFS checksum, as on the wire; absent = the default.
+    #[prost(message, optional, tag = "6")]
+    pub crc_format: Option<om::CrcFormat>,
 }
 
 /// An extended attribute. Tags 1–2 in use.
@@ -176,6 +179,7 @@ impl AttributesRow {
             extended: extended.map(|row| (row.name.clone(), value(row))).collect(),
             block_size: self.block_size,
             unmasked_mode: None,
+            crc_format: self.crc_format,
         }
     }
 }

@@ -1,11 +1,12 @@
 //! The checksums with which HDFS clients compare files.
 //!
-//! They are computed as on an HDFS datanode: a CRC32C of every 512 bytes, and from these either one MD5 per block or
-//! one combined CRC.
+//! They are computed as on an HDFS datanode: a CRC of every chunk, and from these either one MD5 per block or one
+//! combined CRC. The default is a CRC32C of every 512 bytes, and a file's first writer can choose another format.
 
+use crc_fast::{CrcAlgorithm, Digest};
 use ozone_common::Error;
-use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_md5::Context;
+use ozone_proto::om::v1::CrcFormat;
 
 use super::status::FileStatus;
 use crate::read::KeyReader;
@@ -14,13 +15,19 @@ use crate::read::KeyReader;
 pub const BYTES_PER_CRC: usize = 512;
 
 /// Computes the HDFS checksum of one block incrementally.
-#[derive(Default)]
 pub struct BlockChecksum {
-    /// Trailing bytes that do not yet fill a chunk of [`BYTES_PER_CRC`] bytes.
-    pending: Vec<u8>,
+    format: CrcFormat,
+    /// The CRC and the length of the incomplete last chunk.
+    chunk: (Digest, usize),
     crc_digest: Context,
     count: u64,
-    combined_crc: u32,
+    combined_crc: Digest,
+}
+
+impl Default for BlockChecksum {
+    fn default() -> Self {
+        Self::new(CrcFormat::default())
+    }
 }
 
 /// The checksums of a block, as returned by [`BlockChecksum::finish`].
@@ -30,7 +37,7 @@ pub struct BlockDigest {
     pub md5: [u8; 16],
     /// Number of CRCs.
     pub count: u64,
-    /// CRC32C of all bytes.
+    /// The CRC of all bytes. It is a CRC32 if the [format](BlockChecksum::format) says so.
     pub crc32c: u32,
 }
 
@@ -39,36 +46,51 @@ pub struct BlockDigest {
 pub type Finished = BlockDigest;
 
 impl BlockChecksum {
-    /// Adds the next bytes of the block.
-    pub fn update(&mut self, mut bytes: &[u8]) {
-        if !self.pending.is_empty() {
-            let (first, others) = bytes.split_at(bytes.len().min(BYTES_PER_CRC - self.pending.len()));
-            self.pending.extend_from_slice(first);
-            bytes = others;
-            if self.pending.len() == BYTES_PER_CRC {
-                let full = std::mem::take(&mut self.pending);
-                self.add(&full);
-            }
+    fn new(mut format: CrcFormat) -> Self {
+        if format.chunk_size == 0 {
+            format.chunk_size = BYTES_PER_CRC as u32;
         }
-        let mut chunks = bytes.chunks_exact(BYTES_PER_CRC);
-        chunks.by_ref().for_each(|chunk| self.add(chunk));
-        self.pending.extend_from_slice(chunks.remainder());
+        let crc = || Digest::new(if format.is_crc32 { CrcAlgorithm::Crc32IsoHdlc } else { CrcAlgorithm::Crc32Iscsi });
+        Self { format, chunk: (crc(), 0), crc_digest: Context::default(), count: 0, combined_crc: crc() }
     }
 
-    fn add(&mut self, chunk: &[u8]) {
-        let crc = crc32c(chunk);
-        self.crc_digest.update(&crc.to_be_bytes());
-        self.count += 1;
-        self.combined_crc = crc32c_combine(self.combined_crc, crc, chunk.len() as u64);
+    /// Starts a checksum in the format of the file that `reader` reads.
+    pub fn for_reader(reader: &KeyReader) -> Self {
+        Self::new(reader.crc_format)
+    }
+
+    /// Returns the checksum's format, whose chunk size is never 0.
+    pub fn format(&self) -> CrcFormat {
+        self.format
+    }
+
+    /// Adds the next bytes of the block.
+    pub fn update(&mut self, mut bytes: &[u8]) {
+        self.combined_crc.update(bytes);
+        let size = self.format.chunk_size as usize;
+        while !bytes.is_empty() {
+            let (crc, length) = &mut self.chunk;
+            let (first, rest) = bytes.split_at(bytes.len().min(size - *length));
+            crc.update(first);
+            (*length, bytes) = (*length + first.len(), rest);
+            if *length == size {
+                self.end_chunk();
+            }
+        }
+    }
+
+    fn end_chunk(&mut self) {
+        let (crc, length) = &mut self.chunk;
+        if std::mem::take(length) != 0 {
+            self.crc_digest.update(&(crc.finalize_reset() as u32).to_be_bytes());
+            self.count += 1;
+        }
     }
 
     /// Returns the checksums of all bytes that were added.
     pub fn finish(mut self) -> BlockDigest {
-        let rest = std::mem::take(&mut self.pending);
-        if !rest.is_empty() {
-            self.add(&rest);
-        }
-        BlockDigest { md5: self.crc_digest.finish(), count: self.count, crc32c: self.combined_crc }
+        self.end_chunk();
+        BlockDigest { md5: self.crc_digest.finish(), count: self.count, crc32c: self.combined_crc.finalize() as u32 }
     }
 }
 
@@ -87,8 +109,8 @@ impl FileChecksum {
     /// # Errors
     /// Any error of [`KeyReader::next`].
     pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
-        let (mut blocks, mut sum, mut block_remaining) =
-            (FileHasher::default(), BlockChecksum::default(), status.block_size);
+        let mut sum = reader.as_ref().map(BlockChecksum::for_reader).unwrap_or_default();
+        let (mut blocks, format, mut block_remaining) = (FileHasher::default(), sum.format, status.block_size);
         while let Some(reader) = &mut reader
             && let Some(mut bytes) = reader.next().await?
         {
@@ -97,7 +119,7 @@ impl FileChecksum {
                 sum.update(&taken);
                 block_remaining -= taken.len() as u64;
                 if block_remaining == 0 {
-                    blocks.add(std::mem::take(&mut sum).finish());
+                    blocks.add(std::mem::replace(&mut sum, BlockChecksum::new(format)).finish());
                     block_remaining = status.block_size;
                 }
             }
@@ -105,7 +127,7 @@ impl FileChecksum {
         if block_remaining < status.block_size {
             blocks.add(sum.finish());
         }
-        Ok(blocks.finish())
+        Ok(blocks.finish(format))
     }
 }
 
@@ -128,9 +150,10 @@ impl FileHasher {
     }
 
     /// Computes the result in the same way as Hadoop's `FileChecksumHelper`.
-    fn finish(mut self) -> FileChecksum {
+    fn finish(mut self, format: CrcFormat) -> FileChecksum {
         let per_block = if self.count > 1 { self.crcs_per_block } else { 0 };
-        let (per_crc, crc) = if self.count == 0 { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
+        let per_crc = if self.count == 0 { 0 } else { format.chunk_size };
+        let crc = if self.count == 0 || format.is_crc32 { "CRC32" } else { "CRC32C" };
         // Hadoop hashes its whole buffer, including the unused part. The buffer starts with space for two digests and
         // grows by doubling.
         for _ in self.count..self.count.next_power_of_two().max(2) {
@@ -145,6 +168,7 @@ impl FileHasher {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::checksum::{crc32, crc32c};
     use ozone_md5::md5;
     use proptest::prelude::*;
 
@@ -164,7 +188,7 @@ mod tests {
                 sum.update(bytes);
                 blocks.add(sum.finish());
             }
-            let sum = blocks.finish();
+            let sum = blocks.finish(BlockChecksum::default().format);
             assert_eq!(sum.algorithm, algorithm);
             assert_eq!(sum.bytes[12..], digest.to_be_bytes(), "{length}");
         }
@@ -175,13 +199,16 @@ mod tests {
         fn checksum_does_not_depend_on_how_input_is_split(
             bytes in proptest::collection::vec(any::<u8>(), 0..3000),
             cuts in proptest::collection::vec(0..3000_usize, 0..6),
+            is_crc32 in any::<bool>(),
+            chunk_size in 1..2000_u32,
         ) {
             let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(bytes.len())).chain([0, bytes.len()]).collect();
             cuts.sort_unstable();
-            let mut checksum = BlockChecksum::default();
+            let mut checksum = BlockChecksum::new(CrcFormat { is_crc32, chunk_size });
+            let crc = if is_crc32 { crc32 } else { crc32c };
             cuts.windows(2).for_each(|cut| checksum.update(&bytes[cut[0]..cut[1]]));
-            let crcs: Vec<u8> = bytes.chunks(BYTES_PER_CRC).flat_map(|chunk| crc32c(chunk).to_be_bytes()).collect();
-            let expected = BlockDigest { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc32c(&bytes) };
+            let crcs: Vec<u8> = bytes.chunks(chunk_size as usize).flat_map(|chunk| crc(chunk).to_be_bytes()).collect();
+            let expected = BlockDigest { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc(&bytes) };
             prop_assert_eq!(checksum.finish(), expected);
         }
     }

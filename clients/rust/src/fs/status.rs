@@ -22,7 +22,8 @@ pub struct FileStatus {
     /// or removed from it.
     pub modified_ms: u64,
     /// Access time, in milliseconds since the Unix epoch. Reads do not change it. Until it is set explicitly, it is
-    /// the time of the last write for a file, and 0 for a directory.
+    /// the creation time of a file, the modification time of an object that was written in one commit, and 0 for a
+    /// directory.
     pub accessed_ms: u64,
     /// Permission bits. The OM enforces them in a bucket with POSIX permissions.
     pub mode: u32,

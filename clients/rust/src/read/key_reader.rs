@@ -17,7 +17,7 @@ use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_encryption::FrameDecryptor;
 use ozone_proto::common::v1::LocatedBlock;
-use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey, LookupWork};
+use ozone_proto::om::v1::{BucketAddress, CrcFormat, KeyFound, KeyInfo, LookupKey, LookupWork};
 use ozone_rpc::data::Target;
 use tokio::time::{Instant, timeout_at};
 
@@ -125,6 +125,7 @@ pub struct KeyReader {
     bucket: BucketAddress,
     key: Bytes,
     content: u64,
+    pub(crate) crc_format: CrcFormat,
     /// The version id in a versioned bucket, with which the key can be looked up after it is overwritten.
     version: String,
     /// The lookup of a worker's copy, which has no user who could look up the key.
@@ -256,6 +257,7 @@ impl Client {
             bucket: bucket.clone(),
             key: info.key.clone(),
             content: info.content,
+            crc_format: info.attributes.as_ref().and_then(|attributes| attributes.crc_format).unwrap_or_default(),
             version: info.version.clone(),
             work: None,
             decryptor,

@@ -73,6 +73,9 @@ pub struct FileWriter {
     epoch: u64,
     /// The id passed to [`FileWriter::close_concat`], or 0.
     concat: u64,
+    /// See [`FileWriter::set_time_at_close`].
+    sets_time_at_close: bool,
+    crc_format: Option<om::CrcFormat>,
     keys: FileKeys,
     writer: Option<KeyWriter>,
     is_narrow: bool,
@@ -184,6 +187,8 @@ impl Client {
             is_replacing: false,
             epoch: 0,
             concat: 0,
+            sets_time_at_close: false,
+            crc_format: None,
             writer: None,
             is_narrow: false,
             tail: Tail::default(),
@@ -229,6 +234,16 @@ impl FileWriter {
     /// writer encrypts only in a bucket with default encryption, and the OM rejects its syncs of other encrypted files.
     pub fn set_encrypted(&mut self, is_encrypted: bool) {
         self.keys = FileKeys::new(self.lease, is_encrypted);
+    }
+
+    /// Makes the file's modification time advance at the close, as in HDFS, instead of at each sync that has data.
+    pub fn set_time_at_close(&mut self) {
+        self.sets_time_at_close = true;
+    }
+
+    /// Chooses the format of the file's [HDFS checksum](crate::fs::checksum), unless the file already has data.
+    pub fn set_crc_format(&mut self, format: om::CrcFormat) {
+        self.crc_format = Some(format);
     }
 
     /// Names the holder of the lease, which lets the writer merge the stored blocks of a file that is synced often.
@@ -444,6 +459,7 @@ impl FileWriter {
     /// `PreconditionFailed` if the file's latest concat had the same id. Nothing is appended in that case.
     pub(crate) async fn close_concat(mut self, id: u64) -> Result<(), Error> {
         self.concat = id;
+        self.set_time_at_close();
         self.close().await
     }
 
@@ -477,6 +493,8 @@ impl FileWriter {
             replaces,
             epoch: self.epoch,
             concat: self.concat,
+            sets_time: self.sets_time_at_close.then_some(close),
+            crc_format: self.crc_format,
         };
         self.client.sync_file(&self.ctx.renewed(STEP_TIMEOUT), request).await?;
         self.synced = offset + length;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ozone_common::id::ClientId;
 use ozone_common::name::KeyName;
+use ozone_proto::om::v1::CrcFormat;
 
 use super::{Address, Conditions, Data, ObjectMetadata};
 use crate::tables::key::SegmentRow;
@@ -120,6 +121,10 @@ pub struct SyncFile {
     pub epoch: u64,
     /// The ID of the concat that ends with this close, or 0 for none. A retry with the same ID is rejected.
     pub concat_id: u64,
+    /// Whether the modification time advances. By default, it advances if the sync has data.
+    pub sets_time: Option<bool>,
+    /// The format that an empty file gets with this data.
+    pub crc_format: Option<CrcFormat>,
     /// The current number of members in the OM group.
     pub members: u32,
 }

@@ -203,6 +203,8 @@ impl Test {
             replaced_blocks: 0,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         };
         run(&mut self.fixture, Command::SyncFile(sync)).unwrap();

@@ -134,6 +134,8 @@ impl Test {
             replaced_blocks: 0,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         })
     }

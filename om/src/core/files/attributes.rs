@@ -140,7 +140,7 @@ fn updated_attributes(entry: &KeyRow, set: &SetAttributes) -> Result<AttributesR
         group: set.group.clone().unwrap_or(row.group),
         accessed_ms,
         extended,
-        block_size: row.block_size,
+        ..row
     })
 }
 

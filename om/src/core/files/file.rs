@@ -39,14 +39,14 @@ use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::UserCounter;
 use crate::tables::open::{self, HolderRow, OpenRow};
-use crate::tables::{REPLACED_SLICES_LAYOUT, corrupt, decode, encode, value};
+use crate::tables::{HDFS_ATTRIBUTES_LAYOUT, REPLACED_SLICES_LAYOUT, corrupt, decode, encode, value};
 
 /// LIMIT: number of a file's last blocks whose lengths are reported to its writer, and so can be merged at once.
 const LAST_BLOCKS_MAX: usize = 1024;
 
 /// Creates a file or opens one for appending, and gives the writer a lease on the file.
 pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> {
-    let OpenFile { address, path, holder, mode, metadata, require_parent, call_id } = request;
+    let OpenFile { address, path, holder, mode, mut metadata, require_parent, call_id } = request;
     let bucket = tx.bucket(&address)?;
     let id = BucketId(bucket.id);
     version::require_unversioned(&bucket, "an open file", "write the whole key in one commit")?;
@@ -87,6 +87,10 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` already exists")).into());
             }
             encryption::check_open(tx, &bucket, &path, metadata.meta.as_ref(), Destination::NewKey)?;
+            // An unset access time would follow the modification time.
+            if let Some(new) = metadata.attributes.as_mut().filter(|new| new.requested.accessed_ms == 0) {
+                new.requested.accessed_ms = tx.stamp.now_ms;
+            }
             let row = KeyRow {
                 generation: tx.stamp.sequence,
                 modified_ms: tx.stamp.now_ms,
@@ -226,6 +230,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         return Err(Error::invalid("inline data is allowed only when closing a file").into());
     }
     let mut row = old_row.clone();
+    let modified_ms = if sync.sets_time == Some(false) { old_row.modified_ms } else { tx.stamp.now_ms };
     if sync.length != 0 || sync.replace_content {
         // To append to an inline file, the writer sends the old data again together with the new data.
         let replace_content = sync.replace_content || old_row.length == 0 || old_row.inline_replicas != 0;
@@ -236,8 +241,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             return Err(Error::invalid(message).into());
         }
         if replace_content {
-            let base_row = KeyRow {
-                modified_ms: tx.stamp.now_ms,
+            let mut base_row = KeyRow {
+                modified_ms,
                 etag_md5: Bytes::new(),
                 etag_parts: 0,
                 checksum: None,
@@ -245,6 +250,10 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 last_concat: if sync.replace_content { 0 } else { old_row.last_concat },
                 ..old_row.clone()
             };
+            let has_attributes = sync.crc_format.is_some() || old_row.attributes.is_some();
+            if old_row.length == 0 && has_attributes && tx.stamp.layout >= HDFS_ATTRIBUTES_LAYOUT {
+                base_row.attributes.get_or_insert_default().crc_format = sync.crc_format;
+            }
             let replication = old_row.replication();
             tx.retire_entry(id, &location, &KeyRow { lease: 0, ..old_row })?;
             let StoredData { mut slices, inline_copies, inline_crc32c, has_fallback } =
@@ -282,9 +291,12 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             let has_fallback = claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
             let (length, born) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
             let (blocks, checksum) = (&blocks[..], None);
-            let appended = AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments, has_fallback };
+            let appended =
+                AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback };
             row = tx.append(id, &location, &old_row, appended)?;
         }
+    } else if sync.close && sync.sets_time == Some(true) {
+        row = tx.with_current_time(id, &location.name, &row)?;
     }
     if sync.close {
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
@@ -329,6 +341,9 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
     let Entry { location, row } =
         find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
     if row.lease != 0 {
+        // If the writer's syncs have advanced the time, it is already that of the last data.
+        let is_time_due = open::get(tx.view, id, row.lease)?.is_some_and(|open| row.modified_ms <= open.opened_ms);
+        let row = if is_time_due { tx.with_current_time(id, &location.name, &row)? } else { row };
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
         tx.end_lease(id, row.lease)?;
         tx.put_lease_change(id, &location.name, &KeyRow { lease: 0, ..row })?;
@@ -353,27 +368,38 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], idle_ms: u64) -
         }
         tx.end_lease(*bucket, *lease)?;
         if let Some(file) = key::get(tx.view, *bucket, &row.name)?.filter(|file| file.lease == *lease) {
-            enqueue_expired_event(tx, *bucket, &row.name, &file)?;
+            let file = close_expired(tx, *bucket, &row, file)?;
             tx.put_lease_change(*bucket, &row.name, &KeyRow { lease: 0, ..file })?;
         }
     }
     Ok(empty_response())
 }
 
-/// Records the event for a file whose lease has expired, unless its directory was deleted.
-fn enqueue_expired_event(tx: &mut Tx<'_>, id: BucketId, name: &[u8], file: &KeyRow) -> Result<(), CoreError> {
-    if let Some(bucket) = bucket::by_id(tx.view, id)?.filter(|bucket| bucket.has_notifications)
-        && let Some(path) = path_of(tx.view, &bucket, name)?
+/// Records the event for a file whose lease has expired, unless its directory was deleted. Returns its row, in which
+/// the modification time has advanced if the writer's syncs left that to the close.
+fn close_expired(tx: &mut Tx<'_>, id: BucketId, open: &OpenRow, file: KeyRow) -> Result<KeyRow, CoreError> {
+    let is_time_due = file.client_generation() > file.lease && file.modified_ms <= open.opened_ms;
+    if let Some(bucket) = bucket::by_id(tx.view, id)?.filter(|bucket| bucket.has_notifications || is_time_due)
+        && let Some(path) = path_of(tx.view, &bucket, &open.name)?
     {
-        tx.enqueue_closed_event(&bucket, &path, file)?;
+        tx.enqueue_closed_event(&bucket, &path, &file)?;
+        if is_time_due {
+            return tx.with_current_time(id, &open.name, &file);
+        }
     }
-    Ok(())
+    Ok(file)
 }
 
 /// The rows of lease holders by name, as updated by the current command.
 pub(crate) type LeaseHolders = std::collections::BTreeMap<String, HolderRow>;
 
 impl Tx<'_> {
+    /// Supersedes the row of a file that is being closed with one that has the current time. The caller stores it.
+    fn with_current_time(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
+        self.record_change(bucket, name)?;
+        Ok(KeyRow { modified_ms: self.stamp.now_ms, ..self.supersede(bucket, name, row)? })
+    }
+
     /// Writes a row in which only lease fields changed. Snapshots do not record leases, so the old row is not retained.
     fn put_lease_change(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         self.write_row(bucket, name, row)

@@ -249,6 +249,8 @@ impl Test {
             segment: None,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             holder,
             address,
             lease,
@@ -502,6 +504,8 @@ fn resume_rejects_syncs_from_previous_gateway() {
                 replaced_blocks: 0,
                 epoch,
                 concat_id: 0,
+                sets_time: None,
+                crc_format: None,
                 members: 1,
             };
             offset += test.expect("sync", Command::SyncFile(sync), expected_error).map_or(0, |_| length);
@@ -547,6 +551,8 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
             replaced_blocks: 0,
             epoch,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         })
     };
@@ -642,6 +648,44 @@ fn closed_file_reports_last_lease_until_replaced() {
     let commit = put(test.address.clone(), b"a", "o", "x");
     test.expect("put", Command::CommitKey(commit), None);
     assert_eq!(status_of_a(&test).last_lease, 0);
+}
+
+#[test]
+fn hdfs_writer_sets_the_crc_format_once_and_the_time_at_the_close() {
+    for (ending, layout) in [(0, 3), (1, 3), (2, 3), (0, 2)] {
+        let mut test = Test::new(0);
+        test.fixture.layout = layout;
+        let (lease, created_ms) = (open_a(&mut test, OpenMode::Create), test.fixture.now_ms);
+        let format = |chunk_size| Some(om::CrcFormat { is_crc32: true, chunk_size });
+        let sync = |test: &Test, (blocks, grants): (Vec<Block>, _), crc_format| {
+            let (length, close) = (7 * blocks.len() as u64, blocks.is_empty());
+            let data = Data::Blocks { blocks, grants };
+            let command = test.sync_command(lease, status_of_a(test).length, length, data, close, false);
+            let Command::SyncFile(sync) = command else { unreachable!() };
+            Command::SyncFile(SyncFile { sets_time: Some(close), crc_format, ..sync })
+        };
+        for chunk_size in [64, 128] {
+            test.fixture.now_ms += 1;
+            let blocks = test.blocks();
+            test.expect("flush", sync(&test, blocks, format(chunk_size)), None);
+        }
+        test.snapshot();
+        test.fixture.apply(0);
+        test.fixture.now_ms += 1;
+        let id = BucketId(find_bucket(&test.fixture.view(), &test.address).unwrap().id);
+        let close = match ending {
+            0 => sync(&test, Default::default(), None),
+            1 => Command::RecoverLease { address: test.address.clone(), path: name(b"a") },
+            _ => Command::ExpireLeases { files: vec![(id, lease)], idle_ms: 0 },
+        };
+        test.expect("close", close, None);
+        let closed = status_of_a(&test);
+        assert_eq!((closed.lease, closed.modified_ms), (0, test.fixture.now_ms));
+        assert_eq!(closed.attributes.unwrap_or_default().crc_format, format(64).filter(|_| layout == 3));
+        test.fixture.apply(0);
+        let old = name(format!(".snapshot/{}/a", test.model.snapshots.keys().next().unwrap()).as_bytes());
+        assert_eq!(stat::status(&test.fixture.view(), &test.address, Some(&old)).unwrap().modified_ms, created_ms);
+    }
 }
 
 #[test]

@@ -163,8 +163,16 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     let has_fallback = claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
     let checksum = commit.metadata.checksum.as_ref();
     let (length, born, segments) = (commit.length, tx.stamp.sequence, Vec::new());
-    let appended =
-        AppendedBlocks { blocks: &blocks, length, born, checksum, replaced_blocks: 0, segments, has_fallback };
+    let appended = AppendedBlocks {
+        blocks: &blocks,
+        length,
+        born,
+        modified_ms: tx.stamp.now_ms,
+        checksum,
+        replaced_blocks: 0,
+        segments,
+        has_fallback,
+    };
     let row = tx.append(id, &location, &row, appended)?;
     let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
     let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
@@ -180,6 +188,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub length: u64,
     /// The first command after which a row may have referred to the new blocks.
     pub born: u64,
+    /// The key's new modification time.
+    pub modified_ms: u64,
     /// The checksum of the new data.
     pub checksum: Option<&'a ChecksumRow>,
     /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
@@ -212,7 +222,8 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let AppendedBlocks { blocks, length, born, checksum, replaced_blocks, segments, has_fallback } = appended;
+        let AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback } =
+            appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
         if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + blocks.len() > BLOCKS_PER_COMMIT_MAX
@@ -226,7 +237,7 @@ impl Tx<'_> {
         let checksums = [(old_row.length, old_checksum), (length, checksum)];
         let mut row = KeyRow {
             appended: self.stamp.sequence,
-            modified_ms: self.stamp.now_ms,
+            modified_ms,
             etag_md5: Bytes::new(),
             etag_parts: 0,
             has_fallback: old_row.has_fallback || has_fallback,

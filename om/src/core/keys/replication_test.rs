@@ -355,6 +355,8 @@ fn open_files_keep_the_replication_that_they_were_created_with() {
             replaced_blocks: 0,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         };
         test.fixture.run(Command::SyncFile(sync)).unwrap();

@@ -276,6 +276,8 @@ impl Test {
             replaced_blocks: replaced as usize,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         }))
     }
@@ -581,6 +583,8 @@ fn a_pin_keeps_the_block_of_a_write_stream() {
                 replaced_blocks: 0,
                 epoch: 0,
                 concat_id: 0,
+                sets_time: None,
+                crc_format: None,
                 members: 1,
             })
         };

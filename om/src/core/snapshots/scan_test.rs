@@ -70,6 +70,8 @@ impl SnapshotTest {
             segment: None,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             holder: client(1),
             address: self.bucket.clone(),
             lease,

@@ -158,6 +158,8 @@ impl Run {
             replaced_blocks: 0,
             epoch: 0,
             concat_id: 0,
+            sets_time: None,
+            crc_format: None,
             members: 1,
         };
         self.attempt("sync", Command::SyncFile(sync));

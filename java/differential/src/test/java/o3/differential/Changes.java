@@ -11,10 +11,12 @@ import java.util.List;
 import java.util.stream.Stream;
 import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.protocol.HdfsConstants;
+import org.apache.hadoop.util.DataChecksum;
 
 /** The operations that change the namespace, the contents of files, quotas and storage policies. */
 record Changes(Generator g) {
@@ -36,6 +38,7 @@ record Changes(Generator g) {
     if (!isWeb) {
       g.add(2, this::mkdir);
       g.add(1, this::createWithPolicy);
+      g.add(1, this::createWithChecksum);
     }
   }
 
@@ -88,6 +91,25 @@ record Changes(Generator g) {
     return g.change("createWithPolicy", List.of(path), policy, (c, out) -> {
       var builder = c.rpc().createFile(c.path(path)).recursive().replication(g.replication);
       (policy.startsWith("RS") ? builder.ecPolicyName(policy) : builder.storagePolicyName(policy)).build().close();
+    });
+  }
+
+  /** Deletes the file again, because HDFS has no checksum for a file whose blocks have different formats. */
+  private Step createWithChecksum() {
+    String path = g.newPath();
+    var format = new ChecksumOpt(g.pick(List.of(DataChecksum.Type.CRC32, DataChecksum.Type.CRC32C)), 256 << g.below(2));
+    long blockSize = g.blockSize();
+    byte[] data = g.data();
+    return g.change("createWithChecksum", List.of(path), format + ", " + data.length + " bytes", (c, out) -> {
+      try (OutputStream stream = c.fs().create(c.path(path), FsPermission.getFileDefault(), EnumSet.of(CREATE),
+          BUFFER_SIZE, g.replication, blockSize, null, format)) {
+        stream.write(data);
+      }
+      try {
+        out.result(c.fs().getFileChecksum(c.path(path)));
+      } finally {
+        c.session().client(Target.SUPERUSER).fs().delete(c.path(path), false);
+      }
     });
   }
 

@@ -13,21 +13,6 @@ import java.util.regex.Pattern;
  * name, and the test fails if the two lists differ.
  */
 enum KnownDifference {
-  ACCESS_TIME {
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.is("accessTime") && d.expected().startsWith("time") && d.actual().startsWith("time");
-    }
-  },
-  MODIFICATION_TIME {
-    @Override
-    boolean explains(Difference d, Run run) {
-      boolean isEmpty = d.step().arguments().matches("(.*, )?0 bytes");
-      String now = "time of step " + run.steps.size();
-      return d.is("modificationTime") && d.isFile() && (d.after("hflush", "hsync") && d.actual().equals(now)
-          || (d.after("recoverLease") || d.after("append", "close") && isEmpty) && d.expected().equals(now));
-    }
-  },
   CHILD_COUNT {
     @Override
     boolean explains(Difference d, Run run) {
