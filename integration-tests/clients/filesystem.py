@@ -125,7 +125,7 @@ def names_that_hadoop_cannot_use_are_not_made():
     s3.pipe_file("hdfs/names/10:00", b"y")
     hdfs.rename("/names/10:00", "/.reserved/raw/names/10-00")
     assert web.ls("/names") == ["/names/10-00", "/names/a"], "what S3 made can be mended"
-    assert ask("GET", "/names", "GETFILESTATUS")["FileStatus"]["childrenNum"] == -1
+    assert ask("GET", "/names", "GETFILESTATUS")["FileStatus"]["childrenNum"] == 2
 
 
 def a_walk_stays_in_its_bucket():

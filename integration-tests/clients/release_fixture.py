@@ -364,6 +364,8 @@ def assert_contains(actual: Any, expected: Any, path: str) -> None:
     elif isinstance(expected, list) and len(actual) == len(expected):
         for index, (one, other) in enumerate(zip(actual, expected, strict=True)):
             assert_contains(one, other, f"{path} > {index}")
+    elif path.endswith("posix/shared > FileStatus > childrenNum"):
+        assert actual == 1, f"{path}: {actual!r}, where the release reported an unknown count"
     else:
         assert actual == expected, f"{path}: {actual!r} instead of {expected!r}"
 

@@ -332,7 +332,7 @@ fn to_unnamed_hdfs_status(status: Inode) -> hadoop::FileStatus {
 }
 
 /// Converts the status of a directory entry to Hadoop's message.
-fn to_hdfs_status(Inode { id, status, .. }: Inode) -> hadoop::FileStatus {
+fn to_hdfs_status(Inode { id, status, child_count, .. }: Inode) -> hadoop::FileStatus {
     let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
     hadoop::FileStatus {
         file_type: if status.is_directory { DIRECTORY } else { FILE },
@@ -344,9 +344,7 @@ fn to_hdfs_status(Inode { id, status, .. }: Inode) -> hadoop::FileStatus {
         block_replication: Some(status.replication),
         blocksize: Some(status.block_size),
         file_id: Some(id),
-        // The number of direct children is unknown, because the OM counts all depths together. Reporting 0 would mean
-        // that the directory is empty.
-        children_num: (!status.is_directory).then_some(0),
+        children_num: if status.is_directory { child_count.and_then(|count| count.try_into().ok()) } else { Some(0) },
         flags: Some(flag(status.has_acl(), HAS_ACL) | flag(status.is_snapshottable(), SNAPSHOT_ENABLED)),
         path: status.name,
         owner: status.owner,

@@ -536,7 +536,7 @@ impl Checker {
             let id = (bucket.get(), directory.get());
             let row = without_statistics(decode(usage::TABLE, row_value)?);
             let mut counted = self.usage.remove(&id).unwrap_or_default();
-            counted.entries_changed_ms = row.entries_changed_ms;
+            (counted.entries_changed_ms, counted.children) = (row.entries_changed_ms, row.children);
             if self.parents.contains_key(&id) {
                 (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
                 (counted.admin_quota_bytes, counted.admin_quota_names) = (row.admin_quota_bytes, row.admin_quota_names);

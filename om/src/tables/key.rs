@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–43 in use.
+/// A key or directory. Tags 1–29, 32 and 40–44 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -130,6 +130,9 @@ pub struct KeyRow {
     /// Whether the key is erasure-coded, but has large blocks that were written as replicas during an outage.
     #[prost(bool, tag = "43")]
     pub has_fallback: bool,
+    /// For a directory in the table `past`, the number of its entries at that time, if that was known.
+    #[prost(uint64, optional, tag = "44")]
+    pub child_count: Option<u64>,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–6 in use.

@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–35 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–36 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -133,6 +133,9 @@ pub struct UsageRow {
     /// The name quota that an admin has set, if the owner has set another one; 0 = none.
     #[prost(uint64, optional, tag = "35")]
     pub admin_quota_names: Option<u64>,
+    /// Number of entries directly in a directory that has subdirectories; 0 = unknown. See [`Self::child_count`].
+    #[prost(uint64, tag = "36")]
+    pub children: u64,
 }
 
 impl UsageRow {
@@ -250,6 +253,11 @@ impl UsageRow {
     /// Returns the bytes after replication of the parts of uploads in progress, given the bucket's initial replication.
     pub const fn upload_bytes(&self, initial: Replication) -> u64 {
         initial.stored(self.part_bytes).saturating_add(self.replicated_part_bytes)
+    }
+
+    /// Returns the number of a directory's own entries, unless it has had subdirectories since before layout 3.
+    pub fn child_count(&self) -> Option<u64> {
+        if self.directories == 0 { Some(self.keys) } else { (self.children != 0).then_some(self.children) }
     }
 
     /// Returns whether there are no keys and no directories.

@@ -23,15 +23,21 @@ pub struct Inode {
     pub id: u64,
     /// The metadata.
     pub status: FileStatus,
+    /// The number of a directory's entries, if the OM knows it.
+    pub child_count: Option<u64>,
 }
 
 impl Inode {
+    pub(super) fn new(id: u64, status: FileStatus) -> Self {
+        Self { id, status, child_count: None }
+    }
+
     /// Describes a volume. A volume stores no ID, so its inode ID is a hash.
     pub(super) fn volume(info: om::VolumeInfo) -> Self {
         let digest = md5(format!("{}/{}", info.name, info.created_ms).as_bytes());
         let hash = digest.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
         let id = VOLUMES.start + hash % (VOLUMES.end - VOLUMES.start);
-        Self { id, status: FileStatus::directory(info.name.into(), info.owner, info.modified_ms) }
+        Self::new(id, FileStatus::directory(info.name.into(), info.owner, info.modified_ms))
     }
 
     /// Replaces the name in the status.
@@ -52,7 +58,7 @@ impl Deref for Inode {
 
 impl From<om::KeyInfo> for Inode {
     fn from(info: om::KeyInfo) -> Self {
-        Self { id: info.inode, status: info.into() }
+        Self { id: info.inode, child_count: info.child_count, status: info.into() }
     }
 }
 
@@ -63,7 +69,7 @@ impl FileSystem {
     /// The same as [`FileSystem::status`].
     pub async fn inode(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<Inode, Error> {
         match location {
-            ResolvedPath::Top => Ok(Inode { id: TOP, status: FileStatus::directory(Bytes::new(), String::new(), 0) }),
+            ResolvedPath::Top => Ok(Inode::new(TOP, FileStatus::directory(Bytes::new(), String::new(), 0))),
             ResolvedPath::Volume(volume) => {
                 self.client.info_volume(ctx, om::InfoVolume { volume: volume.clone() }).await.map(Inode::volume)
             }

@@ -52,7 +52,11 @@ impl LocatedListing {
         let blocks = with_blocks.then(|| entries.iter().map(|entry| located(&entry.blocks, &datanodes)).collect());
         let to_inode = |entry: om::DirectoryEntry| {
             let replication = replications.get(entry.replication_index as usize).copied().flatten();
-            Inode { id: entry.inode, status: FileStatus::from_entry(entry, replication) }
+            Inode {
+                id: entry.inode,
+                child_count: entry.child_count,
+                status: FileStatus::from_entry(entry, replication),
+            }
         };
         Self { entries: entries.into_iter().map(to_inode).collect(), blocks, more: truncated }
     }
@@ -215,7 +219,7 @@ impl FileSystem {
                 if is_not_found(&error) || matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::LinkLoop) =>
             {
                 let status = FileStatus::directory(name, bucket.owner, bucket.modified_ms);
-                Ok(Inode { id: inode::of_root(BucketId(bucket.id)), status })
+                Ok(Inode::new(inode::of_root(BucketId(bucket.id)), status))
             }
             Err(error) => Err(error),
         }

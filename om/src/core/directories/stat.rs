@@ -68,8 +68,9 @@ pub(crate) fn describe(
     as_of: AsOf,
     full: bool,
 ) -> Result<om::KeyInfo, CoreError> {
-    let modified_ms = times::modified_ms(view, BucketId(bucket.id), row_name, row, as_of)?;
-    let info = om::KeyInfo { is_directory: row.is_directory(), modified_ms, ..key_info(name, row, bucket, full) };
+    let (modified_ms, child_count) = times::time_and_child_count(view, BucketId(bucket.id), row_name, row, as_of)?;
+    let info =
+        om::KeyInfo { is_directory: row.is_directory(), modified_ms, child_count, ..key_info(name, row, bucket, full) };
     Ok(mark_snapshottable(info, is_snapshottable(view, bucket, row, as_of)?))
 }
 
@@ -116,7 +117,8 @@ pub(crate) fn status(
     if let (Some(_), Some(path)) = (as_of, path)
         && let Some(top) = snapshot_top(view, &bucket, path.as_bytes())?
     {
-        return Ok(om::KeyInfo { is_directory: true, ..key_info(name, &top, &bucket, true) });
+        let (_, child_count) = times::time_and_child_count(view, BucketId(bucket.id), &row_name, &row, as_of)?;
+        return Ok(om::KeyInfo { is_directory: true, child_count, ..key_info(name, &top, &bucket, true) });
     }
     describe(view, &bucket, name, (&row_name, &row), as_of, true)
 }
@@ -130,6 +132,7 @@ pub(super) struct Child<'a> {
     pub row: &'a mut KeyRow,
     /// The modification time that filesystem clients see.
     pub modified_ms: u64,
+    pub child_count: Option<u64>,
     pub is_snapshottable: bool,
 }
 
@@ -147,8 +150,13 @@ pub(crate) fn list(
 ) -> Result<om::KeyList, CoreError> {
     let mut keys = Vec::new();
     let truncated = visit_page(view, address, path, (after, limit), &mut |child| {
-        let Child { bucket, name, row, modified_ms, is_snapshottable } = child;
-        let info = om::KeyInfo { is_directory: row.is_directory(), modified_ms, ..key_info(name, row, bucket, false) };
+        let Child { bucket, name, row, modified_ms, child_count, is_snapshottable } = child;
+        let info = om::KeyInfo {
+            is_directory: row.is_directory(),
+            modified_ms,
+            child_count,
+            ..key_info(name, row, bucket, false)
+        };
         keys.push(mark_snapshottable(info, is_snapshottable));
         Ok(true)
     })?;
@@ -180,10 +188,10 @@ pub(super) fn visit_page(
     for (mut name, encoded) in found.rows {
         row.clear();
         row.merge(&encoded[..]).map_err(|error| corrupt(key::TABLE, error))?;
-        let modified_ms = times::modified_ms(view, id, &name, row, as_of)?;
+        let (modified_ms, child_count) = times::time_and_child_count(view, id, &name, row, as_of)?;
         let is_snapshottable = is_snapshottable(view, &bucket, row, as_of)?;
         name.advance(size_of::<DirectoryId>());
-        if !visit(Child { bucket: &bucket, name, row, modified_ms, is_snapshottable })? {
+        if !visit(Child { bucket: &bucket, name, row, modified_ms, child_count, is_snapshottable })? {
             return Ok(true);
         }
     }
@@ -200,9 +208,11 @@ fn visit_snapshots(
 ) -> Result<bool, CoreError> {
     let after = String::from_utf8_lossy(after);
     let (snapshots, truncated) = snapshot::page(view, parent.scope, "", after.trim_end_matches('/'), limit)?;
+    // As in HDFS, each listed snapshot has the current count of its directory.
+    let child_count = usage::get(view, parent.scope.bucket, parent.scope.directory)?.child_count();
     for (name, snapshot) in snapshots {
         let (name, row) = (Bytes::from(format!("{name}/")), &mut parent.row_in(view, snapshot)?);
-        if !visit(Child { bucket, name, modified_ms: row.modified_ms, row, is_snapshottable: false })? {
+        if !visit(Child { bucket, name, modified_ms: row.modified_ms, row, child_count, is_snapshottable: false })? {
             return Ok(true);
         }
     }

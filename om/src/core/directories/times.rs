@@ -58,24 +58,25 @@ impl Tx<'_> {
     }
 }
 
-/// Returns the modification time of the file or directory whose row at `as_of` is `row`, stored under `name`.
-pub(crate) fn modified_ms(
+/// Returns the modification time of the file or directory whose row at `as_of` is `row`, stored under `name`, and
+/// the number of a directory's entries if that is known.
+pub(crate) fn time_and_child_count(
     view: &dyn Read,
     bucket: BucketId,
     name: &[u8],
     row: &KeyRow,
     as_of: AsOf,
-) -> Result<u64, CoreError> {
+) -> Result<(u64, Option<u64>), CoreError> {
     if !row.is_directory() {
-        return Ok(row.modified_ms);
+        return Ok((row.modified_ms, None));
     }
     let is_current = match as_of {
         None => true,
         Some(snapshot) => key::get(view, bucket, name)?.is_some_and(|current| current.since() <= snapshot),
     };
-    let entries_changed_ms = match is_current {
-        true => usage::get(view, bucket, DirectoryId(row.directory))?.entries_changed_ms,
-        false => row.entries_changed_ms,
-    };
-    Ok(row.modified_ms.max(entries_changed_ms))
+    if !is_current {
+        return Ok((row.modified_ms.max(row.entries_changed_ms), row.child_count));
+    }
+    let used = usage::get(view, bucket, DirectoryId(row.directory))?;
+    Ok((row.modified_ms.max(used.entries_changed_ms), used.child_count()))
 }

@@ -210,7 +210,7 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         let is_directory = source.row.directory != 0;
         // As in HDFS, the new parent is at least as new as the entry, even if the entry's time was set to the future.
-        let modified_ms = times::modified_ms(self.view, id, &source.location.name, &source.row, None)?;
+        let (modified_ms, _) = times::time_and_child_count(self.view, id, &source.location.name, &source.row, None)?;
         self.touch_at(id, to.ancestors.last(), modified_ms.max(self.stamp.now_ms))?;
         self.touch(id, source.location.ancestors.last())?;
         let mut contents = UsageRow::default();

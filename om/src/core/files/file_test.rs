@@ -373,6 +373,12 @@ impl Test {
     }
 
     fn check_files(&self, prefix: &str, files: &BTreeMap<String, File>) {
+        let directories = ["d", "e"].map(|path| Some(name(format!("{prefix}{path}").as_bytes())));
+        for path in directories.iter().chain([&None]).filter(|_| self.has_directories) {
+            let (view, path) = (self.fixture.view(), path.as_ref());
+            let listed = stat::list(&view, &self.address, path, b"", 100).ok().map(|page| page.keys.len() as u64);
+            assert_eq!(stat::status(&view, &self.address, path).ok().and_then(|info| info.child_count), listed);
+        }
         for path in PATHS {
             let key = name(format!("{prefix}{path}").as_bytes());
             let found = read::find_key(&self.fixture.view(), &self.address, &key, read::KeySelector::default());

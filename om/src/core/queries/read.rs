@@ -309,6 +309,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         replication: row.replication().to_string(),
         parts: Vec::new(),
         part_count: 0,
+        child_count: None,
         owner: owner.clone(),
         is_directory: row.directory != 0,
         version: version::id_string(bucket, row),

@@ -353,6 +353,7 @@ fn normalized(row: &KeyRow) -> KeyRow {
         skip_to: None,
         expiry_day: 0,
         entries_changed_ms: 0,
+        child_count: None,
         ..row.clone()
     }
 }

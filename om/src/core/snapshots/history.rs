@@ -286,7 +286,9 @@ impl Tx<'_> {
         let mut preserved = already_preserved.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
         if row.directory != 0 {
             let directory = DirectoryId(row.directory);
-            preserved.entries_changed_ms = usage::get(self.view, bucket, directory)?.entries_changed_ms;
+            let used = usage::get(self.view, bucket, directory)?;
+            preserved.entries_changed_ms = used.entries_changed_ms;
+            preserved.child_count = used.child_count().filter(|_| self.counts_children());
             self.preserved_directories.insert((bucket, directory));
         }
         let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0 };

@@ -5,9 +5,10 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_consensus::executor::Stamp;
 use ozone_kvstore::Batch;
 
-use crate::core::directories::path::EntryLocation;
+use crate::core::directories::path::{EntryLocation, innermost};
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, NamespaceView, Settings};
+use crate::tables::HDFS_ATTRIBUTES_LAYOUT;
 use crate::tables::key::KeyRow;
 use crate::tables::statistics::PREFIX_DEPTH_MAX;
 use crate::tables::usage::UsageRow;
@@ -36,6 +37,11 @@ impl Sign {
 }
 
 impl Tx<'_> {
+    /// Returns whether the group's layout version allows this command to write child counts.
+    pub const fn counts_children(&self) -> bool {
+        self.stamp.layout >= HDFS_ATTRIBUTES_LAYOUT
+    }
+
     /// Adds or subtracts an entry, without the contents of a directory.
     pub fn count_entry(
         &mut self,
@@ -44,6 +50,13 @@ impl Tx<'_> {
         row: &KeyRow,
         sign: Sign,
     ) -> Result<(), CoreError> {
+        if self.counts_children() {
+            let parent = self.usage(bucket, innermost(&location.ancestors))?;
+            if let Some(count) = parent.child_count().filter(|_| parent.directories != 0 || row.directory != 0) {
+                parent.children = count;
+                sign.apply(&mut parent.children, 1);
+            }
+        }
         self.count_keys(bucket, location, &UsageRow::with_size(row), sign)
     }
 

@@ -13,12 +13,6 @@ import java.util.regex.Pattern;
  * name, and the test fails if the two lists differ.
  */
 enum KnownDifference {
-  CHILD_COUNT {
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.is("childrenNum") && !d.isFile() && d.actual().equals("-1");
-    }
-  },
   OPEN_FILES {
     @Override
     boolean explains(Difference d, Run run) throws IOException {
