@@ -266,6 +266,7 @@ methods! {
     "getDatanodeReport" reads admin::datanode_report;
     "getDelegationToken" reads delegation::get;
     "getEZForPath" reads query::check_readable;
+    "getEnclosingRoot" reads query::enclosing_root;
     "getErasureCodingPolicies" reads admin::empty_response;
     "getErasureCodingPolicy" reads query::check_readable;
     "getFileInfo" reads query::file_info;
@@ -287,6 +288,7 @@ methods! {
     "getXAttrs" reads attributes::get_xattrs;
     "isFileClosed" reads query::is_closed;
     "listEncryptionZones" reads admin::encryption_zones;
+    "listOpenFiles" reads query::open_files;
     "listXAttrs" reads attributes::list_xattrs;
     "mkdirs" changes modify::mkdirs;
     "modifyAclEntries" changes attributes::modify_acl;

@@ -1,16 +1,18 @@
 //! Read-only handlers: file status, block locations, summaries and access checks.
 
-use ozone_client::fs::path::ResolvedPath;
+use ozone_client::fs::path::{ALL_VOLUMES, ResolvedPath};
 use ozone_client::fs::{Inode, Summary};
+use ozone_client::proto::om::v1::{BucketAddress, ListOpenFiles};
 use ozone_common::ErrorCode;
+use ozone_common::limits::LIST_LIMIT_MAX;
 
 use super::admin::storage_policy as policy_with_id;
 use super::{Call, HOT_POLICY_ID, READ, to_unnamed_hdfs_status};
-use crate::error::{HdfsError, HdfsResult};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatus, FileStatusResponse,
     GetBlockLocationsRequest, GetBlockLocationsResponse, GetPreferredBlockSizeResponse, GetStoragePolicyResponse,
-    QuotaUsage, QuotaUsageResponse, Src, Void,
+    ListOpenFilesRequest, ListOpenFilesResponse, OpenFileEntry, QuotaUsage, QuotaUsageResponse, Src, Void,
 };
 
 /// The value that means "no quota", which is -1 in Java.
@@ -107,6 +109,53 @@ pub async fn is_closed(call: &Call, request: Src) -> HdfsResult<Bool> {
         true => Err(HdfsError::not_a_file(&request.src)),
         false => Ok(Bool { result: status.lease == 0 }),
     }
+}
+
+/// Returns the path of a bucket's root at the caller's endpoint, which is empty for `/`.
+fn bucket_path(call: &Call, bucket: &BucketAddress) -> HdfsResult<String> {
+    Ok(match call.fs.find("/")? {
+        ResolvedPath::In(root, _) if root == *bucket => String::new(),
+        ResolvedPath::Top => format!("/{}/{}", bucket.volume, bucket.bucket),
+        _ => format!("{ALL_VOLUMES}/{}/{}", bucket.volume, bucket.bucket),
+    })
+}
+
+/// Returns the root of the tree within which a path can be renamed, which is its bucket. The path need not exist.
+pub async fn enclosing_root(call: &Call, request: Src) -> HdfsResult<Src> {
+    let root = match call.resolve(&request.src).await? {
+        ResolvedPath::In(bucket, _) => bucket_path(call, &bucket)?,
+        _ => String::new(),
+    };
+    Ok(Src { src: if root.is_empty() { "/".into() } else { root } })
+}
+
+/// Lists the open files at or below a path. An entry's ID is its lease, as in the status that its writer has.
+pub async fn open_files(call: &Call, request: ListOpenFilesRequest) -> HdfsResult<ListOpenFilesResponse> {
+    const ALL_OPEN_FILES: u32 = 1;
+    let src = request.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
+    let ResolvedPath::In(bucket, directory) = call.resolve(src).await? else {
+        return Err(HdfsError::new(
+            Exception::Unsupported,
+            format!("{src}: open files are listed only within a bucket"),
+        ));
+    };
+    let (root, mut lease_after, mut entries) = (bucket_path(call, &bucket)?, request.id, Vec::new());
+    // No open file blocks a decommission.
+    let mut has_more = request.types.is_empty() || request.types.contains(&ALL_OPEN_FILES);
+    // An empty page would end the client's listing.
+    while has_more && entries.is_empty() {
+        let list = ListOpenFiles { bucket: Some(bucket.clone()), bucket_after: 0, lease_after, limit: LIST_LIMIT_MAX };
+        let page = call.fs.client().list_open_files(&call.ctx, list).await?;
+        has_more = page.truncated;
+        for file in page.files {
+            lease_after = file.lease;
+            if directory.is_empty() || matches!(file.path.strip_prefix(&directory[..]), Some([] | [b'/', ..])) {
+                let path = format!("{root}/{}", String::from_utf8_lossy(&file.path));
+                entries.push(OpenFileEntry { id: file.lease, path, client_name: file.holder, ..Default::default() });
+            }
+        }
+    }
+    Ok(ListOpenFilesResponse { entries, has_more })
 }
 
 /// Does nothing, because every read already sees all previously acknowledged changes.

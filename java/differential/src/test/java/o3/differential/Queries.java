@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.FileNotFoundException;
 import java.io.InputStream;
 import java.util.ArrayList;
+import java.util.EnumSet;
 import java.util.List;
 import org.apache.hadoop.fs.ContentSummary;
 import org.apache.hadoop.fs.FSDataInputStream;
@@ -16,6 +17,7 @@ import org.apache.hadoop.fs.PathHandle;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.hdfs.protocol.DirectoryListing;
 import org.apache.hadoop.hdfs.protocol.HdfsFileStatus;
+import org.apache.hadoop.hdfs.protocol.OpenFilesIterator.OpenFilesType;
 import org.apache.hadoop.util.functional.RemoteIterators;
 
 /** The operations that only read. */
@@ -52,6 +54,8 @@ record Queries(Generator g) {
       g.add(3, this::useInode);
       g.add(2, this::saveHandle);
       g.add(3, this::openHandle);
+      g.add(2, this::listOpenFiles);
+      g.add(1, this::enclosingRoot);
     }
   }
 
@@ -71,6 +75,20 @@ record Queries(Generator g) {
     out.put(path, "erasureCodingPolicy", summary.getErasureCodingPolicy());
     out.put(path, "snapshotUsage", List.of(summary.getSnapshotLength(), summary.getSnapshotFileCount(),
         summary.getSnapshotDirectoryCount(), summary.getSnapshotSpaceConsumed()));
+  }
+
+  private Step listOpenFiles() {
+    String path = g.chance(50) ? "/" : g.existing("directory");
+    return g.admin("listOpenFiles", List.of(path), "", (c, out) -> {
+      var files = c.rpc().listOpenFiles(EnumSet.of(OpenFilesType.ALL_OPEN_FILES), c.path(path).toString());
+      out.result(RemoteIterators.toList(files).stream().map(file -> file.getFilePath()).sorted().toList());
+    });
+  }
+
+  private Step enclosingRoot() {
+    String path = g.existing("directory");
+    return g.admin("getEnclosingRoot", List.of(path), "",
+        (c, out) -> out.result(c.fs().getEnclosingRoot(c.path(path)).toUri().getPath()));
   }
 
   private Step access() {
