@@ -120,8 +120,9 @@ pub(super) async fn create(req: WebRequest) -> HdfsResult<Reply> {
     let created = create_file(&req).await;
     req.call.gateway.pending_creates.end(&create_key);
     let (writer, flow) = created?;
+    let url = req.url.split('?').next().unwrap_or_default().to_owned();
     write_body(writer, req, flow).await?;
-    Ok(Reply::Created)
+    Ok(Reply::Created(url))
 }
 
 /// Creates the file of a `CREATE`, and admits its upload.

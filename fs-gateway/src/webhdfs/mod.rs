@@ -98,7 +98,8 @@ pub(crate) enum Reply {
     /// Serialized JSON that already holds its memory reservation.
     SerializedJson(Bytes),
     Empty,
-    Created,
+    /// A new file with the given URL.
+    Created(String),
     /// A redirect to the given URL.
     Redirect(String),
     FileData(FileBody),
@@ -200,7 +201,10 @@ async fn handle_operation(
             ),
             Reply::SerializedJson(text) => response(StatusCode::OK, JSON, None, text.into()),
             Reply::Empty => response(StatusCode::OK, OCTET_STREAM, None, Body::empty()),
-            Reply::Created => response(StatusCode::CREATED, OCTET_STREAM, None, Body::empty()),
+            Reply::Created(url) => {
+                let body = json!({ "Location": url }).to_string();
+                response(StatusCode::CREATED, JSON, Some(url), body.into())
+            }
             Reply::Redirect(url) => response(StatusCode::TEMPORARY_REDIRECT, OCTET_STREAM, Some(url), Body::empty()),
             Reply::FileData(body) => response(StatusCode::OK, OCTET_STREAM, None, Body::new(body)),
         })

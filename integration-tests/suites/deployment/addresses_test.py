@@ -87,7 +87,7 @@ def round_trip(host: Host) -> str:
     """Writes a file through the host's gateway and reads it back. Returns its URL without the operation."""
     text, headers = os.urandom(100_000).hex(), {"Content-Type": "application/octet-stream"}
     url = f"http://{host.address}:14000/webhdfs/v1/{text[:8]}?user.name=root&op="
-    assert fetch(urllib.request.Request(f"{url}CREATE&data=true", text.encode(), headers, method="PUT")) == ""
+    assert "Location" in fetch(urllib.request.Request(f"{url}CREATE&data=true", text.encode(), headers, method="PUT"))
     assert fetch(f"{url}OPEN&data=true") == text
     return url
 

@@ -130,7 +130,7 @@ fn stale_inode_does_not_resolve_to_new_file(cluster: &Cluster) {
     let http =
         |method: &str, target: &str, expected: &str| expect_http(begin_http(cluster, method, target, ""), expected);
     http("PUT", "/file?op=CREATE&data=true", "201 Created");
-    http("PUT", "/other?op=CREATE&data=true", "201 Created");
+    assert!(http("PUT", "/other?op=CREATE&data=true", "201 Created").ends_with("/webhdfs/v1/other\"}"));
     let response = http("GET", "/file?op=GETFILESTATUS", "fileId");
     let status: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     let inode = format!("/.reserved/.inodes/{}", status["FileStatus"]["fileId"]);

@@ -57,7 +57,7 @@ fn every_protocol_limits_only_the_named_users_and_buckets() {
     assert!(s3("bulk", "/bulk", &["-X", "PUT"]).contains("[200]"));
     let transfers: [(&dyn Fn() -> String, &str); 4] = [
         (&|| s3("bulk", "/bulk/key", &upload), "[200]"),
-        (&|| web("/file?op=CREATE&data=true&user.name=bulk", &upload), "[201]"),
+        (&|| web("/file?op=CREATE&data=true&user.name=bulk", &upload), "{\"Location\""),
         (&|| s3("bulk", "/bulk/key", &[]), &content),
         (&|| web("/file?op=OPEN&user.name=bulk", &[]), &content),
     ];
