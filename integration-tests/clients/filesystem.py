@@ -223,7 +223,7 @@ def a_directory_keeps_its_snapshots():
 
 
 def no_path_has_a_coding_policy():
-    assert ask("GET", "/", "GETECPOLICIES") == {"ErasureCodingPolicies": {"ErasureCodingPolicyInfo": []}}
+    assert len(ask("GET", "/", "GETECPOLICIES")["ErasureCodingPolicies"]["ErasureCodingPolicyInfo"]) == 16
     assert ask("GET", "/", "GETECPOLICY") is None
     assert ask("GET", "/absent", "GETECPOLICY") == "FileNotFoundException"
 

@@ -14,6 +14,10 @@
 use std::ops::Range;
 
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::media::Media;
+use ozone_common::replication::Replication;
+
+use crate::om::v1::StoragePolicy;
 
 /// The mode of a file for which no mode is stored.
 pub const FILE_MODE: u32 = 0o644;
@@ -29,6 +33,17 @@ pub const SNAPSHOTTABLE: &str = "system.snapshottable";
 pub const TOP: u64 = 1;
 /// The inode IDs of volumes.
 pub const VOLUMES: Range<u64> = 1 << 47..1 << 48;
+
+impl StoragePolicy {
+    /// Returns the disks that the policy selects in a bucket with this replication.
+    pub const fn media(self, bucket: Replication) -> Option<Media> {
+        match self {
+            Self::Unspecified | Self::Hot => bucket.media,
+            Self::Cold => Some(Media::Hdd),
+            Self::AllSsd => Some(Media::Ssd),
+        }
+    }
+}
 
 /// Returns the inode ID of a directory.
 pub const fn of_directory(directory: DirectoryId) -> u64 {

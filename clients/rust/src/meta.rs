@@ -474,6 +474,8 @@ operations! {
     sync_file: SyncFile => KeyCommitted(om::KeyCommitted);
     /// Closes a file and ends its lease, even if another writer holds the lease.
     recover_lease: RecoverLease => Empty(om::Empty);
+    /// Changes the number of replicas, the storage policy or the erasure coding of a path.
+    set_storage: SetStorage => Empty(om::Empty);
     /// Renews the leases of all files that a writer has open.
     renew_lease: RenewLease => Empty(om::Empty);
     /// Returns one page of the list of open files.

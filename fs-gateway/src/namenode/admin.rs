@@ -4,21 +4,17 @@ use std::sync::atomic::Ordering;
 
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::BLOCK_SIZE;
-use ozone_client::proto::om::v1::{UpdateBucket, UpdateDirectory};
+use ozone_client::proto::om::v1::{StoragePolicy, UpdateBucket, UpdateDirectory};
 use ozone_client::proto::scm::v1::{ListNodes, ReplicationStatus};
-use ozone_common::replication::Replication;
 
-use super::{Call, HOT_POLICY_ID};
+use super::Call;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
-    BlockStatsResponse, BlockStoragePolicy, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportRequest,
-    GetDatanodeReportResponse, GetFsStatsResponse, GetServerDefaultsResponse, GetStoragePoliciesResponse,
-    SetQuotaRequest, SetSafeModeRequest, StorageTypes, Void,
+    BlockStatsResponse, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportRequest,
+    GetDatanodeReportResponse, GetFsStatsResponse, GetServerDefaultsResponse, SetQuotaRequest, SetSafeModeRequest,
+    Void,
 };
 
-/// The storage policy that is reported for every file, which is HDFS's default. The bucket determines the real storage
-/// type.
-const STORAGE_POLICY: &str = "HOT";
 /// The `checksum_type` value for CRC32C.
 const CRC32C: u32 = 2;
 /// Values of `action` in `setSafeMode`.
@@ -43,7 +39,7 @@ pub async fn server_defaults(_: &Call, _: Void) -> HdfsResult<GetServerDefaultsR
         checksum_type: Some(CRC32C),
         // Clients need no KMS, because the cluster handles encryption.
         key_provider_uri: Some(String::new()),
-        policy_id: Some(HOT_POLICY_ID),
+        policy_id: Some(StoragePolicy::Hot as u32),
         ..FsServerDefaults::default()
     };
     Ok(GetServerDefaultsResponse { server_defaults })
@@ -101,51 +97,6 @@ pub async fn report_bad_blocks(call: &Call, _: Void) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
-/// Returns the only storage policy, with the given ID.
-pub(crate) fn storage_policy(policy_id: u32) -> BlockStoragePolicy {
-    const DISK: u32 = 1;
-    const ARCHIVE: u32 = 3;
-    BlockStoragePolicy {
-        policy_id,
-        name: STORAGE_POLICY.into(),
-        creation_policy: StorageTypes { storage_types: vec![DISK] },
-        creation_fallback_policy: Some(StorageTypes::default()),
-        replication_fallback_policy: Some(StorageTypes { storage_types: vec![ARCHIVE] }),
-    }
-}
-
-/// Fails unless `name` is the only storage policy.
-pub(super) fn check_storage_policy(name: &str) -> HdfsResult<()> {
-    if name.eq_ignore_ascii_case(STORAGE_POLICY) {
-        return Ok(());
-    }
-    let text = format!("Cannot find a block policy with the name {name}: the bucket determines the storage type");
-    Err(HdfsError::new(Exception::HadoopIllegalArgument, text))
-}
-
-/// Fails unless new files at `location` get the erasure coding policy `name`.
-pub(super) async fn check_ec_policy(call: &Call, location: &ResolvedPath, name: &str) -> HdfsResult<()> {
-    let ResolvedPath::In(bucket, _) = location else { return Ok(()) };
-    let replication = call.fs.bucket(&call.ctx, bucket).await?.replication;
-    if is_ec_policy_of(replication.parse()?, name) {
-        return Ok(());
-    }
-    let text = format!("cannot use erasure coding policy {name}: the bucket determines it, and has {replication}");
-    Err(HdfsError::new(Exception::Unsupported, text))
-}
-
-/// Returns whether HDFS calls `replication` by the policy name `name`.
-fn is_ec_policy_of(replication: Replication, name: &str) -> bool {
-    replication
-        .scheme()
-        .map_or_else(|| "replication".to_owned(), |scheme| scheme.to_string())
-        .eq_ignore_ascii_case(name)
-}
-
-pub async fn storage_policies(_: &Call, _: Void) -> HdfsResult<GetStoragePoliciesResponse> {
-    Ok(GetStoragePoliciesResponse { policies: vec![storage_policy(HOT_POLICY_ID)] })
-}
-
 /// Enters, leaves or queries safe mode. Safe mode applies only to this gateway, which then rejects all modifications.
 pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> HdfsResult<Bool> {
     if request.action != GET && !call.caller.is_admin(&call.gateway).await? {
@@ -186,22 +137,4 @@ pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> HdfsResult<Void
         call.explain_directory_error(updated, &location, &src).await?;
     }
     Ok(Void {})
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ec_policy_must_match_bucket() {
-        for (replication, name, matches) in [
-            ("RATIS/THREE", "replication", true),
-            ("RATIS/THREE", "RS-6-3-1024k", false),
-            ("EC/rs-6-3-1024k", "RS-6-3-1024k", true),
-            ("EC/rs-6-3-1024k", "RS-3-2-1024k", false),
-            ("EC/rs-6-3-1024k", "replication", false),
-        ] {
-            assert_eq!(is_ec_policy_of(replication.parse().unwrap(), name), matches, "{replication} {name}");
-        }
-    }
 }

@@ -6,9 +6,11 @@ pub(crate) mod delegation;
 pub(crate) mod listing;
 pub(crate) mod locate;
 pub(crate) mod modify;
+pub(crate) mod policies;
 pub(crate) mod query;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_diff;
+pub(crate) mod storage;
 mod write;
 
 use std::sync::{Arc, OnceLock};
@@ -257,6 +259,7 @@ methods! {
     "delete" changes modify::delete;
     "deleteSnapshot" changes snapshot::delete;
     "disallowSnapshot" changes snapshot::disallow;
+    "enableErasureCodingPolicy" reads policies::enable_ec_policy;
     "fsync" reads write::fsync;
     "getAclStatus" reads attributes::get_acl;
     "getBatchedListing" reads listing::batched_listing;
@@ -267,8 +270,8 @@ methods! {
     "getDelegationToken" reads delegation::get;
     "getEZForPath" reads query::check_readable;
     "getEnclosingRoot" reads query::enclosing_root;
-    "getErasureCodingPolicies" reads admin::empty_response;
-    "getErasureCodingPolicy" reads query::check_readable;
+    "getErasureCodingPolicies" reads policies::ec_policies;
+    "getErasureCodingPolicy" reads storage::ec_policy;
     "getFileInfo" reads query::file_info;
     "getFileLinkInfo" reads query::file_info;
     "getFsECBlockGroupStats" reads admin::ec_block_group_stats;
@@ -283,8 +286,8 @@ methods! {
     "getSnapshotDiffReport" reads snapshot_diff::report;
     "getSnapshotListing" reads snapshot::list;
     "getSnapshottableDirListing" reads snapshot::list_snapshottable;
-    "getStoragePolicies" reads admin::storage_policies;
-    "getStoragePolicy" reads query::storage_policy;
+    "getStoragePolicies" reads policies::storage_policies;
+    "getStoragePolicy" reads storage::policy;
     "getXAttrs" reads attributes::get_xattrs;
     "isFileClosed" reads query::is_closed;
     "listEncryptionZones" reads admin::encryption_zones;
@@ -304,17 +307,20 @@ methods! {
     "renewDelegationToken" changes delegation::renew;
     "renewLease" reads write::renew_lease;
     "reportBadBlocks" reads admin::report_bad_blocks;
+    "satisfyStoragePolicy" changes storage::satisfy_policy;
     "setAcl" changes attributes::set_acl;
+    "setErasureCodingPolicy" changes storage::set_ec_policy;
     "setOwner" changes modify::set_owner;
     "setPermission" changes modify::set_permission;
     "setQuota" changes admin::set_quota;
-    "setReplication" changes modify::set_replication;
+    "setReplication" changes storage::set_replication;
     "setSafeMode" changes admin::set_safe_mode;
-    "setStoragePolicy" changes modify::set_storage_policy;
+    "setStoragePolicy" changes storage::set_policy;
     "setTimes" changes modify::set_times;
     "setXAttr" changes attributes::set_xattr;
     "truncate" changes modify::truncate;
-    "unsetStoragePolicy" changes modify::unset_storage_policy;
+    "unsetErasureCodingPolicy" changes storage::unset_ec_policy;
+    "unsetStoragePolicy" changes storage::unset_policy;
     "updateBlockForPipeline" reads write::update_block;
     "updatePipeline" reads write::update_pipeline;
 }
@@ -324,9 +330,8 @@ const DIRECTORY: u32 = 1;
 const FILE: u32 = 2;
 /// Bits of `flags`.
 pub(crate) const HAS_ACL: u32 = 1;
+const HAS_EC: u32 = 4;
 pub(crate) const SNAPSHOT_ENABLED: u32 = 8;
-/// ID of the storage policy that is reported for every file. The bucket determines the real storage type.
-pub(crate) const HOT_POLICY_ID: u32 = 7;
 
 /// Converts the status of a path that the client requested. The name is left empty, because the client knows it.
 fn to_unnamed_hdfs_status(status: Inode) -> hadoop::FileStatus {
@@ -334,7 +339,9 @@ fn to_unnamed_hdfs_status(status: Inode) -> hadoop::FileStatus {
 }
 
 /// Converts the status of a directory entry to Hadoop's message.
-fn to_hdfs_status(Inode { id, status, child_count, .. }: Inode) -> hadoop::FileStatus {
+fn to_hdfs_status(inode: Inode) -> hadoop::FileStatus {
+    let ec_policy = policies::scheme_of(&inode).map(policies::ec_policy);
+    let Inode { id, status, child_count, storage, .. } = inode;
     let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
     hadoop::FileStatus {
         file_type: if status.is_directory { DIRECTORY } else { FILE },
@@ -343,11 +350,17 @@ fn to_hdfs_status(Inode { id, status, child_count, .. }: Inode) -> hadoop::FileS
         group: status.group().to_owned(),
         modification_time: status.modified_ms,
         access_time: status.accessed_ms,
-        block_replication: Some(status.replication),
+        block_replication: Some(if storage.replicas == 0 { status.replication } else { storage.replicas }),
         blocksize: Some(status.block_size),
         file_id: Some(id),
         children_num: if status.is_directory { child_count.and_then(|count| count.try_into().ok()) } else { Some(0) },
-        flags: Some(flag(status.has_acl(), HAS_ACL) | flag(status.is_snapshottable(), SNAPSHOT_ENABLED)),
+        flags: Some(
+            flag(status.has_acl(), HAS_ACL)
+                | flag(status.is_snapshottable(), SNAPSHOT_ENABLED)
+                | flag(ec_policy.is_some(), HAS_EC),
+        ),
+        ec_policy,
+        storage_policy: (storage.policy != 0).then_some(storage.policy as u32),
         path: status.name,
         owner: status.owner,
         ..hadoop::FileStatus::default()

@@ -4,12 +4,11 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::{Error, ErrorCode};
 
-use super::admin::check_storage_policy;
-use super::{Call, MODE_MASK, WRITE};
+use super::{Call, MODE_MASK};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, ConcatRequest, DeleteRequest, MkdirsRequest, RenameRequest, SetOwnerRequest, SetPermissionRequest,
-    SetReplicationRequest, SetStoragePolicyRequest, SetTimesRequest, Src, TruncateRequest, Void,
+    SetTimesRequest, TruncateRequest, Void,
 };
 use crate::state::STREAM_MEMORY;
 
@@ -150,28 +149,4 @@ pub async fn set_times(call: &Call, request: SetTimesRequest) -> HdfsResult<Void
     let (modified_ms, accessed_ms) = (if_set(request.mtime), if_set(request.atime));
     set(call, &request.src, "set times for", SetAttributes { modified_ms, accessed_ms, ..SetAttributes::default() })
         .await
-}
-
-/// Changes nothing, because the bucket determines the replication. Like HDFS, returns whether the path is a file.
-pub async fn set_replication(call: &Call, request: SetReplicationRequest) -> HdfsResult<Bool> {
-    let location = call.resolve_for_write("set replication for", &request.src).await?;
-    call.require(&location, &request.src, WRITE).await?;
-    let status = call.fs.try_status(&call.ctx, &location).await?;
-    Ok(Bool { result: status.is_some_and(|status| !status.is_directory) })
-}
-
-/// Accepts only the policy that every path already has, so there is nothing to store.
-pub async fn set_storage_policy(call: &Call, request: SetStoragePolicyRequest) -> HdfsResult<Void> {
-    check_storage_policy(&request.policy_name)?;
-    let location = call.resolve_for_write("set storage policy for", &request.src).await?;
-    call.require(&location, &request.src, WRITE).await?;
-    call.status(&location, &request.src).await?;
-    Ok(Void {})
-}
-
-pub async fn unset_storage_policy(call: &Call, request: Src) -> HdfsResult<Void> {
-    let location = call.resolve_for_write("unset storage policy for", &request.src).await?;
-    call.require(&location, &request.src, WRITE).await?;
-    call.status(&location, &request.src).await?;
-    Ok(Void {})
 }

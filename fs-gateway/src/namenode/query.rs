@@ -5,14 +5,15 @@ use ozone_client::fs::{Inode, Summary};
 use ozone_client::proto::om::v1::{BucketAddress, ListOpenFiles};
 use ozone_common::ErrorCode;
 use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::replication::Replication;
 
-use super::admin::storage_policy as policy_with_id;
-use super::{Call, HOT_POLICY_ID, READ, to_unnamed_hdfs_status};
+use super::policies::ec_policy;
+use super::{Call, READ, to_unnamed_hdfs_status};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatus, FileStatusResponse,
-    GetBlockLocationsRequest, GetBlockLocationsResponse, GetPreferredBlockSizeResponse, GetStoragePolicyResponse,
-    ListOpenFilesRequest, ListOpenFilesResponse, OpenFileEntry, QuotaUsage, QuotaUsageResponse, Src, Void,
+    GetBlockLocationsRequest, GetBlockLocationsResponse, GetPreferredBlockSizeResponse, ListOpenFilesRequest,
+    ListOpenFilesResponse, OpenFileEntry, QuotaUsage, QuotaUsageResponse, Src, Void,
 };
 
 /// The value that means "no quota", which is -1 in Java.
@@ -45,7 +46,8 @@ pub async fn located_file_info(call: &Call, request: Src) -> HdfsResult<FileStat
     let Some(status) = status else { return Ok(FileStatusResponse { fs: None }) };
     call.check_inode(&request.src, &status)?;
     let locations = if status.is_directory { None } else { Some(call.all_blocks(&location, &status).await) };
-    Ok(FileStatusResponse { fs: Some(FileStatus { locations, ..to_unnamed_hdfs_status(status) }) })
+    // A client that gets an erasure coding policy with the locations would read the blocks as stripes.
+    Ok(FileStatusResponse { fs: Some(FileStatus { locations, ec_policy: None, ..to_unnamed_hdfs_status(status) }) })
 }
 
 pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> HdfsResult<GetBlockLocationsResponse> {
@@ -81,7 +83,12 @@ pub async fn content_summary(call: &Call, request: Src) -> HdfsResult<ContentSum
         space_consumed: used.space_consumed,
         space_quota: quota_bytes.unwrap_or(NO_QUOTA),
         // HDFS names a policy for every file, but only for a directory that has one.
-        erasure_coding_policy: Some(if used.directories == 0 { "Replicated" } else { "" }.to_owned()),
+        erasure_coding_policy: Some(
+            match Replication::from_number(used.erasure_coding).ok().and_then(Replication::scheme) {
+                Some(scheme) => ec_policy(scheme).name,
+                None => if used.directories == 0 { "Replicated" } else { "" }.to_owned(),
+            },
+        ),
     };
     Ok(ContentSummaryResponse { summary })
 }
@@ -172,7 +179,7 @@ pub async fn check_access(call: &Call, request: CheckAccessRequest) -> HdfsResul
 }
 
 /// Checks that the caller may read the path, and returns an empty response. This serves the queries for encryption
-/// zones and erasure coding policies, which are bucket properties that need no client support.
+/// zones, which are bucket properties that need no client support.
 pub async fn check_readable(call: &Call, request: Src) -> HdfsResult<Void> {
     check_access(call, CheckAccessRequest { path: request.src, mode: READ }).await
 }
@@ -182,11 +189,4 @@ pub async fn check_exists(call: &Call, request: Src) -> HdfsResult<Void> {
     let location = call.resolve(&request.src).await?;
     call.status(&location, &request.src).await?;
     Ok(Void {})
-}
-
-pub async fn storage_policy(call: &Call, request: Src) -> HdfsResult<GetStoragePolicyResponse> {
-    let location = call.resolve(&request.src).await?;
-    call.status(&location, &request.src).await?;
-    call.require(&location, &request.src, READ).await?;
-    Ok(GetStoragePolicyResponse { storage_policy: policy_with_id(HOT_POLICY_ID) })
 }

@@ -9,13 +9,13 @@ use ozone_client::fs::Creation;
 use ozone_client::fs::Inode;
 use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::status::FileStatus;
-use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
+use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, StoragePolicy, SyncFile};
 use ozone_client::write::with_replication;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_id_of};
-use super::{Call, WRITE, admin, to_unnamed_hdfs_status};
+use super::{Call, WRITE, policies, to_unnamed_hdfs_status};
 use crate::block_token::BlockClaims;
 use crate::data::FULL_PACKET_MIN;
 use crate::data::unsynced::{Need, settle};
@@ -34,18 +34,15 @@ use crate::state::{self, BLOCK_SIZE_ALIGNMENT, is_hadoop_client};
 const CREATE: u32 = 1;
 const OVERWRITE: u32 = 2;
 const APPEND: u32 = 4;
+const SHOULD_REPLICATE: u32 = 0x80;
 
 pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatusResponse> {
     refuse_if_closing(call)?;
     let (ec_policy, storage_policy) = (request.ec_policy_name().to_owned(), request.storage_policy().to_owned());
     let CreateRequest { src, masked, client_name, create_flag, create_parent, block_size, unmasked, .. } = request;
     let location = call.resolve_for_write("create", &src).await?;
-    if !ec_policy.is_empty() {
-        admin::check_ec_policy(call, &location, &ec_policy).await?;
-    }
-    if !storage_policy.is_empty() {
-        admin::check_storage_policy(&storage_policy)?;
-    }
+    let coding = (!ec_policy.is_empty()).then(|| policies::parse_ec_policy(&ec_policy)).transpose()?;
+    let policy = (!storage_policy.is_empty()).then(|| policies::parse_storage_policy(&storage_policy)).transpose()?;
     if create_flag & APPEND != 0 {
         // Boxed, because this rare case would otherwise enlarge the future of every create.
         match Box::pin(append(call, AppendRequest { src: src.clone(), client_name: client_name.clone() })).await {
@@ -63,11 +60,22 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
         call.status(&location, &src).await?;
     }
     let (fs, mode) = call.creation_mode(masked.perm, unmasked.map(|unmasked| unmasked.perm));
+    let own_coding = coding.clone().or((create_flag & SHOULD_REPLICATE != 0).then(String::new));
+    let fs = fs.with_storage(policy.unwrap_or_default(), own_coding);
     let creation = Creation { overwrite: create_flag & OVERWRITE != 0, mode, block_size, only_last: !create_parent };
     let _active = call.gateway.group_commit.client(&call.user, &client_name).join(Step::Create).await;
     let opened = fs.open_new(&call.ctx, &location, creation, client_name, call.id).await;
     let opened = opened.map_err(|error| HdfsError::of_create(error, &src))?;
     let status = Inode::from(opened.info.unwrap_or_default());
+    // An OM of release 0.1 ignores both policies.
+    let coding = coding.map(|coding| coding.parse::<Replication>()).transpose()?;
+    if coding.is_some_and(|coding| coding.scheme() != policies::scheme_of(&status))
+        || policy.is_some_and(|policy| policy != StoragePolicy::Hot && policy != status.storage.policy())
+    {
+        let text =
+            format!("{src} was created without its storage or erasure coding policy: the OM is not upgraded yet");
+        return Err(HdfsError::new(Exception::Unsupported, text));
+    }
     if let ResolvedPath::In(bucket, _) = location {
         let file = state::OpenFile { length: 0, block_size, ..state::OpenFile::new(&status, opened.space_left) };
         call.gateway.open_files.put(status.lease, (bucket, file));
@@ -84,6 +92,8 @@ fn open_file_status(status: Inode) -> crate::hadoop::FileStatus {
     crate::hadoop::FileStatus {
         file_id: Some(status.lease),
         block_replication: Some(1),
+        // The gateway encodes the data, so the client must not write stripes.
+        ec_policy: None,
         ..to_unnamed_hdfs_status(status)
     }
 }

@@ -3,9 +3,10 @@
 use serde_json::{Map, Value, json};
 
 use crate::hadoop::{
-    BlockStoragePolicy, ContentSummary, DatanodeInfo, FileStatus, FsServerDefaults, LocatedBlock, LocatedBlocks,
-    QuotaUsage, SnapshotDiffReport,
+    BlockStoragePolicy, ContentSummary, DatanodeInfo, EcPolicy, FileStatus, FsServerDefaults, LocatedBlock,
+    LocatedBlocks, QuotaUsage, SnapshotDiffReport,
 };
+use crate::namenode::policies::{DISK, SSD};
 use crate::namenode::{HAS_ACL, SNAPSHOT_ENABLED};
 
 const DIRECTORY: u32 = 1;
@@ -37,6 +38,11 @@ pub(super) fn status(status: &FileStatus) -> Value {
     });
     if status.flags() & HAS_ACL != 0 {
         value["aclBit"] = true.into();
+    }
+    if let Some(policy) = &status.ec_policy {
+        value["ecBit"] = true.into();
+        value["ecPolicy"] = policy.name.clone().into();
+        value["ecPolicyObj"] = ec_policy(policy);
     }
     if status.flags() & SNAPSHOT_ENABLED != 0 {
         value["snapshotEnabled"] = true.into();
@@ -92,7 +98,11 @@ pub(super) fn server_defaults(defaults: &FsServerDefaults) -> Value {
 
 pub(super) fn storage_policy(policy: &BlockStoragePolicy) -> Value {
     let names = |types: Option<&crate::hadoop::StorageTypes>| {
-        let name = |storage_type: &u32| if *storage_type == 1 { "DISK" } else { "ARCHIVE" };
+        let name = |storage_type: &u32| match *storage_type {
+            DISK => "DISK",
+            SSD => "SSD",
+            _ => "ARCHIVE",
+        };
         types.map_or_else(Vec::new, |types| types.storage_types.iter().map(name).collect())
     };
     json!({
@@ -103,6 +113,21 @@ pub(super) fn storage_policy(policy: &BlockStoragePolicy) -> Value {
         "replicationFallbacks": names(policy.replication_fallback_policy.as_ref()),
         "storageTypes": names(Some(&policy.creation_policy)),
     })
+}
+
+/// Returns the fields of both forms in which HDFS describes a policy: in a status, the schema is not nested.
+pub(super) fn ec_policy(EcPolicy { name, schema, cell_size, id, .. }: &EcPolicy) -> Value {
+    let mut value = json!({
+        "codecName": schema.codec_name,
+        "extraOptions": {},
+        "numDataUnits": schema.data_units,
+        "numParityUnits": schema.parity_units,
+    });
+    value["schema"] = value.clone();
+    value["cellSize"] = json!(cell_size);
+    value["id"] = json!(id);
+    value["name"] = json!(name);
+    value
 }
 
 fn datanode(datanode: &DatanodeInfo) -> Value {

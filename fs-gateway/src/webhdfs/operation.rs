@@ -14,7 +14,7 @@ use super::{Reply, WebRequest, body, delegation, is_method, json as to_json, tra
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::*;
 use crate::message::charge_response;
-use crate::namenode::{admin, attributes, listing, modify, query, snapshot, snapshot_diff};
+use crate::namenode::{admin, attributes, listing, modify, policies, query, snapshot, snapshot_diff, storage};
 
 type Handler = fn(WebRequest) -> BoxFuture<'static, HdfsResult<Reply>>;
 
@@ -71,6 +71,9 @@ operations! {
     "PUT" "SETXATTR" set_xattr;
     "PUT" "REMOVEXATTR" remove_xattr;
     "PUT" "SETSTORAGEPOLICY" set_storage_policy;
+    "PUT" "SATISFYSTORAGEPOLICY" satisfy_storage_policy;
+    "PUT" "ENABLEECPOLICY" enable_ec_policy;
+    "PUT" "SETECPOLICY" set_ec_policy;
     "PUT" "SETQUOTA" set_quota;
     "PUT" "ALLOWSNAPSHOT" allow_snapshot;
     "PUT" "DISALLOWSNAPSHOT" disallow_snapshot;
@@ -80,6 +83,7 @@ operations! {
     "POST" "CONCAT" concat;
     "POST" "TRUNCATE" truncate;
     "POST" "UNSETSTORAGEPOLICY" unset_storage_policy;
+    "POST" "UNSETECPOLICY" unset_ec_policy;
     "DELETE" "DELETE" delete;
     "DELETE" "DELETESNAPSHOT" delete_snapshot;
 }
@@ -93,17 +97,8 @@ pub(super) fn find(method: &Method, name: &str) -> Option<Handler> {
 
 /// The HDFS operations that the gateway does not support. They need a different error than unknown operations: Hadoop's
 /// client falls back from `GETSNAPSHOTDIFFLISTING` to `GETSNAPSHOTDIFF` only if the former is unsupported.
-const UNSUPPORTED: &[&str] = &[
-    "CREATESYMLINK",
-    "DISABLEECPOLICY",
-    "ENABLEECPOLICY",
-    "GETECCODECS",
-    "GETSNAPSHOTDIFFLISTING",
-    "SATISFYSTORAGEPOLICY",
-    "SETECPOLICY",
-    "SETQUOTABYSTORAGETYPE",
-    "UNSETECPOLICY",
-];
+const UNSUPPORTED: &[&str] =
+    &["CREATESYMLINK", "DISABLEECPOLICY", "GETECCODECS", "GETSNAPSHOTDIFFLISTING", "SETQUOTABYSTORAGETYPE"];
 
 /// Returns the error for an operation that [`find`] does not find.
 pub(super) fn lookup_error(method: &Method, name: &str) -> HdfsError {
@@ -360,35 +355,57 @@ async fn remove_xattr(req: WebRequest) -> HdfsResult<Reply> {
 }
 
 async fn storage_policies(req: WebRequest) -> HdfsResult<Reply> {
-    let found = admin::storage_policies(&req.call, Void {}).await?;
+    let found = policies::storage_policies(&req.call, Void {}).await?;
     let policies: Vec<_> = found.policies.iter().map(to_json::storage_policy).collect();
     Ok(Reply::Json(json!({ "BlockStoragePolicies": { "BlockStoragePolicy": policies } })))
 }
 
 async fn storage_policy(req: WebRequest) -> HdfsResult<Reply> {
-    let found = query::storage_policy(&req.call, req.src()).await?;
+    let found = storage::policy(&req.call, req.src()).await?;
     Ok(Reply::Json(json!({ "BlockStoragePolicy": to_json::storage_policy(&found.storage_policy) })))
 }
 
 async fn set_storage_policy(req: WebRequest) -> HdfsResult<Reply> {
     let policy_name = req.parameters.required("storagepolicy")?.to_owned();
-    modify::set_storage_policy(&req.call, SetStoragePolicyRequest { src: req.path.clone(), policy_name })
+    storage::set_policy(&req.call, SetStoragePolicyRequest { src: req.path.clone(), policy_name })
         .await
         .map(empty_reply)
 }
 
 async fn unset_storage_policy(req: WebRequest) -> HdfsResult<Reply> {
-    modify::unset_storage_policy(&req.call, req.src()).await.map(empty_reply)
+    storage::unset_policy(&req.call, req.src()).await.map(empty_reply)
 }
 
-/// Returns an empty list, because erasure coding is a bucket property that needs no client support.
-async fn ec_policies(_: WebRequest) -> HdfsResult<Reply> {
-    Ok(Reply::Json(json!({ "ErasureCodingPolicies": { "ErasureCodingPolicyInfo": [] } })))
+async fn satisfy_storage_policy(req: WebRequest) -> HdfsResult<Reply> {
+    storage::satisfy_policy(&req.call, req.src()).await.map(empty_reply)
+}
+
+async fn ec_policies(req: WebRequest) -> HdfsResult<Reply> {
+    let found = policies::ec_policies(&req.call, Void {}).await?.ec_policies;
+    let infos: Vec<_> =
+        found.iter().map(|it| json!({ "policy": to_json::ec_policy(it), "state": "ENABLED" })).collect();
+    Ok(Reply::Json(json!({ "ErasureCodingPolicies": { "ErasureCodingPolicyInfo": infos } })))
 }
 
 async fn ec_policy(req: WebRequest) -> HdfsResult<Reply> {
-    query::check_readable(&req.call, req.src()).await?;
-    Ok(Reply::Json(json!(null)))
+    let found = storage::ec_policy(&req.call, req.src()).await?.ec_policy;
+    Ok(Reply::Json(found.as_ref().map(to_json::ec_policy).into()))
+}
+
+async fn enable_ec_policy(req: WebRequest) -> HdfsResult<Reply> {
+    let name = Src { src: req.parameters.required("ecpolicy")?.to_owned() };
+    policies::enable_ec_policy(&req.call, name).await.map(empty_reply)
+}
+
+async fn set_ec_policy(req: WebRequest) -> HdfsResult<Reply> {
+    let ec_policy_name = req.parameters.text("ecpolicy").map(str::to_owned);
+    storage::set_ec_policy(&req.call, SetEcPolicyRequest { src: req.path.clone(), ec_policy_name })
+        .await
+        .map(empty_reply)
+}
+
+async fn unset_ec_policy(req: WebRequest) -> HdfsResult<Reply> {
+    storage::unset_ec_policy(&req.call, req.src()).await.map(empty_reply)
 }
 
 async fn mkdirs(req: WebRequest) -> HdfsResult<Reply> {
@@ -428,7 +445,7 @@ async fn set_owner(req: WebRequest) -> HdfsResult<Reply> {
 
 async fn set_replication(req: WebRequest) -> HdfsResult<Reply> {
     let replication = req.parameters.value("replication")?.unwrap_or(3);
-    modify::set_replication(&req.call, SetReplicationRequest { src: req.path.clone(), replication })
+    storage::set_replication(&req.call, SetReplicationRequest { src: req.path.clone(), replication })
         .await
         .map(boolean_reply)
 }

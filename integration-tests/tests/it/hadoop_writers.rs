@@ -241,8 +241,26 @@ fn erasure_coded_file_is_readable_without_two_datanodes() {
     let (mut client, file) = (HadoopClient::start(&[gateway(&cluster)]), "/.reserved/volumes/vol1/coded/file");
     let length = client.run_steps(&format!("create {file}; write {}; hsync; write {}; close", 7 * MIB + 3, 4 * MIB));
     assert!(run(&mut cluster.ozone(&["sh", "key", "info", "/vol1/coded/file"])).contains("rs-3-2"));
+    check_policies_of_paths(&cluster, &mut client);
     ["dn1", "dn4"].iter().for_each(|role| drop(cluster.kill_role(role)));
     assert_eq!(client.run_steps(&format!("verify {file}")), length);
+}
+
+fn check_policies_of_paths(cluster: &Cluster, client: &mut HadoopClient) {
+    for file in ["/two", "/table/day/old"] {
+        client.run_steps(&format!("create {file}; write {}; close", 2 * MIB));
+    }
+    assert_eq!(webhdfs(cluster, "root", "PUT", "/two?op=SETREPLICATION&replication=2")["boolean"], true);
+    for change in ["SETECPOLICY&ecpolicy=RS-3-2-1024k", "SETSTORAGEPOLICY&storagepolicy=COLD"] {
+        assert!(webhdfs(cluster, "root", "PUT", &format!("/table?op={change}")).is_null());
+    }
+    client.run_steps(&format!("create /table/new; write {}; close", 2 * MIB));
+    for (file, stored) in [("/two", "TWO"), ("/table/day/old", "rs-3-2-1024k@HDD"), ("/table/new", "rs-3-2-1024k@HDD")]
+    {
+        let info = || ok(cluster, &format!("sh key info /s3v/hdfs{file}"));
+        eventually(&format!("{file} is {stored}"), || info().contains(stored).then_some(()));
+        assert_eq!(client.run_steps(&format!("verify {file}")), 2 * MIB);
+    }
 }
 
 #[test]

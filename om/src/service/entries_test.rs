@@ -97,6 +97,7 @@ async fn entries_have_the_metadata_of_list_status() {
             let attributes = info.attributes.unwrap_or_default();
             let expected = om::DirectoryEntry {
                 child_count: info.child_count,
+                storage: info.storage.clone(),
                 name: info.key.slice(..info.key.len() - usize::from(info.is_directory)),
                 is_directory: info.is_directory,
                 length: info.length,

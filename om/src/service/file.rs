@@ -1,15 +1,16 @@
-//! Handlers for open files and their leases.
+//! Handlers for open files, their leases, and the storage of files.
 
 use bytes::Bytes;
 use ozone_common::id::GrantId;
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::convert::{block_id, required};
-use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_proto::om::v1::{self as om, om_response::Op, set_storage::Change};
 
 use super::{Context, Om, reply};
 use crate::blocks::tokens::TokenRange;
-use crate::core::command::{Command, ObjectMetadata, OpenFile, OpenMode, SyncFile};
+use crate::core::command::{Command, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile};
 use crate::core::files::{file, stream};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -17,6 +18,19 @@ use crate::tables::open::StreamRow;
 
 /// LIMIT: maximum size of a write stream's gateway address and description of the writer.
 const WRITE_STREAM_BYTES_MAX: usize = 8 << 10;
+
+fn storage_policy(number: i32) -> Result<om::StoragePolicy, Error> {
+    number.try_into().map_err(|_| Error::invalid(format!("unknown storage policy {number}")))
+}
+
+/// Parses the erasure coding of a path. Returns `None` for an empty text.
+fn erasure_coding(text: &str) -> Result<Option<Replication>, Error> {
+    let coding = Replication::parse_requested(text)?;
+    if coding.media.is_some() || coding.scheme().is_none() && coding != Replication::THREE {
+        return Err(Error::invalid(format!("invalid erasure coding `{text}`: expected a scheme or RATIS/THREE")));
+    }
+    Ok((!text.is_empty()).then_some(coding))
+}
 
 impl<L: Log> Om<L> {
     pub(super) async fn open_file(&self, context: &Context<'_>, request: om::OpenFile) -> Result<Bytes, Error> {
@@ -36,7 +50,13 @@ impl<L: Log> Om<L> {
             meta.encryption = Box::pin(self.new_file_encryption(context, &address)).await?;
         }
         let ObjectMetadata { content_type, meta, replication, .. } = convert::object_metadata(Some(meta))?;
-        let attributes = convert::new_attributes(request.attributes)?;
+        let mut attributes = convert::new_attributes(request.attributes)?;
+        if request.storage_policy != 0 || request.erasure_coding.is_some() {
+            let own = &mut attributes.get_or_insert_default().requested;
+            own.set_storage_policy(storage_policy(request.storage_policy)?);
+            let coding = request.erasure_coding.as_deref().map(erasure_coding).transpose()?;
+            own.erasure_coding = coding.map(|coding| coding.map_or(0, Replication::number));
+        }
         let open = OpenFile {
             address,
             path: convert::key(request.path)?,
@@ -134,6 +154,17 @@ impl<L: Log> Om<L> {
             });
         }
         Ok(reply(Op::WriteStream(found)))
+    }
+
+    pub(super) async fn set_storage(&self, context: &Context<'_>, request: om::SetStorage) -> Result<Bytes, Error> {
+        let change = match required(request.change, "change")? {
+            Change::Replicas(count) => StorageChange::Replicas(count),
+            Change::Policy(number) => StorageChange::Policy(storage_policy(number)?),
+            Change::ErasureCoding(text) => StorageChange::ErasureCoding(erasure_coding(&text)?),
+            Change::Follow(follow) => StorageChange::Follow(follow),
+        };
+        let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
+        self.propose_change(context, Command::SetStorage(SetStorage { address, path, change })).await
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {

@@ -318,6 +318,8 @@ pub(super) fn samples() -> Vec<Op> {
             only_last: true,
             call: 0,
             report_lease: false,
+            storage_policy: 0,
+            erasure_coding: None,
         }),
         Op::SyncFile(om::SyncFile {
             bucket: address(),
@@ -338,6 +340,11 @@ pub(super) fn samples() -> Vec<Op> {
         Op::GetWriteStream(om::GetWriteStream { bucket: address(), lease: 5 }),
         Op::ResumeFile(om::ResumeFile { bucket: address(), lease: 5, holder: "writer".into(), epoch: 2 }),
         Op::RecoverLease(om::RecoverLease { bucket: address(), path: "a/log".into() }),
+        Op::SetStorage(om::SetStorage {
+            bucket: address(),
+            path: "a/log".into(),
+            change: Some(om::set_storage::Change::Replicas(2)),
+        }),
         Op::RenewRead(om::RenewRead { blocks: vec![Default::default()], locate: true }),
         Op::RenewLease(om::RenewLease { holder: "spark-7".into() }),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address(), limit: 10, ..Default::default() }),

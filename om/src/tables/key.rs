@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–44 in use.
+/// A key or directory. Tags 1–29, 32 and 40–45 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -133,9 +133,12 @@ pub struct KeyRow {
     /// For a directory in the table `past`, the number of its entries at that time, if that was known.
     #[prost(uint64, optional, tag = "44")]
     pub child_count: Option<u64>,
+    /// The number of the `Replication` to which the key has yet to be converted; 0 = none. See `core::files::storage`.
+    #[prost(uint32, tag = "45")]
+    pub target_replication: u32,
 }
 
-/// The filesystem attributes of a file or directory. Tags 1–6 in use.
+/// The filesystem attributes of a file or directory. Tags 1–9 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AttributesRow {
     /// The permission bits plus 1; 0 = never set.
@@ -156,6 +159,15 @@ pub struct AttributesRow {
     /// The format of the file's HDFS checksum, as on the wire; absent = the default.
     #[prost(message, optional, tag = "6")]
     pub crc_format: Option<om::CrcFormat>,
+    /// The entry's own storage policy.
+    #[prost(enumeration = "om::StoragePolicy", tag = "7")]
+    pub storage_policy: i32,
+    /// The entry's own erasure coding, as the number of a `Replication`; 0 = the bucket's, and absent = inherited.
+    #[prost(uint32, optional, tag = "8")]
+    pub erasure_coding: Option<u32>,
+    /// The number of replicas that was last requested for the file; 0 = none.
+    #[prost(uint32, tag = "9")]
+    pub replicas: u32,
 }
 
 /// An extended attribute. Tags 1–2 in use.
@@ -597,6 +609,22 @@ impl KeyRow {
     /// Returns the replication of the key's blocks.
     pub fn replication(&self) -> Replication {
         Replication::from_number(self.replication).unwrap_or_default()
+    }
+
+    /// Returns the replication to which the key has yet to be converted.
+    pub fn target(&self) -> Option<Replication> {
+        (self.target_replication != 0).then(|| replication_of(self.target_replication))
+    }
+
+    /// Requests a conversion, or cancels it if the key already has this replication.
+    pub fn set_target(&mut self, target: Replication) {
+        self.target_replication = if target == self.replication() { 0 } else { target.number() };
+    }
+
+    /// Returns the target if it needs a copy now. An inline value waits for an append, unless it has too few replicas.
+    pub fn due_target(&self) -> Option<Replication> {
+        self.target()
+            .filter(|target| self.length != 0 && (self.inline_replicas as usize) < target.small().min_replicas())
     }
 
     /// Returns the number of bytes that the key occupies after replication.

@@ -80,8 +80,7 @@ pub const GRANTED_BYTES_LAYOUT: u32 = 3;
 pub const WORK_LAYOUT: u32 = 3;
 /// The first layout version with two replicas. Earlier builds would take them for three.
 pub const TWO_REPLICAS_LAYOUT: u32 = 3;
-/// The first layout version with CRC formats, child counts and the storage policies of paths. Earlier builds would drop
-/// them from a changed row.
+/// The first layout version with CRC formats and child counts. Earlier builds would drop them from a changed row.
 pub const HDFS_ATTRIBUTES_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.

@@ -25,11 +25,13 @@ pub struct Inode {
     pub status: FileStatus,
     /// The number of a directory's entries, if the OM knows it.
     pub child_count: Option<u64>,
+    /// The storage that was chosen for the entry or its directories.
+    pub storage: om::Storage,
 }
 
 impl Inode {
     pub(super) fn new(id: u64, status: FileStatus) -> Self {
-        Self { id, status, child_count: None }
+        Self { id, status, child_count: None, storage: om::Storage::default() }
     }
 
     /// Describes a volume. A volume stores no ID, so its inode ID is a hash.
@@ -58,7 +60,12 @@ impl Deref for Inode {
 
 impl From<om::KeyInfo> for Inode {
     fn from(info: om::KeyInfo) -> Self {
-        Self { id: info.inode, child_count: info.child_count, status: info.into() }
+        Self {
+            id: info.inode,
+            child_count: info.child_count,
+            storage: info.storage.clone().unwrap_or_default(),
+            status: info.into(),
+        }
     }
 }
 

@@ -55,6 +55,7 @@ impl LocatedListing {
             Inode {
                 id: entry.inode,
                 child_count: entry.child_count,
+                storage: entry.storage.clone().unwrap_or_default(),
                 status: FileStatus::from_entry(entry, replication),
             }
         };

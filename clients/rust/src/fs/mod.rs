@@ -68,6 +68,8 @@ pub struct FileSystem {
     umask: u32,
     /// See [`FileSystem::with_lease_checks`].
     checks_leases: bool,
+    /// See [`FileSystem::with_storage`].
+    storage: (om::StoragePolicy, Option<String>),
     bucket_cache: BucketCache,
 }
 
@@ -85,7 +87,14 @@ pub struct Summary {
 impl FileSystem {
     /// Creates a filesystem whose `/` is `root`.
     pub fn new(client: Client, root: Root) -> Self {
-        Self { client, root, umask: 0, checks_leases: false, bucket_cache: BucketCache::default() }
+        Self {
+            client,
+            root,
+            umask: 0,
+            checks_leases: false,
+            storage: Default::default(),
+            bucket_cache: BucketCache::default(),
+        }
     }
 
     /// Returns a filesystem that shares this one's client and cache, and whose `/` is `root`.
@@ -114,6 +123,12 @@ impl FileSystem {
     /// `om.lease_soft_limit`. Otherwise it closes the file, and then fails with `KeyAlreadyExists` as usual.
     pub fn with_lease_checks(&self) -> Self {
         Self { checks_leases: true, ..self.clone() }
+    }
+
+    /// Returns a filesystem that shares this one's client and cache, and that creates and opens files with their own
+    /// storage policy and erasure coding, as [`om::OpenFile`] describes.
+    pub fn with_storage(self, policy: om::StoragePolicy, erasure_coding: Option<String>) -> Self {
+        Self { storage: (policy, erasure_coding), ..self }
     }
 
     /// Returns the underlying client.

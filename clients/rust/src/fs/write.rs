@@ -50,8 +50,7 @@ impl Creation {
             meta: None,
             attributes: Some(status::attributes(self.mode, 0, self.block_size)),
             only_last: self.only_last,
-            call: 0,
-            report_lease: false,
+            ..om::OpenFile::default()
         })
     }
 }
@@ -85,7 +84,13 @@ impl FileSystem {
         holder: String,
     ) -> Result<om::OpenFile, Error> {
         let attributes = self.new_file_attributes(creation);
-        Ok(om::OpenFile { attributes, report_lease: self.checks_leases, ..creation.request(location, holder)? })
+        Ok(om::OpenFile {
+            attributes,
+            report_lease: self.checks_leases,
+            storage_policy: self.storage.0.into(),
+            erasure_coding: self.storage.1.clone(),
+            ..creation.request(location, holder)?
+        })
     }
 
     /// Creates a file and opens it for a remote writer, which renews the lease under the name `holder`.

@@ -64,6 +64,12 @@ impl Client {
             return Err(rejected(ErrorCode::NotAFile, "it is a directory"));
         }
         if info.replication.parse::<Replication>()? == replication {
+            // A pending conversion must not change the number of replicas that the caller has just chosen.
+            if replication.scheme().is_none() && info.storage.as_ref().is_some_and(|storage| !storage.target.is_empty())
+            {
+                let change = Some(om::set_storage::Change::Replicas(replication.replicas() as u32));
+                self.set_storage(ctx, om::SetStorage { bucket: Some(address.clone()), path: key, change }).await?;
+            }
             return Ok(false);
         }
         if info.lease != 0 {

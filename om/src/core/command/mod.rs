@@ -32,6 +32,7 @@ pub use self::policies::Policies;
 pub(crate) use self::policies::PolicyCheck;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
+pub use super::files::storage::{SetStorage, StorageChange};
 pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::declared_key::DeclaredKey;
 pub use super::identity::delegation::TokenChange;
@@ -423,6 +424,8 @@ pub enum Command {
         /// Its grant that contains the stream's block.
         grant: GrantId,
     },
+    /// Changes the number of replicas, the storage policy or the erasure coding of a path.
+    SetStorage(SetStorage),
     /// Closes an open file, regardless of which writer holds its lease.
     RecoverLease {
         /// The bucket that contains the file.

@@ -74,6 +74,7 @@ impl Command {
             | Self::RenameSnapshot { .. }
             | Self::SetMeta(_)
             | Self::SetAttributes(_)
+            | Self::SetStorage(_)
             | Self::OpenFile(_)
             | Self::SyncFile(_)
             | Self::ResumeFile { .. }

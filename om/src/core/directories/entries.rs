@@ -84,7 +84,8 @@ fn readable_blocks(
 }
 
 fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
-    let Child { bucket, mut name, row, modified_ms, child_count, is_snapshottable } = child;
+    let Child { bucket, mut name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
+    let storage = inherited.describe(row);
     name.truncate(name.len() - usize::from(name.ends_with(b"/")));
     let (attributes, owner) = (row.attributes.take().unwrap_or_default(), std::mem::take(&mut row.owner));
     om::DirectoryEntry {
@@ -101,6 +102,7 @@ fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
         generation: row.client_generation(),
         inode: if row.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
         lease: row.lease,
+        storage,
         child_count,
         has_acl: attributes.extended.iter().any(|attribute| attribute.name == POSIX_ACL),
         is_snapshottable,

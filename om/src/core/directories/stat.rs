@@ -9,10 +9,11 @@ use ozone_proto::inode::SNAPSHOTTABLE;
 use ozone_proto::om::v1 as om;
 use prost::Message;
 
-use super::path::Entry;
+use super::path::{Entry, EntryLocation};
 use super::tree::{find_file_or_directory, require_fso_layout};
 use super::{children, times};
 use crate::core::command::Address;
+use crate::core::files::storage::PathPolicies;
 use crate::core::keys::condition::key_not_found;
 use crate::core::queries::list::page_limit;
 use crate::core::queries::read::key_info;
@@ -29,10 +30,19 @@ use crate::tables::usage::{self, UsageRow};
 
 /// The kind of entry that a path resolves to.
 enum Resolved {
-    /// A file or directory, in the current state or in a snapshot, with its name in the table `key`.
-    Entry(AsOf, Vec<u8>),
+    /// A file or directory, in the current state or in a snapshot, with its location.
+    Entry(AsOf, EntryLocation),
     /// The virtual `.snapshot` directory of a snapshottable directory.
     SnapshotDirectory(Snapshottable),
+}
+
+impl Resolved {
+    fn inherited(&self, bucket: &BucketRow) -> PathPolicies {
+        match self {
+            Self::Entry(_, location) => PathPolicies::inherited(bucket, &location.ancestors),
+            Self::SnapshotDirectory(_) => PathPolicies::default(),
+        }
+    }
 }
 
 /// Resolves a path to its bucket row and key row. A `path` of `None` refers to the bucket's root directory.
@@ -47,15 +57,15 @@ fn resolve_path(
         return Ok((bucket, parent.row.clone(), Resolved::SnapshotDirectory(parent)));
     }
     let resolved = snapshot::resolve(view, &bucket, full_path)?;
-    let (row, name) = match path.filter(|_| !resolved.path.is_empty()) {
-        None => (bucket.root(), Vec::new()),
+    let (row, location) = match path.filter(|_| !resolved.path.is_empty()) {
+        None => (bucket.root(), EntryLocation::default()),
         Some(path) => {
             let found = find_file_or_directory(view, &bucket, &resolved.path, resolved.as_of)?;
             let Entry { location, row } = found.ok_or_else(|| key_not_found(path))?;
-            (row, location.name)
+            (row, location)
         }
     };
-    Ok((bucket, row, Resolved::Entry(resolved.as_of, name)))
+    Ok((bucket, row, Resolved::Entry(resolved.as_of, location)))
 }
 
 /// Converts a row, which is stored under `row_name`, to its status for filesystem clients. Unlike S3 clients, they see
@@ -110,17 +120,18 @@ pub(crate) fn status(
         let start = full_path[..end].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         if bucket.layout == 0 { full_path } else { full_path.slice(start..end) }
     });
+    let storage = resolved.inherited(&bucket).describe(&row);
     let (as_of, row_name) = match resolved {
-        Resolved::Entry(as_of, row_name) => (as_of, row_name),
+        Resolved::Entry(as_of, location) => (as_of, location.name),
         Resolved::SnapshotDirectory(_) => (None, Vec::new()),
     };
     if let (Some(_), Some(path)) = (as_of, path)
         && let Some(top) = snapshot_top(view, &bucket, path.as_bytes())?
     {
         let (_, child_count) = times::time_and_child_count(view, BucketId(bucket.id), &row_name, &row, as_of)?;
-        return Ok(om::KeyInfo { is_directory: true, child_count, ..key_info(name, &top, &bucket, true) });
+        return Ok(om::KeyInfo { is_directory: true, child_count, storage, ..key_info(name, &top, &bucket, true) });
     }
-    describe(view, &bucket, name, (&row_name, &row), as_of, true)
+    Ok(om::KeyInfo { storage, ..describe(view, &bucket, name, (&row_name, &row), as_of, true)? })
 }
 
 /// An entry of a directory.
@@ -133,6 +144,7 @@ pub(super) struct Child<'a> {
     /// The modification time that filesystem clients see.
     pub modified_ms: u64,
     pub child_count: Option<u64>,
+    pub inherited: PathPolicies,
     pub is_snapshottable: bool,
 }
 
@@ -150,11 +162,12 @@ pub(crate) fn list(
 ) -> Result<om::KeyList, CoreError> {
     let mut keys = Vec::new();
     let truncated = visit_page(view, address, path, (after, limit), &mut |child| {
-        let Child { bucket, name, row, modified_ms, child_count, is_snapshottable } = child;
+        let Child { bucket, name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
         let info = om::KeyInfo {
             is_directory: row.is_directory(),
             modified_ms,
             child_count,
+            storage: inherited.describe(row),
             ..key_info(name, row, bucket, false)
         };
         keys.push(mark_snapshottable(info, is_snapshottable));
@@ -174,6 +187,7 @@ pub(super) fn visit_page(
 ) -> Result<bool, CoreError> {
     let (bucket, row, resolved) = resolve_path(view, address, path)?;
     require_fso_layout(&bucket, address)?;
+    let inherited = resolved.inherited(&bucket).with(row.attributes.as_ref());
     let as_of = match resolved {
         Resolved::Entry(as_of, _) => as_of,
         Resolved::SnapshotDirectory(parent) => return visit_snapshots(view, &bucket, &parent, (after, limit), visit),
@@ -191,7 +205,7 @@ pub(super) fn visit_page(
         let (modified_ms, child_count) = times::time_and_child_count(view, id, &name, row, as_of)?;
         let is_snapshottable = is_snapshottable(view, &bucket, row, as_of)?;
         name.advance(size_of::<DirectoryId>());
-        if !visit(Child { bucket: &bucket, name, row, modified_ms, child_count, is_snapshottable })? {
+        if !visit(Child { bucket: &bucket, name, row, modified_ms, child_count, inherited, is_snapshottable })? {
             return Ok(true);
         }
     }
@@ -212,7 +226,15 @@ fn visit_snapshots(
     let child_count = usage::get(view, parent.scope.bucket, parent.scope.directory)?.child_count();
     for (name, snapshot) in snapshots {
         let (name, row) = (Bytes::from(format!("{name}/")), &mut parent.row_in(view, snapshot)?);
-        if !visit(Child { bucket, name, modified_ms: row.modified_ms, row, child_count, is_snapshottable: false })? {
+        if !visit(Child {
+            bucket,
+            name,
+            modified_ms: row.modified_ms,
+            row,
+            child_count,
+            inherited: PathPolicies::default(),
+            is_snapshottable: false,
+        })? {
             return Ok(true);
         }
     }
@@ -241,6 +263,7 @@ pub(crate) fn summary(
         Some(_) => (contents.quota_bytes, contents.quota_names),
     };
     Ok(om::ContentSummary {
+        erasure_coding: resolved.inherited(&bucket).erasure_coding_of(&row).map_or(0, |coding| coding.number()),
         length: sum.bytes,
         files: sum.keys,
         directories: sum.directories,

@@ -87,6 +87,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` already exists")).into());
             }
             encryption::check_open(tx, &bucket, &path, metadata.meta.as_ref(), Destination::NewKey)?;
+            super::storage::choose(tx, &bucket, &location, &mut metadata)?;
             // An unset access time would follow the modification time.
             if let Some(new) = metadata.attributes.as_mut().filter(|new| new.requested.accessed_ms == 0) {
                 new.requested.accessed_ms = tx.stamp.now_ms;

@@ -3,6 +3,7 @@
 pub(super) mod attributes;
 pub(crate) mod file;
 mod spill;
+pub(crate) mod storage;
 pub(crate) mod stream;
 
 #[cfg(test)]

@@ -128,8 +128,9 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
     let committed = match &existing {
         Some(old) if commit.metadata.extends_inline => {
-            let row =
+            let mut row =
                 KeyRow { owner: old.owner.clone(), acl: old.acl.clone(), attributes: old.attributes.clone(), ..row };
+            row.set_target(old.target().unwrap_or_else(|| row.replication()));
             tx.put_version(&bucket, &location, Some(old), row)?
         }
         _ => tx.put_key(&bucket, &location, existing.as_ref(), row)?,

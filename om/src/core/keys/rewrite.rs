@@ -31,7 +31,7 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
-use crate::tables::{corrupt, decode, encode};
+use crate::tables::{corrupt, decode, encode, value};
 
 /// Replaces the data of a key's current version with a user's copy.
 pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreError> {
@@ -57,6 +57,7 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     let row = KeyRow {
         replication: key::replication_number(replication),
         meta: tx.with_choice(&bucket, old.meta.clone(), Some(replication)),
+        target_replication: if replication == old.replication() { old.target_replication } else { 0 },
         has_fallback,
         ..with_blocks(tx, id, old, &blocks)?
     };
@@ -81,8 +82,11 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
         return Err(rejected(ErrorCode::InvalidBlock, "a large block was written as replicas instead of shards"));
     }
     let row = if tx.has_data {
-        let old_blocks = all_blocks(view, id, old)?;
-        if combined_crc32c(old_blocks.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
+        let old_crc32c = match value::get(view, id, old)? {
+            Some((_, inline_crc32c)) => inline_crc32c,
+            None => combined_crc32c(all_blocks(view, id, old)?.iter().map(|(_, block)| block)),
+        };
+        if old_crc32c != combined_crc32c(&blocks) {
             return Err(rejected(ErrorCode::ChecksumMismatch, "it does not have the object's checksum"));
         }
         with_blocks(tx, id, old, &blocks)?

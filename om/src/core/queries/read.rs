@@ -17,6 +17,7 @@ use super::contents::{self, Contents};
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
+use crate::core::files::storage::PathPolicies;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption;
 use crate::core::snapshots::snapshot;
@@ -310,6 +311,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         parts: Vec::new(),
         part_count: 0,
         child_count: None,
+        storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
         is_directory: row.directory != 0,
         version: version::id_string(bucket, row),

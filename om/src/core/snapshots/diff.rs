@@ -343,6 +343,7 @@ fn normalized(row: &KeyRow) -> KeyRow {
         inline_replicas: 0,
         inline_crc32c: None,
         has_fallback: false,
+        target_replication: 0,
         since: 0,
         implicit: false,
         lease: 0,

@@ -18,6 +18,7 @@ use ozone_proto::om::v1 as om;
 use super::{assigned_id, object_lock};
 use crate::core::command::Address;
 use crate::core::directories::path::{EntryLocation, find_object};
+use crate::core::files::storage;
 use crate::core::identity::{access_rules, acl};
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
@@ -93,6 +94,7 @@ impl Tx<'_> {
             }
             row.acl.clone_from(&old.acl);
         }
+        storage::inherit(bucket, location, &mut row);
         let row = self.with_enforced_owner(bucket, row)?;
         self.put_version(bucket, location, existing, row)
     }

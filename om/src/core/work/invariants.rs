@@ -75,7 +75,7 @@ fn check_objects(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), Co
                     && has_passed(state.queue_cursor.as_ref(), &object.item)
                     && !state.is_rescan_due
                     && !object.is_retained(view, &bucket, &state)?;
-                if (is_due || object.row.has_fallback)
+                if (is_due || object.row.has_fallback || object.row.due_target().is_some())
                     && work::get(view, &object.item)?.is_none()
                     && path_of(view, &bucket, &object.name()?)?.is_some()
                 {

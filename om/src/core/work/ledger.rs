@@ -123,6 +123,7 @@ impl Ledger {
             let Some(new) = value.map(|value| Object::decode(item, value)).transpose()?.flatten() else { continue };
             self.count(bucket, &new, Amount::plus);
             let is_due = new.row.has_fallback
+                || new.row.due_target().is_some()
                 || new.is_converting(bucket, &self.state) && has_passed(self.state.queue_cursor.as_ref(), &new.item);
             let row = match queued.remove(&new.row.generation) {
                 Some((old, row)) if has_same_task(&old, &new.row) => row,
@@ -143,7 +144,8 @@ impl Ledger {
 
 /// Returns whether a change of an object leaves its row of the work table valid. An open file keeps it until the close.
 fn has_same_task(old: &KeyRow, new: &KeyRow) -> bool {
-    let data = |row: &KeyRow| (row.client_generation(), row.replication, row.has_fallback, row.lease);
+    let data =
+        |row: &KeyRow| (row.client_generation(), row.replication, row.target_replication, row.has_fallback, row.lease);
     old.lease != 0 && new.lease != 0 || data(old) == data(new)
 }
 
@@ -169,7 +171,7 @@ impl Tx<'_> {
     pub fn note_key(&mut self, id: BucketId, row: &KeyRow) -> Result<(), CoreError> {
         if !row.is_directory()
             && self.keeps_work()
-            && (row.has_fallback || row.replication != self.bucket_replication(id)?)
+            && (row.has_fallback || row.due_target().is_some() || row.replication != self.bucket_replication(id)?)
             && let Some(bucket) = self.latest_bucket(id)?
         {
             self.ledger(&bucket)?;

@@ -18,6 +18,8 @@ mod model_test;
 pub(crate) mod progress;
 pub(crate) mod queue;
 pub(crate) mod scan;
+#[cfg(test)]
+mod storage_test;
 pub(super) mod task;
 #[cfg(test)]
 mod test_support;

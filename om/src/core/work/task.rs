@@ -127,6 +127,8 @@ pub(crate) struct Task {
     pub replication: Replication,
     /// The new storage class of a transition.
     class: Option<String>,
+    /// Whether the replication was chosen for the object's path, and differs from the bucket's.
+    is_chosen: bool,
     /// The key's current path.
     pub path: Vec<u8>,
     pub step: Step,
@@ -158,19 +160,22 @@ impl Task {
             0 => None,
             _ => due_transition(view, bucket, &object.item, &object.stored(row.clone()), now_ms)?,
         };
-        let (reason, replication, class) = match transition {
-            Some(due) => (WorkReason::Transition, due.replication.parse()?, Some(due.storage_class)),
-            None if object.is_converting(bucket, state) => {
+        let own_target = row.due_target().filter(|_| transition.is_none());
+        let (reason, replication, class) = match (transition, own_target) {
+            (Some(due), _) => (WorkReason::Transition, due.replication.parse()?, Some(due.storage_class)),
+            (_, Some(target)) => (WorkReason::Conversion, target, None),
+            _ if object.is_converting(bucket, state) => {
                 (WorkReason::Conversion, key::replication_of(bucket.replication), None)
             }
-            None if row.has_fallback => (WorkReason::Fallback, row.replication(), None),
-            None => return Ok(None),
+            _ if row.has_fallback => (WorkReason::Fallback, row.replication(), None),
+            _ => return Ok(None),
         };
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
         let target = key::replication_number(replication);
         let step = if row.lease != 0 {
             Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
-        } else if !object.has_blocks() || replication == row.replication() && !row.has_fallback {
+        } else if !object.has_blocks() && own_target.is_none() || replication == row.replication() && !row.has_fallback
+        {
             Step::Relabel
         } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.replication) > 0 {
             // The owner could otherwise expose locked data to the next failure of a disk.
@@ -180,7 +185,8 @@ impl Task {
         } else {
             Step::Copy
         };
-        Ok(Some(Self { reason, replication, class, path, step }))
+        let is_chosen = own_target.is_some() && target != bucket.replication;
+        Ok(Some(Self { reason, replication, class, is_chosen, path, step }))
     }
 
     /// Returns whether the copy takes less space than the object does on the same disks.
@@ -199,9 +205,9 @@ impl Task {
             meta.headers.sort_unstable();
             meta.replication_chosen = sequence;
         } else if self.reason == WorkReason::Conversion {
-            meta.replication_chosen = 0;
+            meta.replication_chosen = if self.is_chosen { sequence } else { 0 };
         }
         let meta = (meta != MetaRow::default()).then_some(meta);
-        KeyRow { replication: key::replication_number(self.replication), meta, ..row }
+        KeyRow { replication: key::replication_number(self.replication), target_replication: 0, meta, ..row }
     }
 }

@@ -176,7 +176,8 @@ impl Test {
         let (details, _) = found.map_err(|error| Error::from(error).code)?;
         let mut parts: Vec<(u64, u32)> = details.blocks.iter().map(|(_, old, _)| (old.length, old.crc32c)).collect();
         if details.info.parts.is_empty() {
-            let crc32c = parts.iter().fold(0, |sum, (length, crc32c)| crc32c_combine(sum, *crc32c, *length));
+            let inline = details.inline_crc32c.unwrap_or(0);
+            let crc32c = parts.iter().fold(inline, |sum, (length, crc32c)| crc32c_combine(sum, *crc32c, *length));
             parts = vec![(details.info.length, crc32c)];
         }
         let replication = item.replication.parse().unwrap();

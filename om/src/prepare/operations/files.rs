@@ -61,6 +61,13 @@ declare! { |r|
         native: access::set_attributes(r),
     }
 
+    SetStorage = "SET_STORAGE", Change, User, key(&r.bucket, &r.path), NO_LIST => {
+        s3: match r.path.is_empty() {
+            true => needs::bucket(&r.bucket)?.administer(),
+            false => needs::bucket(&r.bucket)?.grant(A::PutObject, Target::Entry(r.path.clone())),
+        },
+        native: access::key(&r.bucket, &r.path, Right::Write, Access(WRITE)),
+    }
     // The response to an append contains the file's state and its inline bytes, so an append is also a read.
     OpenFile = "OPEN_FILE", Change, User, key(&r.bucket, &r.path), NO_LIST => {
         s3: needs::bucket(&r.bucket)?

@@ -87,10 +87,16 @@ record Changes(Generator g) {
 
   private Step createWithPolicy() {
     String path = g.newPath();
-    String policy = g.pick(List.of("HOT", "COLD", "RS-6-3-1024k"));
+    String policy = g.pick(List.of("HOT", "COLD", "ALL_SSD", "RS-6-3-1024k"));
     return g.change("createWithPolicy", List.of(path), policy, (c, out) -> {
       var builder = c.rpc().createFile(c.path(path)).recursive().replication(g.replication);
       (policy.startsWith("RS") ? builder.ecPolicyName(policy) : builder.storagePolicyName(policy)).build().close();
+      if (policy.startsWith("RS")) {
+        // Neither cluster has the datanodes to append to the file.
+        FileSystem admin = c.session().client(Target.SUPERUSER).fs();
+        out.status(admin.getFileStatus(c.path(path)));
+        admin.delete(c.path(path), false);
+      }
     });
   }
 
@@ -208,7 +214,7 @@ record Changes(Generator g) {
     if (g.chance(30)) {
       return g.change("unsetStoragePolicy", List.of(path), "", (c, out) -> c.fs().unsetStoragePolicy(c.path(path)));
     }
-    String policy = g.pick(List.of("HOT", "HOT", "COLD", "NONESUCH"));
+    String policy = g.pick(List.of("HOT", "ALL_SSD", "COLD", "NONESUCH"));
     return g.change("setStoragePolicy", List.of(path), policy,
         (c, out) -> c.fs().setStoragePolicy(c.path(path), policy));
   }
@@ -216,11 +222,22 @@ record Changes(Generator g) {
   private Step setErasureCodingPolicy() {
     String path = g.directory();
     String policy = "RS-6-3-1024k";
-    return g.change("setErasureCodingPolicy", List.of(path), policy, (c, out) -> {
+    // Neither cluster has the datanodes to write with the policy.
+    return g.change("setErasureCodingPolicy", List.of(path), policy + ", and back", (c, out) -> {
       if (c.isWeb()) {
         c.web().setErasureCodingPolicy(c.path(path), policy);
       } else {
         c.rpc().setErasureCodingPolicy(c.path(path), policy);
+      }
+      Client admin = c.session().client(Target.SUPERUSER);
+      out.listing(List.of(admin.fs().listStatus(c.path(path))));
+      out.put(path, "erasureCodingPolicy", admin.fs().getContentSummary(c.path(path)).getErasureCodingPolicy());
+      if (c.isWeb()) {
+        out.result(admin.web().getErasureCodingPolicy(c.path(path)));
+        c.web().unsetErasureCodingPolicy(c.path(path));
+      } else {
+        out.result(admin.rpc().getErasureCodingPolicy(c.path(path)));
+        c.rpc().unsetErasureCodingPolicy(c.path(path));
       }
     });
   }

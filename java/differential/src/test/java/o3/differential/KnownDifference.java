@@ -101,26 +101,6 @@ enum KnownDifference {
           name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
     }
   },
-  REPLICATION {
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.is("newReplication");
-    }
-  },
-  STORAGE_POLICIES {
-    @Override
-    boolean onlyO3Refuses(Step step, Observation o3, Run run) {
-      if (step.operation().equals("setErasureCodingPolicy")) {
-        return o3.exception().matches(".*(RpcNoSuchMethod|UnsupportedOperation)Exception");
-      }
-      return step.arguments().matches("COLD|RS-.*") && o3.message.contains("the bucket determines");
-    }
-
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.is("storagePolicy") && d.expected().equals("7") && d.actual().equals("0");
-    }
-  },
   QUOTAS {
     @Override
     boolean onlyO3Refuses(Step step, Observation o3, Run run) {

@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.logging.LogManager;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.StorageType;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.HdfsConfiguration;
 import org.apache.hadoop.hdfs.MiniDFSCluster;
@@ -41,7 +42,8 @@ final class Reference implements AutoCloseable {
     // The first mapping of users to groups that a process loads is the one that it keeps.
     Groups.getUserToGroupsMappingService(conf);
     EditLogFileOutputStream.setShouldSkipFsyncForTesting(true);
-    cluster = new MiniDFSCluster.Builder(conf, directory).numDataNodes(1).build();
+    StorageType[] disks = {StorageType.DISK, StorageType.ARCHIVE};
+    cluster = new MiniDFSCluster.Builder(conf, directory).numDataNodes(1).storageTypes(disks).build();
     cluster.waitActive();
     fs = cluster.getFileSystem();
   }
