@@ -476,6 +476,8 @@ operations! {
     recover_lease: RecoverLease => Empty(om::Empty);
     /// Changes the number of replicas, the storage policy or the erasure coding of a path.
     set_storage: SetStorage => Empty(om::Empty);
+    /// Moves the blocks of files to the end of another file, and deletes those files.
+    concat_files: ConcatFiles => ConcatResult(om::ConcatResult);
     /// Renews the leases of all files that a writer has open.
     renew_lease: RenewLease => Empty(om::Empty);
     /// Returns one page of the list of open files.

@@ -326,6 +326,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         }
         Command::ResumeFile { address, lease, holder, epoch } => file::resume(tx, &address, lease, &holder, epoch),
         Command::SetStorage(set) => files::storage::set(tx, &set),
+        Command::ConcatFiles(concat) => files::concat::run(tx, &concat),
         Command::RecoverLease { address, path } => file::recover(tx, &address, &path),
         Command::RenewLease { holder } => file::renew(tx, &holder),
         Command::ExpireLeases { files, idle_ms } => file::expire(tx, &files, idle_ms),

@@ -178,6 +178,15 @@ pub fn rename(request: &om::RenameKey) -> Required {
     .concat())
 }
 
+pub fn concat(request: &om::ConcatFiles) -> Required {
+    let mut required = key(&request.bucket, &request.target, Right::Write, Operation::Access(WRITE))?;
+    for om::ConcatSource { path, .. } in &request.sources {
+        required.extend(key(&request.bucket, path, Right::Read, Operation::Access(READ))?);
+        required.extend(key(&request.bucket, path, Right::Delete, Operation::Unlink)?);
+    }
+    Ok(required)
+}
+
 /// Splits a snapshot's name `DIR/NAME` into `DIR/` and `NAME`.
 fn split_snapshot_name(name: &str) -> (&str, &str) {
     name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))

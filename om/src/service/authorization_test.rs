@@ -150,7 +150,7 @@ const ALLOWED: &[(&str, &str)] = &[
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
-         CheckReplication ListEntries StartConversion CancelConversion SetStorage",
+         CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
     ("rcstKJWwX", "GetSpace GetWorkSummary"),

@@ -10,7 +10,9 @@ use ozone_proto::om::v1::{self as om, om_response::Op, set_storage::Change};
 
 use super::{Context, Om, reply};
 use crate::blocks::tokens::TokenRange;
-use crate::core::command::{Command, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile};
+use crate::core::command::{
+    Command, ConcatFiles, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile,
+};
 use crate::core::files::{file, stream};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -165,6 +167,17 @@ impl<L: Log> Om<L> {
         };
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.propose_change(context, Command::SetStorage(SetStorage { address, path, change })).await
+    }
+
+    pub(super) async fn concat_files(&self, context: &Context<'_>, request: om::ConcatFiles) -> Result<Bytes, Error> {
+        let sources = request.sources.into_iter().map(|source| Ok((convert::key(source.path)?, source.generation)));
+        let concat = ConcatFiles {
+            address: convert::address(request.bucket)?,
+            target: convert::key(request.target)?,
+            sources: sources.collect::<Result<_, Error>>()?,
+            id: request.id,
+        };
+        self.propose_change(context, Command::ConcatFiles(concat)).await
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {

@@ -345,6 +345,12 @@ pub(super) fn samples() -> Vec<Op> {
             path: "a/log".into(),
             change: Some(om::set_storage::Change::Replicas(2)),
         }),
+        Op::ConcatFiles(om::ConcatFiles {
+            bucket: address(),
+            target: "a/log".into(),
+            sources: vec![om::ConcatSource { path: "cat.jpg".into(), generation: 3 }],
+            id: 1,
+        }),
         Op::RenewRead(om::RenewRead { blocks: vec![Default::default()], locate: true }),
         Op::RenewLease(om::RenewLease { holder: "spark-7".into() }),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address(), limit: 10, ..Default::default() }),

@@ -391,6 +391,7 @@ impl<L: Log> Om<L> {
             Op::GetWriteStream(request) => self.get_write_stream(request).await,
             Op::ResumeFile(request) => self.resume_file(context, request).await,
             Op::SetStorage(request) => self.set_storage(context, request).await,
+            Op::ConcatFiles(request) => self.concat_files(context, request).await,
             Op::RecoverLease(request) => self.recover_lease(context, request).await,
             Op::RenewLease(request) => self.renew_lease(context, request).await,
             Op::ListOpenFiles(request) => self.list_open_files(context, request).await,

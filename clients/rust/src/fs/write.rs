@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::limits::DELETE_KEYS_MAX;
 use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_md5::md5;
@@ -283,6 +284,8 @@ impl FileSystem {
 
     /// Appends the data of `sources` to `target`, and then deletes the sources. The append is atomic.
     ///
+    /// If [the OM can move the blocks](om::ConcatResult), the whole call is atomic. Otherwise the data is copied.
+    ///
     /// # Errors
     /// - `InvalidArgument` if there are no sources, or a source is repeated, is the target or is in a snapshot.
     /// - `LeaseHeld` if a source is open for writing.
@@ -322,6 +325,9 @@ impl FileSystem {
             statuses.push(status);
         }
         let id = concat_id(&self.bucket_and_path(&sources[0], "file data")?.0, statuses[0].generation);
+        if Box::pin(self.move_blocks(ctx, target, sources, &statuses, id)).await? {
+            return Ok(());
+        }
         let mut writer = self.append(ctx, target).await?;
         for (source, status) in sources.iter().zip(&statuses) {
             let is_same = |current: &FileStatus| current.content == status.content;
@@ -349,6 +355,51 @@ impl FileSystem {
                     &format!("the data was appended, but `{path}` and later sources may still exist"),
                 )
             })?;
+        }
+        Ok(())
+    }
+
+    /// Has the OM perform a concat. Returns `false` if it cannot, and the contents of all files are unchanged.
+    async fn move_blocks(
+        &self,
+        ctx: &CallContext,
+        target: &ResolvedPath,
+        sources: &[ResolvedPath],
+        statuses: &[FileStatus],
+        id: u64,
+    ) -> Result<bool, Error> {
+        let Some((bucket, target)) = file_address(target).filter(|_| sources.len() <= DELETE_KEYS_MAX) else {
+            return Ok(false);
+        };
+        let mut request = om::ConcatFiles { bucket: Some(bucket.clone()), target, sources: Vec::new(), id };
+        for (source, status) in sources.iter().zip(statuses) {
+            let Some((_, path)) = file_address(source).filter(|(other, _)| *other == bucket) else { return Ok(false) };
+            request.sources.push(om::ConcatSource { path, generation: status.generation });
+        }
+        let result = match self.client.concat_files(ctx, request.clone()).await {
+            // An OM of release 0.1 does not know the operation.
+            Err(error) if error.code == ErrorCode::NotSupported => return Ok(false),
+            result => result?,
+        };
+        if result.inline_files.is_empty() {
+            return Ok(result.is_done);
+        }
+        for path in result.inline_files {
+            if let Err(error) = self.move_to_block(&ctx.renewed(STEP_TIMEOUT), &bucket, path).await {
+                tracing::debug!(%error, "failed to move an inline file to a block; copying the files of the concat");
+                return Ok(false);
+            }
+        }
+        Ok(self.client.concat_files(&ctx.renewed(STEP_TIMEOUT), request).await?.is_done)
+    }
+
+    /// Rewrites a file that is still inline and unencrypted, which keeps its generation.
+    async fn move_to_block(&self, ctx: &CallContext, bucket: &om::BucketAddress, key: Bytes) -> Result<(), Error> {
+        let found = self.locate(ctx, &ResolvedPath::In(bucket.clone(), key.clone()), 0, 0).await?;
+        let status = FileStatus::from(found.info.clone().unwrap_or_default());
+        if let Some(replication) = status.kept.filter(|_| !found.inline.is_empty() && !status.is_encrypted) {
+            let (request, _holds) = self.client.copy_stored(ctx, bucket, &found, replication, None).await?;
+            self.client.commit_rewrite(ctx, om::RewriteKey { key, ..request }).await?;
         }
         Ok(())
     }

@@ -34,7 +34,10 @@ pub fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
     {
         return false;
     }
-    let (Some(first), Some(last)) = (found.blocks.first(), found.blocks.last()) else { return found.is_inline };
+    let (Some(first), Some(last)) = (found.blocks.first(), found.blocks.last()) else {
+        // A rewrite keeps the content ID of an inline file, which can then grow.
+        return found.is_inline && !is_too_short();
+    };
     let (range, end) = (stored_range(found, range), last.offset + last.block.as_ref().map_or(0, |block| block.length));
     first.offset <= range.start && range.end <= end
 }

@@ -32,6 +32,7 @@ pub use self::policies::Policies;
 pub(crate) use self::policies::PolicyCheck;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
+pub use super::files::concat::ConcatFiles;
 pub use super::files::storage::{SetStorage, StorageChange};
 pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::declared_key::DeclaredKey;
@@ -426,6 +427,8 @@ pub enum Command {
     },
     /// Changes the number of replicas, the storage policy or the erasure coding of a path.
     SetStorage(SetStorage),
+    /// Moves the blocks of files to the end of another file, and deletes those files.
+    ConcatFiles(ConcatFiles),
     /// Closes an open file, regardless of which writer holds its lease.
     RecoverLease {
         /// The bucket that contains the file.

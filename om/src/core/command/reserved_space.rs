@@ -75,6 +75,7 @@ impl Command {
             | Self::SetMeta(_)
             | Self::SetAttributes(_)
             | Self::SetStorage(_)
+            | Self::ConcatFiles(_)
             | Self::OpenFile(_)
             | Self::SyncFile(_)
             | Self::ResumeFile { .. }

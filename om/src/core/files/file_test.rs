@@ -311,6 +311,42 @@ impl Test {
         }
     }
 
+    fn concat(&mut self) {
+        // Closed files with blocks are rare otherwise.
+        let paths: Vec<String> = (0..2 + self.fixture.random_below(2)).map(|_| self.random_path()).collect();
+        for path in &paths {
+            if self.fixture.one_in(2) {
+                let (blocks, grants) = self.blocks();
+                let (length, ids) = (7 * blocks.len() as u64, blocks.iter().map(|block| block.id).collect());
+                let empty = put(self.address.clone(), path.as_bytes(), "o", "");
+                let commit = CommitKey { length, data: Data::Blocks { blocks, grants }, ..empty };
+                self.expect("put", Command::CommitKey(commit), None);
+                self.model.remove(path);
+                self.model.files.insert(path.clone(), File { blocks: ids, length, ..File::default() });
+            }
+        }
+        let view = View::new(&self.fixture.store, &self.fixture.overlay);
+        let source = |path: &String| {
+            let path = name(path.as_bytes());
+            let status = stat::status(&NamespaceView::uncached(&view), &self.address, Some(&path));
+            (path, status.map_or(0, |info| info.generation))
+        };
+        let (target, sources) = (name(paths[0].as_bytes()), paths[1..].iter().map(source).collect());
+        let concat = Command::ConcatFiles(ConcatFiles { address: self.address.clone(), target, sources, id: 0 });
+        let Ok(Reply::ConcatResult(om::ConcatResult { is_done, .. })) = self.fixture.run(concat) else { panic!() };
+        *self.operation_counts.entry(("concat", is_done)).or_default() += 1;
+        let is_plain =
+            |path: &&String| self.model.files.get(*path).is_some_and(|it| it.lease == 0 && it.inline.is_none());
+        let is_possible = paths.iter().filter(is_plain).collect::<BTreeSet<_>>().len() == paths.len();
+        assert!(is_done == is_possible || is_possible && !self.model.snapshots.is_empty(), "{paths:?}");
+        for path in paths[1..].iter().filter(|_| is_done) {
+            let source = self.model.remove(path).unwrap();
+            let target = self.model.files.get_mut(&paths[0]).unwrap();
+            target.blocks.extend(source.blocks);
+            target.length += source.length;
+        }
+    }
+
     fn snapshot(&mut self) {
         let caller = Caller { user: "o".into(), ..Caller::default() };
         let (address, snapshot_name) = (self.address.clone(), format!("snap{}", self.fixture.random_below(3)));
@@ -325,7 +361,7 @@ impl Test {
 
     fn step(&mut self) {
         self.fixture.now_ms += self.fixture.random_below(20_000) as u64;
-        match self.fixture.random_below(16) {
+        match self.fixture.random_below(17) {
             0..=3 => self.open(),
             4..=8 => self.sync(),
             9 => self.rename(),
@@ -363,6 +399,7 @@ impl Test {
                 let expired = self.model.leases.iter().filter(|(_, writer)| is_idle(**writer)).map(|(lease, _)| *lease);
                 expired.collect::<Vec<_>>().into_iter().for_each(|lease| self.model.close(lease));
             }
+            15 => self.concat(),
             _ if self.fixture.one_in(2) => self.snapshot(),
             _ => {
                 let limit = 1 + self.fixture.random_below(3);
@@ -452,7 +489,7 @@ fn random_file_operations_match_model() {
             *total_counts.entry(kind).or_default() += count;
         }
     }
-    for label in ["open", "sync", "rename", "delete", "recover"] {
+    for label in ["open", "sync", "rename", "delete", "recover", "concat"] {
         for succeeded in [true, false] {
             let count = total_counts.get(&(label, succeeded)).copied().unwrap_or(0);
             assert!(count >= 50, "`{label}` with success={succeeded} ran only {count} times");

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
+use ozone_common::limits::DELETE_KEYS_MAX;
 use ozone_iam::Action as A;
 use ozone_proto::om::v1::OpenMode;
 
@@ -67,6 +68,13 @@ declare! { |r|
             false => needs::bucket(&r.bucket)?.grant(A::PutObject, Target::Entry(r.path.clone())),
         },
         native: access::key(&r.bucket, &r.path, Right::Write, Access(WRITE)),
+    }
+    ConcatFiles = "CONCAT_FILES", Change, User, key(&r.bucket, &r.target),
+        (r.sources.len(), DELETE_KEYS_MAX, "sources") => {
+        s3: r.sources.iter().fold(needs::bucket(&r.bucket)?.put(&r.target, None), |all, source| {
+            all.grant(A::GetObject, needs::key(&source.path)).grant(A::DeleteObject, needs::key(&source.path))
+        }),
+        native: access::concat(r),
     }
     // The response to an append contains the file's state and its inline bytes, so an append is also a read.
     OpenFile = "OPEN_FILE", Change, User, key(&r.bucket, &r.path), NO_LIST => {

@@ -68,6 +68,7 @@ impl Change {
             Op::OpenFile(r) => {
                 Self { if_absent: r.mode() == om::OpenMode::Create, ..write(true) }.with_meta(r.meta.as_ref())
             }
+            Op::ConcatFiles(_) => write(true),
             Op::CreateDirectory(_) => Self { if_absent: true, ..write(true) },
             Op::RenameKey(r) => {
                 Self { if_absent: !r.replace || r.if_to.as_ref().is_some_and(|to| to.if_absent), ..write(true) }

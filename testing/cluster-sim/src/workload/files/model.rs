@@ -70,6 +70,7 @@ impl State {
             let leases = self.leases_affecting(call).filter(|lease| rules.may_end(*lease));
             successors.extend(leases.filter_map(|lease| self.without_lease(lease).step(call)));
         }
+        successors.extend(self.concat_at_once(call));
         if matches!(call.outcome, Outcome::Refused(code) if self.may_interrupt(call, code)) {
             successors.push(self.refused(call));
         }
@@ -79,6 +80,19 @@ impl State {
     /// Forgets the remaining steps of all calls.
     pub fn cancel_steps(&mut self) {
         self.steps.clear();
+    }
+
+    /// Returns the state after a concat that the OM performs in one command, and that needs no spare quota.
+    fn concat_at_once(&self, call: &Call) -> Option<Successor> {
+        if !matches!(self.steps.get(&call.id), Some(Step::OpenTarget(_))) || matches!(call.outcome, Outcome::Refused(_))
+        {
+            return None;
+        }
+        let mut state = self.clone();
+        while state.steps.contains_key(&call.id) {
+            state.apply(call).ok()?;
+        }
+        state.tree.check_quotas(&self.tree, None).ok().map(|()| Successor { state, is_last: true })
     }
 
     fn refused(&self, call: &Call) -> Successor {

@@ -1,0 +1,223 @@
+//! Concatenates files by moving their blocks.
+//!
+//! A block has one owner, so a source that a snapshot may show cannot give up its blocks. A backup can still refer to
+//! them, so they keep a birth that is no later than before ([`crate::core::freed`]). For the target, this is an append.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use ozone_common::id::BucketId;
+use ozone_common::name::KeyName;
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use crate::core::CoreError;
+use crate::core::command::Address;
+use crate::core::directories::path::{Entry, find};
+use crate::core::grants::claim::BLOCKS_PER_COMMIT_MAX;
+use crate::core::keys::encryption;
+use crate::core::keys::key::AppendedBlocks;
+use crate::core::queries::contents::all_blocks;
+use crate::core::statistics::count::Sign;
+use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
+use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::decode;
+use crate::tables::key::KeyRow;
+use crate::tables::part::{self, PartRow};
+
+/// Arguments of [`Command::ConcatFiles`](crate::core::command::Command::ConcatFiles).
+#[derive(Clone, Debug)]
+pub struct ConcatFiles {
+    /// The bucket that contains all files.
+    pub address: Address,
+    /// The file that grows.
+    pub target: KeyName,
+    /// The files to append in order, with the generations that they must have.
+    pub sources: Vec<(KeyName, u64)>,
+    /// The ID under which a copy of the same sources would have been appended, or 0.
+    pub id: u64,
+}
+
+/// Moves the blocks, or changes nothing and reports that the caller must copy them.
+pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError> {
+    let (bucket, refusal) = (tx.bucket(&concat.address)?, Op::ConcatResult(om::ConcatResult::default()));
+    let Some((target, sources)) = find_movable(tx, &bucket, concat)? else { return Ok(refusal) };
+    let (id, mut blocks) = (BucketId(bucket.id), Vec::new());
+    for source in &sources {
+        blocks.extend(all_blocks(tx.view, id, &source.row)?.into_iter().map(|(_, block)| block));
+        if target.row.spilled_slices as usize + target.row.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX {
+            return Ok(refusal);
+        }
+    }
+    let named = || concat.sources.iter().map(|(path, _)| path).zip(&sources);
+    let inline = named().chain([(&concat.target, &target)]).filter(|(_, file)| file.row.inline_replicas != 0);
+    let inline_files: Vec<_> = inline.map(|(path, _)| path.to_shared()).collect();
+    if !inline_files.is_empty() {
+        return Ok(Op::ConcatResult(om::ConcatResult { is_done: false, inline_files }));
+    }
+
+    let mut born = tx.stamp.sequence;
+    for source in &sources {
+        born = born.min(remove_source(tx, id, source)?);
+    }
+    let appended = AppendedBlocks {
+        blocks: &blocks,
+        length: sources.iter().map(|source| source.row.length).sum(),
+        born,
+        modified_ms: tx.stamp.now_ms,
+        checksum: None,
+        replaced_blocks: 0,
+        segments: Vec::new(),
+        has_fallback: sources.iter().any(|source| source.row.has_fallback),
+    };
+    let row = tx.append(id, &target.location, &target.row, appended)?;
+    // The events are those of a copy, in which a writer closes the target and then deletes the sources.
+    tx.enqueue_closed_event(&bucket, concat.target.as_bytes(), &KeyRow { lease: row.appended, ..row })?;
+    for (path, source) in named() {
+        tx.enqueue_path_events(&bucket, &source.row, path, None)?;
+    }
+    Ok(Op::ConcatResult(om::ConcatResult { is_done: true, inline_files }))
+}
+
+/// Returns the target and the sources, if the target can own and read their blocks.
+fn find_movable(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    concat: &ConcatFiles,
+) -> Result<Option<(Entry, Vec<Entry>)>, CoreError> {
+    let (view, last_snapshot) = (tx.view, tx.last_snapshot(BucketId(bucket.id))?);
+    if !tx.tracks_blocks()
+        || bucket.versioning() != Versioning::Off
+        || encryption::bucket_default(view, bucket)?.is_some()
+    {
+        return Ok(None);
+    }
+    let mut seen = BTreeSet::new();
+    let mut closed_file = |path: &KeyName| -> Result<Option<Entry>, CoreError> {
+        Ok(find(view, bucket, path.as_bytes(), None)?.filter(|Entry { location, row }| {
+            // Each encrypted file has its own key.
+            !row.is_directory() && row.lease == 0 && row.encryption().is_none() && seen.insert(location.name.clone())
+        }))
+    };
+    let is_new = |target: &Entry| concat.id == 0 || target.row.last_concat != concat.id;
+    let Some(target) = closed_file(&concat.target)?.filter(is_new) else { return Ok(None) };
+    let mut sources = Vec::new();
+    for (path, generation) in &concat.sources {
+        let is_movable = |Entry { row, .. }: &Entry| {
+            row.client_generation() == *generation
+                && last_snapshot < row.generation.min(row.since())
+                && (row.length == 0 || row.replication() == target.row.replication())
+        };
+        let Some(source) = closed_file(path)?.filter(is_movable) else { return Ok(None) };
+        sources.push(source);
+    }
+    Ok(Some((target, sources)))
+}
+
+/// Deletes the rows of a source without freeing its blocks, and returns their earliest birth.
+fn remove_source(tx: &mut Tx<'_>, id: BucketId, Entry { location, row }: &Entry) -> Result<u64, CoreError> {
+    let recorded = row.slices.iter().map(|slice| slice.committed).filter(|born| *born != 0);
+    let (view, mut born) = (tx.view, recorded.fold(row.generation, u64::min));
+    if let Some(upload) = row.upload_id()? {
+        for entry in view.scan_prefix(part::TABLE, &part::prefix(id, upload), Bound::Unbounded)? {
+            let (row_key, value) = entry?;
+            // In a part, 0 is an unknown birth. In the target's row, it would mean the target's generation.
+            born = decode::<PartRow>(part::TABLE, value)?
+                .slices
+                .iter()
+                .fold(born, |born, it| born.min(it.committed.max(1)));
+            tx.batch.delete(part::TABLE, row_key);
+        }
+        tx.unindex_parts(id, upload)?;
+    }
+    tx.delete_entry(id, location, row)?;
+    tx.count_entry(id, location, row, Sign::Subtract)?;
+    tx.handle_empty_ancestors(id, &location.ancestors, EmptyDirectoryPolicy::Keep)?;
+    Ok(born)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::replication::Replication;
+
+    use super::*;
+    use crate::core::command::{BucketChange, Command, Layout, PinChange};
+    use crate::core::metered_bucket::{MeteredBucket, admin};
+    use crate::core::test_support::name;
+    use crate::tables::{PIN_WINDOWS_LAYOUT, deleted, pinned};
+
+    const PART: u64 = 5 << 20;
+
+    fn upload(test: &mut MeteredBucket, key: &str, is_encrypted: bool) {
+        let upload = test.initiate(key, is_encrypted);
+        for part in 1..=2 {
+            test.upload_part(&upload, part, PART);
+        }
+        test.complete(&upload, 1..=2).unwrap();
+    }
+
+    fn blocks(test: &MeteredBucket, key: &str) -> Vec<(u64, u64)> {
+        let found = test.lookup(key, &om::LookupKey { want_data: true, ..Default::default() });
+        found.blocks.iter().map(|(_, block, _)| (block.id, block.length)).collect()
+    }
+
+    fn concat(test: &mut MeteredBucket, target: &str, sources: &[&str]) -> bool {
+        let source = |key: &&str| (name(key.as_bytes()), test.lookup(key, &Default::default()).info.generation);
+        let (target, sources) = (name(target.as_bytes()), sources.iter().map(source).collect());
+        let reply =
+            test.run(Command::ConcatFiles(ConcatFiles { address: test.address.clone(), target, sources, id: 1 }));
+        test.check_invariants();
+        matches!(reply, Op::ConcatResult(om::ConcatResult { is_done: true, .. }))
+    }
+
+    #[test]
+    fn parts_move_at_a_full_quota_and_stay_in_an_earlier_backup() {
+        for (target, sources) in [("new", ["d/parts", "log"]), ("d/parts", ["log", "new"]), ("log", ["new", "d/parts"])]
+        {
+            let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
+            upload(&mut test, "d/parts", false);
+            test.put("log");
+            for _ in 0..40 {
+                test.append("log", 1);
+            }
+            test.run(Command::ChangePins(PinChange::Pin { backup: "b".into(), ttl_ms: 600_000 }));
+            test.run(Command::ChangePins(PinChange::Narrow { backup: "b".into() }));
+            test.put("new");
+            let change = BucketChange { quota_bytes: Some(3 * (2 * PART + 40)), ..BucketChange::default() };
+            test.run(Command::UpdateBucket { address: test.address.clone(), caller: admin(), change });
+
+            let expected = [target, sources[0], sources[1]].map(|key| blocks(&test, key)).concat();
+            assert!(concat(&mut test, target, &sources));
+            test.reclaim();
+            assert_eq!((blocks(&test, target), test.count(pinned::TABLE)), (expected, 0));
+            test.delete(target, "");
+            test.reclaim();
+            assert_eq!((test.count(deleted::TABLE), test.count(part::TABLE)), (0, 0));
+            assert_ne!(test.count(pinned::TABLE), 0);
+        }
+    }
+
+    #[test]
+    fn blocks_stay_if_the_target_cannot_own_them() {
+        let obstacles: [fn(&mut MeteredBucket); 6] = [
+            |test| test.snapshot("shows-source"),
+            |test| test.set_versioning(Versioning::Enabled),
+            |test| upload(test, "source", true),
+            |test| upload(test, "target", true),
+            |test| test.fixture.layout = PIN_WINDOWS_LAYOUT - 1,
+            |test| {
+                let (address, replication) = (test.address.clone(), Replication::ONE);
+                test.run(Command::SetBucketReplication { address, replication, members: 1 });
+                test.put("target");
+            },
+        ];
+        for (index, obstacle) in obstacles.into_iter().enumerate() {
+            let mut test = MeteredBucket::new(Layout::ObjectStore);
+            test.put("target");
+            upload(&mut test, "source", false);
+            obstacle(&mut test);
+            assert!(!concat(&mut test, "target", &["source"]), "{index}");
+            assert_eq!(blocks(&test, "source").len(), 2);
+        }
+    }
+}
