@@ -185,12 +185,6 @@ impl HdfsError {
         if error.code == ErrorCode::NotAFile { Self::append_to_directory(path) } else { Self::with_path(error, path) }
     }
 
-    /// Converts the error of creating an empty file or a directory, which can exceed only a name quota. The OM has one
-    /// code for both quotas of a bucket.
-    pub fn of_create(error: Error, path: &str) -> Self {
-        Self::with_path(error, path).replace(Exception::QuotaExceeded, Exception::NameQuotaExceeded)
-    }
-
     /// Changes the type of exception if it is `from`, for calls in which HDFS throws `to` instead.
     pub fn replace(self, from: Exception, to: Exception) -> Self {
         if self.exception == from { Self { exception: to, ..self } } else { self }

@@ -1,7 +1,7 @@
 //! Handlers that modify the namespace or a file's metadata, and `concat` and `truncate`.
 
 use ozone_client::fs::path::ResolvedPath;
-use ozone_client::proto::om::v1::SetAttributes;
+use ozone_client::proto::om::v1::{Attributes, CreateDirectory, SetAttributes};
 use ozone_common::{Error, ErrorCode};
 
 use super::{Call, MODE_MASK};
@@ -27,8 +27,54 @@ pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
         {
             Err(HdfsError::new(Exception::FileAlreadyExists, format!("Path is not a directory: {src}")))
         }
-        Err(error) => Err(HdfsError::of_create(error, &src)),
+        Err(error) => {
+            let modes = (Some(masked.perm), unmasked.map(|unmasked| unmasked.perm & MODE_MASK));
+            Err(creation_failed(call, &location, modes, HdfsError::with_path(error, &src)).await)
+        }
     }
+}
+
+/// Ends the failed creation of an empty file, or of a directory with a masked and an unmasked mode. That can exceed
+/// only a name quota, although the OM has one code for both quotas of a bucket.
+pub(crate) async fn creation_failed(
+    call: &Call,
+    location: &ResolvedPath,
+    modes: (Option<u32>, Option<u32>),
+    error: HdfsError,
+) -> HdfsError {
+    let error = error.replace(Exception::QuotaExceeded, Exception::NameQuotaExceeded);
+    if error.exception == Exception::NameQuotaExceeded
+        && let Err(error) = Box::pin(create_parents(call, location, modes)).await
+    {
+        tracing::debug!(%error, "created only some parents of a path that exceeds a name quota");
+    }
+    error
+}
+
+/// Creates the missing parents one at a time, so that those within the quota remain, as in HDFS.
+async fn create_parents(
+    call: &Call,
+    location: &ResolvedPath,
+    (mode, unmasked_mode): (Option<u32>, Option<u32>),
+) -> Result<(), Error> {
+    let ResolvedPath::In(bucket, path) = location else { return Ok(()) };
+    let mut missing = Vec::new();
+    for parent in (0..path.len()).rev().filter(|end| *end == 0 || path[*end] == b'/').map(|end| path.slice(..end)) {
+        let Some(existing) = call.fs.try_status(&call.ctx, &ResolvedPath::In(bucket.clone(), parent.clone())).await?
+        else {
+            missing.push(parent);
+            continue;
+        };
+        // The owner can always add entries to a missing parent.
+        let mode = Some(mode.unwrap_or(existing.mode) & 0o777 | 0o300);
+        while let Some(path) = missing.pop() {
+            let attributes = Some(Attributes { mode, unmasked_mode, ..Attributes::default() });
+            let request = CreateDirectory { bucket: Some(bucket.clone()), path, attributes, only_last: true };
+            call.fs.client().create_directory(&call.ctx, request).await?;
+        }
+        break;
+    }
+    Ok(())
 }
 
 /// Handles the legacy `rename` method, which returns `false` instead of an exception if the rename is not possible.

@@ -15,6 +15,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_id_of};
+use super::modify::creation_failed;
 use super::{Call, WRITE, policies, to_unnamed_hdfs_status};
 use crate::block_token::BlockClaims;
 use crate::data::FULL_PACKET_MIN;
@@ -64,8 +65,12 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     let fs = fs.with_storage(policy.unwrap_or_default(), own_coding);
     let creation = Creation { overwrite: create_flag & OVERWRITE != 0, mode, block_size, only_last: !create_parent };
     let _active = call.gateway.group_commit.client(&call.user, &client_name).join(Step::Create).await;
-    let opened = fs.open_new(&call.ctx, &location, creation, client_name, call.id).await;
-    let opened = opened.map_err(|error| HdfsError::of_create(error, &src))?;
+    let opened = match fs.open_new(&call.ctx, &location, creation, client_name, call.id).await {
+        Ok(opened) => opened,
+        Err(error) => {
+            return Err(creation_failed(call, &location, (None, None), HdfsError::with_path(error, &src)).await);
+        }
+    };
     let status = Inode::from(opened.info.unwrap_or_default());
     // An OM of release 0.1 ignores both policies.
     let coding = coding.map(|coding| coding.parse::<Replication>()).transpose()?;

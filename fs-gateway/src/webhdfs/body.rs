@@ -21,6 +21,7 @@ use super::redirect::DATA_SUFFIX;
 use super::{Reply, WebRequest, inode_id};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::Src;
+use crate::namenode::modify::creation_failed;
 use crate::namenode::query;
 use crate::state::STREAM_MEMORY;
 
@@ -144,8 +145,12 @@ async fn create_file(req: &WebRequest) -> HdfsResult<(FileWriter, Flow)> {
     }
     // ORDER: reserve memory before an existing file is overwritten, because the reservation can fail.
     let flow = req.upload_flow().await?;
-    let writer = fs.create(&req.call.ctx, &location, creation).await;
-    Ok((writer.map_err(|error| HdfsError::of_create(error, &req.path))?, flow))
+    match fs.create(&req.call.ctx, &location, creation).await {
+        Ok(writer) => Ok((writer, flow)),
+        Err(error) => {
+            Err(creation_failed(&req.call, &location, (None, None), HdfsError::with_path(error, &req.path)).await)
+        }
+    }
 }
 
 pub(super) async fn append(req: WebRequest) -> HdfsResult<Reply> {

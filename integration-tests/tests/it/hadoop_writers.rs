@@ -127,8 +127,9 @@ fn writer_over_a_quota_gets_the_exception_of_hdfs() {
     assert_eq!(client.run_steps(&format!("verify {root}/d/within-block")), 700);
     client.run_steps(&format!("create {root}/d/new-block; write 1"));
     assert_fails(&mut client, "close", "DSQuotaExceededException");
-    set("", "namespacequota=3");
-    assert_fails(&mut client, &format!("create {root}/name"), "NSQuotaExceededException");
+    set("", "namespacequota=4");
+    assert_fails(&mut client, &format!("create {root}/fits/next/file"), "NSQuotaExceededException");
+    ok(&cluster, "fs -test -d /hdfs-quota/files/fits");
 }
 
 /// Returns an address of the gateway on `127.0.0.HOST`. The cluster's own gateway keeps its ports reserved, so further

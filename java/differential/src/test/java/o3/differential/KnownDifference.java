@@ -101,13 +101,6 @@ enum KnownDifference {
           name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
     }
   },
-  QUOTAS {
-    @Override
-    boolean onlyO3Refuses(Step step, Observation o3, Run run) {
-      boolean isParentMissing = !run.paths("directory").contains(Generator.parent(step.path()));
-      return isParentMissing && o3.exception().endsWith("NSQuotaExceededException");
-    }
-  },
   SNAPSHOT_DIFF {
     @Override
     boolean onlyO3Refuses(Step step, Observation o3, Run run) throws IOException {
