@@ -10,7 +10,7 @@ use ozone_md5::md5;
 use prost::Message;
 
 use super::locate::BLOCKS_MAX;
-use super::{Call, to_hdfs_status};
+use super::{Call, tmp, to_hdfs_status};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     self, BatchedDirectoryListing, DirectoryListing, GetBatchedListingRequest, GetBatchedListingResponse,
@@ -82,7 +82,9 @@ async fn page(
 ) -> HdfsResult<Option<DirectoryListing>> {
     let location = &call.resolve(src).await?;
     // The real replicas matter only if there are several gateways to choose from.
-    let listed = if need_location && call.gateway.topology.has_others() {
+    let listed = if tmp::is_top(call, src) {
+        Box::pin(tmp::list(call, after, limit)).await.map(|(inodes, more)| (inodes, None, more))
+    } else if need_location && call.gateway.topology.has_others() {
         let page = call.fs.list_located(&call.ctx, location, after, limit).await;
         page.map(|page| (page.entries, page.blocks, page.more))
     } else {
@@ -155,7 +157,7 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> HdfsResult<GetL
 
 /// Returns the same bytes as [`listing`], but uses less CPU time for a page without block locations.
 pub async fn encoded_listing(call: &Call, request: GetListingRequest) -> HdfsResult<EncodedListingResponse> {
-    if request.need_location {
+    if request.need_location || tmp::is_top(call, &request.src) {
         let page = listing(call, request).await?.dir_list;
         return Ok(EncodedListingResponse { dir_list: page.map(|page| page.encode_to_vec()) });
     }

@@ -11,6 +11,7 @@ pub(crate) mod query;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_diff;
 pub(crate) mod storage;
+mod tmp;
 mod write;
 
 use std::sync::{Arc, OnceLock};
@@ -123,7 +124,14 @@ impl Call {
             let text = format!("Invalid path name of {} bytes: the maximum is {PATH_MAX}", path.len());
             return Err(HdfsError::new(Exception::InvalidPath, text));
         }
-        let Some(InodePath { id, rest }) = inodes::parse_inode_path(path) else { return Ok(self.fs.find(path)?) };
+        let Some(InodePath { id, rest }) = inodes::parse_inode_path(path) else {
+            let literal = self.fs.find(path)?;
+            return Ok(if tmp::contains(self, path, &literal) {
+                Box::pin(tmp::resolve(self, literal)).await?
+            } else {
+                literal
+            });
+        };
         let not_found = || HdfsError::not_found(path);
         // Boxed, because this rare case would otherwise enlarge the future of every call.
         let found = Box::pin(self.gateway.find_inode(&self.ctx, id.ok_or_else(not_found)?)).await;

@@ -8,7 +8,7 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::replication::Replication;
 
 use super::policies::ec_policy;
-use super::{Call, READ, to_unnamed_hdfs_status};
+use super::{Call, READ, tmp, to_unnamed_hdfs_status};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatus, FileStatusResponse,
@@ -122,6 +122,7 @@ pub async fn is_closed(call: &Call, request: Src) -> HdfsResult<Bool> {
 fn bucket_path(call: &Call, bucket: &BucketAddress) -> HdfsResult<String> {
     Ok(match call.fs.find("/")? {
         ResolvedPath::In(root, _) if root == *bucket => String::new(),
+        ResolvedPath::Top if matches!(tmp::own_root(call), ResolvedPath::In(own, _) if own == *bucket) => "/tmp".into(),
         ResolvedPath::Top => format!("/{}/{}", bucket.volume, bucket.bucket),
         _ => format!("{ALL_VOLUMES}/{}/{}", bucket.volume, bucket.bucket),
     })

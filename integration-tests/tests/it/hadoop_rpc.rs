@@ -236,3 +236,27 @@ fn recursive_delete_of_missing_bucket_returns_false() {
     let response = send(address, &call("delete", [field(1, b"/.reserved/volumes/s3v/absent"), vec![0x10, 1]].concat()));
     assert!(response.ends_with("\x02\x08\x00"), "{response:?}");
 }
+
+#[test]
+fn ofs_has_a_tmp_for_each_user_and_creates_missing_buckets() {
+    let cluster = Cluster::single();
+    let address = cluster.variable("OZONE_OFS_URI").trim_start_matches("ofs://");
+    for command in ["volume create /tmp --user alice", "bucket link /absent/bucket /tmp/dangling"] {
+        crate::repair::ok(&cluster, &format!("sh {command}"));
+    }
+    let mut ids = 0..;
+    let mut ok = |method, request| {
+        let response = send(address, &call_with_id(ids.next().unwrap(), method, request));
+        assert!(!response.contains("Exception"), "{response:?}");
+        response
+    };
+    for path in ["/.reserved/volumes/tmp/ordinary/a", "/tmp/ordinary/b", "/tmp/key1"] {
+        ok("create", create_request(path.as_bytes()));
+    }
+    run(&mut cluster.ozone(&["sh", "key", "info", "/tmp/ordinary/b"]));
+    run(&mut cluster.ozone(&["sh", "key", "info", "/tmp/6384e2b2184bcbf58eccf10ca7a6563c/key1"]));
+    assert!(ok("getEnclosingRoot", field(1, b"/tmp/key1")).ends_with("/tmp"));
+    let listing = ok("getListing", field(1, b"/tmp"));
+    assert!(listing.contains("key1") && listing.contains("ordinary") && !listing.contains("6384e2"), "{listing:?}");
+    assert!(ok("getListing", field(1, b"/tmp/dangling")).ends_with("\x0a\x02\x10\x00"), "an empty listing");
+}

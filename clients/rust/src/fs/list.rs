@@ -191,10 +191,21 @@ impl FileSystem {
                             false,
                         ))
                     }
+                    // As in Apache Ozone, a link without its source must not fail a recursive listing of its volume.
+                    Err(error) if is_not_found(&error) && Box::pin(self.is_link(ctx, location)).await => {
+                        Ok(LocatedListing::without_blocks(Vec::new(), false))
+                    }
                     listed => listed,
                 }
             }
         }
+    }
+
+    /// Returns whether `location` is the root of a bucket link that the caller can see.
+    async fn is_link(&self, ctx: &CallContext, location: &ResolvedPath) -> bool {
+        let ResolvedPath::In(bucket, path) = location else { return false };
+        let request = om::InfoBucket { address: Some(bucket.clone()) };
+        path.is_empty() && self.client.info_bucket(ctx, request).await.is_ok_and(|info| info.source.is_some())
     }
 
     async fn directory_page(&self, ctx: &CallContext, request: om::ListEntries) -> Result<LocatedListing, Error> {

@@ -8,6 +8,7 @@ use ozone_common::limits::DELETE_KEYS_MAX;
 use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_md5::md5;
+use ozone_proto::inode::DIRECTORY_MODE;
 use ozone_proto::om::v1::{self as om, OpenMode};
 
 use super::path::ResolvedPath;
@@ -96,7 +97,7 @@ impl FileSystem {
 
     /// Creates a file and opens it for a remote writer, which renews the lease under the name `holder`.
     ///
-    /// `call` makes the request idempotent, as in [`FileSystem::rename`].
+    /// `call` makes the request idempotent, as in [`FileSystem::rename`]. Volumes and buckets count as parents.
     ///
     /// # Errors
     /// - `KeyAlreadyExists` if the path is a directory, or is a file and `overwrite` is not set.
@@ -112,7 +113,14 @@ impl FileSystem {
         call: u64,
     ) -> Result<om::FileOpened, Error> {
         let request = om::OpenFile { call, ..self.create_request(location, creation, holder)? };
-        let opened = self.client.open_file(ctx, request).await;
+        let mut opened = self.client.open_file(ctx, request.clone()).await;
+        if let Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) = opened
+            && let Some(bucket) = request.bucket.clone().filter(|_| !creation.only_last)
+        {
+            let (fs, root) = (self.with_umask(0), ResolvedPath::In(bucket, Bytes::new()));
+            Box::pin(fs.make_directory(ctx, &root, DIRECTORY_MODE, false)).await?;
+            opened = self.client.open_file(ctx, request).await;
+        }
         self.end_create(ctx, location, opened).await
     }
 

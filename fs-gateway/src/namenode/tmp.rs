@@ -1,0 +1,95 @@
+//! `/tmp` at an endpoint whose root has all volumes. As in Apache Ozone, it is the caller's own bucket in the volume
+//! `tmp`, which is named by the MD5 of the user name. The volume's other buckets keep their paths.
+
+use bytes::Bytes;
+use ozone_client::fs::Inode;
+use ozone_client::fs::path::{ALL_VOLUMES, ResolvedPath};
+use ozone_client::proto::om::v1::{BucketAddress, ListBuckets};
+use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::name::BucketName;
+use ozone_common::{Error, ErrorCode};
+use ozone_md5::md5;
+
+use super::Call;
+
+const VOLUME: &str = "tmp";
+
+/// Returns whether `path`, whose literal meaning is `location`, is `/tmp` or below it.
+pub(super) fn contains(call: &Call, path: &str, location: &ResolvedPath) -> bool {
+    let (ResolvedPath::Volume(volume) | ResolvedPath::In(BucketAddress { volume, .. }, _)) = location else {
+        return false;
+    };
+    volume == VOLUME && !path.starts_with(ALL_VOLUMES) && call.fs.find("/") == Ok(ResolvedPath::Top)
+}
+
+/// Returns whether `path` is `/tmp` itself.
+pub(super) fn is_top(call: &Call, path: &str) -> bool {
+    path.trim_matches('/') == VOLUME && call.fs.find("/") == Ok(ResolvedPath::Top)
+}
+
+fn root_of(bucket: String) -> ResolvedPath {
+    ResolvedPath::In(BucketAddress { volume: VOLUME.into(), bucket }, Bytes::new())
+}
+
+pub(super) fn own_root(call: &Call) -> ResolvedPath {
+    root_of(hex::encode(md5(call.user.as_bytes())))
+}
+
+/// Returns the location of a path that [`contains`] accepts.
+pub(super) async fn resolve(call: &Call, literal: ResolvedPath) -> Result<ResolvedPath, Error> {
+    let (own, fs, ctx) = (own_root(call), &call.fs, &call.ctx);
+    let ResolvedPath::In(bucket, rest) = &literal else {
+        let is_own = fs.try_status(ctx, &own).await?.is_some() || other_buckets(call, b"", 1).await?.is_empty();
+        return Ok(if is_own { own } else { literal });
+    };
+    let is_bucket = BucketName::new(bucket.bucket.as_str()).is_ok()
+        && match fs.bucket(ctx, bucket).await {
+            Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) => false,
+            Ok(_) | Err(Error { code: ErrorCode::PermissionDenied, .. }) => true,
+            Err(error) => return Err(error),
+        };
+    // Another user's new bucket must not take the place of an existing entry.
+    let entry = own.join(bucket.bucket.as_bytes())?;
+    if is_bucket && fs.try_status(ctx, &entry).await?.is_none() {
+        return Ok(literal);
+    }
+    if rest.is_empty() { Ok(entry) } else { entry.join(rest) }
+}
+
+/// Returns up to `limit` visible buckets after the name `after` that are no user's own.
+async fn other_buckets(call: &Call, after: &[u8], limit: usize) -> Result<Vec<Inode>, Error> {
+    let (start_after, mut found) = (String::from_utf8_lossy(after).into_owned(), Vec::new());
+    let mut request = ListBuckets { volume: VOLUME.into(), start_after, limit: LIST_LIMIT_MAX, ..Default::default() };
+    loop {
+        let page = match call.fs.client().list_buckets(&call.ctx, request.clone()).await {
+            Err(Error { code: ErrorCode::VolumeNotFound | ErrorCode::PermissionDenied, .. }) => return Ok(found),
+            page => page?,
+        };
+        for BucketAddress { bucket: name, .. } in page.buckets.into_iter().filter_map(|bucket| bucket.address) {
+            request.start_after.clone_from(&name);
+            if found.len() < limit && !hex::decode(&name).is_ok_and(|digest| digest.len() == 16) {
+                match call.fs.try_inode(&call.ctx, &root_of(name.clone())).await {
+                    Err(error) if error.code == ErrorCode::PermissionDenied => {}
+                    root => found.extend(root?.map(|root| root.with_name(name.into()))),
+                }
+            }
+        }
+        if !page.truncated || found.len() == limit {
+            return Ok(found);
+        }
+    }
+}
+
+/// Returns a page of `/tmp`, and whether more entries follow.
+pub(super) async fn list(call: &Call, after: &[u8], limit: u32) -> Result<(Vec<Inode>, bool), Error> {
+    let (mut entries, more) = match call.fs.list_inodes(&call.ctx, &own_root(call), after, limit).await {
+        Err(error) if error.code == ErrorCode::BucketNotFound => Default::default(),
+        page => page?,
+    };
+    entries.extend(other_buckets(call, after, limit as usize + 1).await?);
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries.dedup_by(|a, b| a.name == b.name);
+    let more = more || entries.len() > limit as usize;
+    entries.truncate(limit as usize);
+    Ok((entries, more))
+}
