@@ -227,6 +227,9 @@ fn describe(info: &om::VolumeInfo) -> String {
 #[serde(rename_all = "camelCase")]
 struct VolumeJson<'a> {
     name: &'a str,
+    /// The user that created the volume, if that was recorded.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    admin: &'a str,
     owner: &'a str,
     used_bytes: u64,
     quota_in_bytes: i64,
@@ -254,6 +257,7 @@ impl<'a> VolumeJson<'a> {
         }
         Ok(Self {
             name: &info.name,
+            admin: &info.creator,
             owner: &info.owner,
             used_bytes: info.used_bytes,
             quota_in_bytes: quota::to_json(info.quota_bytes),

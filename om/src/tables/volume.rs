@@ -11,7 +11,7 @@ use super::acl::AclRow;
 /// The table of volumes.
 pub const TABLE: Table = Table("volume");
 
-/// A volume. Tags 1–9 in use.
+/// A volume. Tags 1–10 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeRow {
     /// The user that owns the volume.
@@ -41,6 +41,9 @@ pub struct VolumeRow {
     /// The maximum number of buckets that an admin has set, if the owner has set another one; 0 = none.
     #[prost(uint64, optional, tag = "9")]
     pub admin_quota_buckets: Option<u64>,
+    /// The user that created the volume. Empty before layout version 3.
+    #[prost(string, tag = "10")]
+    pub creator: String,
 }
 
 /// The table of volume usage. Only volumes with a byte quota have a row.

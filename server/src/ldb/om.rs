@@ -14,7 +14,7 @@ use super::json::{Decoded, ToJson, number, rows, text};
 
 rows! {
     volume::VolumeRow {
-        owner created_ms modified_ms bucket_count quota_buckets acl tenant admin_quota_bytes admin_quota_buckets
+        owner created_ms modified_ms bucket_count quota_buckets acl tenant admin_quota_bytes admin_quota_buckets creator
     }
     volume::VolumeUsageRow { used quota }
     acl::AclRow { kind name rights default }

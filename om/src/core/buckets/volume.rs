@@ -13,8 +13,8 @@ use crate::core::identity::tenant;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, empty_response, volume_not_found};
 use crate::tables::acl::AclRow;
-use crate::tables::encode;
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
+use crate::tables::{VOLUME_CREATOR_LAYOUT, encode};
 
 /// Creates a volume.
 pub(crate) fn create(
@@ -64,7 +64,8 @@ pub(crate) fn new_row(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow 
         scope: Scope::Access,
     };
     let acl = if name.as_str() == S3_VOLUME { vec![AclRow::from(&world_entry)] } else { Vec::new() };
-    VolumeRow { owner: owner.to_owned(), created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
+    let creator = if tx.stamp.layout >= VOLUME_CREATOR_LAYOUT { tx.caller.user.clone() } else { String::new() };
+    VolumeRow { owner: owner.to_owned(), creator, created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
 }
 
 /// Writes a volume's row.

@@ -44,6 +44,7 @@ pub fn volume_info(name: &str, row: &VolumeRow, usage: &VolumeUsageRow) -> om::V
         quota_bytes: usage.quota,
         used_bytes: usage.used,
         tenant: row.tenant,
+        creator: row.creator.clone(),
     }
 }
 
