@@ -110,3 +110,29 @@ async fn the_acl_of_each_volume_on_the_way_applies_to_every_operation() {
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
+
+#[tokio::test]
+async fn tags_and_acls_pass_through_a_link_only_for_those_who_may_change_its_source() {
+    let fixture = shut_out_of("closed").await;
+    let link = Some(om::BucketAddress { volume: "s3v".into(), bucket: "of-bob".into() });
+    let source = Some(om::BucketAddress { volume: "closed".into(), bucket: "photos".into() });
+    let create =
+        om::CreateBucket { address: link.clone(), source: source.clone(), owner: "bob".into(), ..Default::default() };
+    call(&fixture, "root", false, Op::CreateBucket(create)).await.unwrap();
+    let (kind, document) = (om::SettingKind::Acl as i32, Some(bytes::Bytes::new()));
+    let tags = Some(om::Tags { tags: [("team".into(), "red".into())].into() });
+    for op in [
+        Op::UpdateBucket(om::UpdateBucket { address: link.clone(), tags, ..Default::default() }),
+        Op::PutSetting(om::PutSetting { address: link, kind, document: document.clone() }),
+    ] {
+        // The source's volume shuts out its owner, and bob owns only the link.
+        for user in ["alice", "bob"] {
+            assert_eq!(call(&fixture, user, false, op.clone()).await.unwrap_err().code, ErrorCode::PermissionDenied);
+        }
+        call(&fixture, "root", false, op).await.unwrap();
+    }
+    let found = call(&fixture, "root", false, Op::GetSetting(om::GetSetting { address: source.clone(), kind })).await;
+    assert_eq!(found.unwrap(), Reply::Setting(om::Setting { kind, document }));
+    let found = call(&fixture, "root", false, Op::InfoBucket(om::InfoBucket { address: source })).await;
+    assert!(matches!(found, Ok(Reply::Bucket(info)) if info.tags["team"] == "red"));
+}

@@ -124,13 +124,17 @@ fn change_quotas(
     Ok(())
 }
 
-/// Updates a bucket's properties. For a link, only the owner can be changed.
+/// Updates a bucket's properties. For a link, only its own owner or its source's tags can be changed.
 pub(crate) fn update(
     tx: &mut Tx<'_>,
     address: &Address,
     caller: &Caller,
     change: BucketChange,
 ) -> Result<Op, CoreError> {
+    let only_tags = BucketChange { tags: change.tags.clone(), ..BucketChange::default() };
+    let source =
+        if change.tags.is_some() && change == only_tags { super::link::follow(tx.view, address)?.0 } else { None };
+    let address = source.as_ref().unwrap_or(address);
     let mut row = find_bucket_or_link(tx.view, address)?;
     let rights = QuotaRights::on_bucket(tx.view, caller, address.volume.as_str(), &row)?;
     let BucketChange { quota_bytes, quota_names, .. } = change;

@@ -1,11 +1,13 @@
 //! Bucket links: bucket names that point to a source bucket, possibly in another volume.
 //!
 //! An operation through a link uses the source bucket's keys, ACLs, quotas and snapshots. Operations on the name itself
-//! (describing it, deleting it, changing its owner) apply to the link.
+//! (describing it, deleting it, changing its owner) apply to the link. As in Apache Ozone, the source's tags, lifecycle
+//! rules and S3 ACL can be changed through a link, but not its other properties.
 
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
+use ozone_proto::om::v1::SettingKind;
 
 use crate::core::CoreError;
 use crate::core::command::Address;
@@ -24,6 +26,11 @@ pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, CoreError> {
         volume: VolumeName::new(&*link.volume).map_err(invalid)?,
         bucket: BucketName::new(&*link.bucket).map_err(invalid)?,
     }))
+}
+
+/// Returns whether a change of this setting passes through a link.
+pub(crate) const fn passes_on(kind: SettingKind) -> bool {
+    matches!(kind, SettingKind::Acl | SettingKind::Lifecycle)
 }
 
 /// Follows links from `address` and returns the final bucket's row, with that bucket's address if a link was followed.

@@ -30,7 +30,8 @@ pub(crate) fn put(
     kind: SettingKind,
     document: Option<Bytes>,
 ) -> Result<Op, CoreError> {
-    let mut row = find_bucket_or_link(tx.view, address)?;
+    let find = if super::link::passes_on(kind) { find_bucket } else { find_bucket_or_link };
+    let mut row = find(tx.view, address)?;
     caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
     if row.link.is_some() {
         let text = format!("bucket `{address}` is a link: update its source bucket instead");

@@ -8,6 +8,7 @@ use ozone_proto::om::v1 as om;
 use super::Resource::{Cluster, Volume};
 use super::resource::{acl_object, bucket, usage};
 use super::{ITEMS_MAX, NO_LIST};
+use crate::core::buckets::link;
 use crate::core::command::Operation::{Access, Share, Stat};
 use crate::core::permissions::EXECUTE;
 use crate::prepare::access;
@@ -50,7 +51,7 @@ declare! { |r|
     }
     UpdateBucket = "UPDATE_BUCKET", Change, Data, bucket(&r.address), NO_LIST => {
         s3: needs::update_bucket(r)?,
-        native: access::owned_name(&r.address),
+        native: if r.tags.is_some() { access::owned_content(&r.address) } else { access::owned_name(&r.address) },
     }
     SetBucketReplication = "SET_BUCKET_REPLICATION", Change, User, bucket(&r.address), NO_LIST => {
         s3: needs::bucket(&r.address)?.administer(),
@@ -62,7 +63,10 @@ declare! { |r|
     }
     PutSetting = "PUT_BUCKET_SETTING", Change, Data, bucket(&r.address), NO_LIST => {
         s3: needs::put_setting(r)?,
-        native: access::owned_name(&r.address),
+        native: match link::passes_on(r.kind()) {
+            true => access::owned_content(&r.address),
+            false => access::owned_name(&r.address),
+        },
     }
     GetSetting = "GET_BUCKET_SETTING", Read, Data, bucket(&r.address), NO_LIST => {
         s3: needs::bucket(&r.address)?.grant(needs::setting_actions(r.kind())[0], Target::Bucket),
