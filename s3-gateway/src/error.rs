@@ -328,7 +328,7 @@ fn default_message(code: S3Code) -> &'static str {
     use S3Code as S;
     match code {
         S::AccessControlListNotSupported => "the bucket does not allow ACLs",
-        S::AccessDenied => "access denied",
+        S::AccessDenied => "Access Denied",
         S::BadDigest => "the specified digest does not match the received data",
         S::BucketAlreadyOwnedByYou => "the bucket already exists and you own it",
         S::BucketAlreadyExists => "the bucket already exists and belongs to another user",

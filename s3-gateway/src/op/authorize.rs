@@ -72,7 +72,7 @@ impl<'a> Subject<'a> {
 fn access_denied(request: &Request, action: Action) -> S3Error {
     let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
     tracing::debug!(user, %action, request_id = &*request.id, "request denied");
-    let text = format!("access denied: no rule allows {action} for user `{user}`, or a policy denies it");
+    let text = format!("Access Denied: no rule allows {action} for user `{user}`, or a policy denies it");
     Error::new(ErrorCode::PermissionDenied, text).into()
 }
 
