@@ -280,11 +280,16 @@ fn change_symbol(entry: &om::DiffEntry) -> &'static str {
 
 fn describe(info: &om::SnapshotInfo) -> String {
     let address = info.bucket.clone().unwrap_or_default();
-    render::pairs([
+    let sizes =
+        [("Size", info.referenced_bytes), ("On disk", info.referenced_replicated_bytes), ("Retained", info.held_bytes)];
+    let pairs = [
         ("Snapshot", info.name.clone()),
         ("Bucket", format!("/{}/{}", address.volume, address.bucket)),
         ("Created", render::time(info.created_ms)),
-    ])
+    ];
+    render::pairs(
+        pairs.into_iter().chain(sizes.into_iter().filter_map(|(name, bytes)| Some((name, render::bytes(bytes?))))),
+    )
 }
 
 /// The JSON output for a snapshot. The field names are Apache Ozone's.
@@ -298,6 +303,12 @@ struct SnapshotJson<'a> {
     creation_time: u64,
     snapshot_status: &'static str,
     snapshot_path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    referenced_size: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    referenced_replicated_size: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retained_replicated_size: Option<u64>,
 }
 
 impl<'a> From<&'a om::SnapshotInfo> for SnapshotJson<'a> {
@@ -310,6 +321,9 @@ impl<'a> From<&'a om::SnapshotInfo> for SnapshotJson<'a> {
             creation_time: info.created_ms,
             snapshot_status: "SNAPSHOT_ACTIVE",
             snapshot_path: format!("{volume}/{bucket}"),
+            referenced_size: info.referenced_bytes,
+            referenced_replicated_size: info.referenced_replicated_bytes,
+            retained_replicated_size: info.held_bytes,
         }
     }
 }

@@ -292,6 +292,7 @@ methods! {
     "getServerDefaults" reads admin::server_defaults;
     "getSlowDatanodeReport" reads admin::empty_response;
     "getSnapshotDiffReport" reads snapshot_diff::report;
+    "getSnapshotDiffReportListing" reads snapshot_diff::listing;
     "getSnapshotListing" reads snapshot::list;
     "getSnapshottableDirListing" reads snapshot::list_snapshottable;
     "getStoragePolicies" reads policies::storage_policies;

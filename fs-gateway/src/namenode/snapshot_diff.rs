@@ -1,4 +1,4 @@
-//! The handler for `getSnapshotDiffReport`, which converts the OM's diff to the conventions of HDFS.
+//! The handlers for snapshot diffs, which convert the OM's diff to the conventions of HDFS.
 //!
 //! `distcp -diff` replays a report, so it depends on these conventions:
 //!
@@ -17,31 +17,80 @@ use ozone_common::{Error, ErrorCode};
 use super::Call;
 use super::snapshot::om_snapshot_name;
 use crate::error::HdfsResult;
-use crate::hadoop::{SnapshotDiffEntry, SnapshotDiffReport, SnapshotDiffRequest, SnapshotDiffResponse};
+use crate::hadoop::{
+    DiffListing, DiffListingCursor, DiffListingEntry, DiffListingResponse, SnapshotDiffEntry, SnapshotDiffReport,
+    SnapshotDiffRequest, SnapshotDiffResponse,
+};
 
 /// LIMIT: a gateway builds one report of more than this many changes at a time, in at most `fs.memory_max` bytes. A
 /// report is a single response, so it cannot be streamed.
 const SMALL_REPORT_MAX: usize = 100_000;
 
+/// The directory that is compared.
+struct Subject {
+    /// The directory that has the snapshots.
+    root: ResolvedPath,
+    /// The path from there, which is empty for that directory itself.
+    subdirectory: Bytes,
+}
+
+impl Subject {
+    /// Finds the nearest snapshottable directory at or above `location`. A bucket's root always is one.
+    async fn find(call: &Call, location: &ResolvedPath) -> Result<Self, Error> {
+        let ResolvedPath::In(bucket, path) = location else {
+            return Ok(Self { root: location.clone(), subdirectory: Bytes::new() });
+        };
+        for end in [path.len()].into_iter().chain(ancestors(path).map(<[u8]>::len)) {
+            let root = ResolvedPath::In(bucket.clone(), path.slice(..end));
+            if call.fs.status(&call.ctx, &root).await?.is_snapshottable() {
+                return Ok(Self { root, subdirectory: path.slice(path.len().min(end + 1)..) });
+            }
+        }
+        Ok(Self { root: ResolvedPath::In(bucket.clone(), Bytes::new()), subdirectory: path.clone() })
+    }
+
+    fn request(&self, earlier: &str, later: &str) -> HdfsResult<DiffSnapshots> {
+        let (bucket, mut from) = om_snapshot_name(self.root.clone(), earlier)?;
+        if !self.subdirectory.is_empty() {
+            from.insert_str(from.len() - earlier.len(), ".snapshot/");
+            from = format!("{from}/{}/", String::from_utf8_lossy(&self.subdirectory));
+        }
+        Ok(DiffSnapshots { bucket, from, to: later.to_owned(), ..Default::default() })
+    }
+
+    /// Returns the attributes that the directory has in a snapshot, or has now if the name is empty.
+    async fn attributes_in(&self, call: &Call, snapshot: &str) -> Result<Option<impl PartialEq + use<>>, Error> {
+        let parts =
+            [if snapshot.is_empty() { &b""[..] } else { b".snapshot" }, snapshot.as_bytes(), &self.subdirectory];
+        let location =
+            parts.iter().filter(|part| !part.is_empty()).try_fold(self.root.clone(), |path, part| path.join(part))?;
+        Ok(call.fs.try_status(&call.renewed_context(), &location).await?.map(|status| {
+            let extended: Vec<_> = status.attributes().cloned().collect();
+            (status.acl(), extended, status.mode, status.owner, status.group)
+        }))
+    }
+}
+
 /// Compares two snapshots, in either order. An empty name is the current state.
 pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<SnapshotDiffResponse> {
     let SnapshotDiffRequest { snapshot_root, from_snapshot, to_snapshot } = request;
     let location = call.resolve(&snapshot_root).await?;
-    let between = |earlier: &str, later: &str| -> HdfsResult<DiffSnapshots> {
-        let (bucket, from) = om_snapshot_name(location.clone(), earlier)?;
-        Ok(DiffSnapshots { bucket, from, to: later.to_owned(), ..Default::default() })
-    };
-    let (forward, backward) = (between(&from_snapshot, &to_snapshot)?, between(&to_snapshot, &from_snapshot)?);
+    let subject = call.explain_directory_error(Subject::find(call, &location).await, &location, &snapshot_root).await?;
+    let forward = (subject.request(&from_snapshot, &to_snapshot)?, &*from_snapshot);
+    let backward = (subject.request(&to_snapshot, &from_snapshot)?, &*to_snapshot);
     let found = match (from_snapshot.is_empty(), to_snapshot.is_empty()) {
         (true, true) => {
-            super::snapshot::require_snapshottable(call, &location, &snapshot_root).await?;
+            let is_below_root = matches!(&subject.root, ResolvedPath::In(_, path) if !path.is_empty());
+            if !is_below_root || !call.status(&location, &snapshot_root).await?.is_directory {
+                super::snapshot::require_snapshottable(call, &location, &snapshot_root).await?;
+            }
             Ok(Vec::new())
         }
-        (true, false) => entries(call, &location, backward, true).await,
-        (false, _) => match entries(call, &location, forward, false).await {
+        (true, false) => entries(call, &subject, backward, true).await,
+        (false, _) => match entries(call, &subject, forward, false).await {
             // The OM compares only forward in time.
             Err(error) if error.code == ErrorCode::InvalidArgument && !to_snapshot.is_empty() => {
-                entries(call, &location, backward, true).await
+                entries(call, &subject, backward, true).await
             }
             found => found,
         },
@@ -50,17 +99,37 @@ pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<Sna
     Ok(SnapshotDiffResponse { diff_report: SnapshotDiffReport { snapshot_root, from_snapshot, to_snapshot, entries } })
 }
 
+/// Returns a [`report`] as one page of a listing, from which the client rebuilds it. The client uses the IDs only to
+/// relate the entries, so they are the entries' positions.
+pub async fn listing(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<DiffListingResponse> {
+    let end = DiffListingCursor { start_path: Bytes::new(), index: -1 };
+    let mut listing = DiffListing { is_from_earlier: true, cursor: Some(end), ..DiffListing::default() };
+    let mut dir_id = 0;
+    for (id, entry) in (1..).zip(report(call, request).await?.diff_report.entries) {
+        let SnapshotDiffEntry { fullpath, modification_label, target_path } = entry;
+        let (list, is_reference) = match &*modification_label {
+            "M" => {
+                dir_id = id;
+                (&mut listing.modified, true)
+            }
+            "+" => (&mut listing.created, false),
+            _ => (&mut listing.deleted, target_path.is_some()),
+        };
+        list.push(DiffListingEntry { fullpath, dir_id, is_reference, target_path, file_id: Some(id) });
+    }
+    Ok(DiffListingResponse { diff_report: listing })
+}
+
 /// Returns the estimated bytes of memory that a change takes until its report is built.
 fn memory_of(change: &DiffEntry) -> u64 {
     (320 + 3 * (change.path.len() + change.target.len())) as u64
 }
 
-/// Builds a report from all pages of the OM's diff, and the change of the directory `root` itself, which that diff
-/// omits.
+/// Builds a report from all pages of the OM's diff, and the change of the directory itself, which that diff omits.
 async fn entries(
     call: &Call,
-    root: &ResolvedPath,
-    request: DiffSnapshots,
+    subject: &Subject,
+    (request, earlier): (DiffSnapshots, &str),
     is_reversed: bool,
 ) -> Result<Vec<SnapshotDiffEntry>, Error> {
     let (mut changes, mut memory, mut turn) = (Vec::new(), 0, None);
@@ -82,8 +151,8 @@ async fn entries(
             turn = Some(call.gateway.large_diff.clone().try_lock_owned().map_err(busy)?);
         }
     }
-    let earlier = request.from.rsplit('/').next().unwrap_or_default();
-    if attributes_in(call, root, earlier).await? != attributes_in(call, root, &request.to).await? {
+    let attributes = subject.attributes_in(call, earlier).await?.zip(subject.attributes_in(call, &request.to).await?);
+    if attributes.is_some_and(|(before, after)| before != after) {
         changes.push(DiffEntry { kind: DiffKind::Modified.into(), ..DiffEntry::default() });
     }
     let converting = tokio::task::spawn_blocking(move || {
@@ -91,15 +160,6 @@ async fn entries(
         convert(&changes, is_reversed)
     });
     converting.await.map_err(|error| Error::internal(format!("failed to build a diff report: {error}")))
-}
-
-/// Returns the attributes that `root` has in one of its snapshots, or has now if the name is empty.
-async fn attributes_in(call: &Call, root: &ResolvedPath, snapshot: &str) -> Result<impl PartialEq + use<>, Error> {
-    let location =
-        if snapshot.is_empty() { root.clone() } else { root.join(b".snapshot")?.join(snapshot.as_bytes())? };
-    let status = call.fs.status(&call.renewed_context(), &location).await?;
-    let extended: Vec<_> = status.attributes().cloned().collect();
-    Ok((status.acl(), extended, status.mode, status.owner, status.group))
 }
 
 /// Returns the directories above `path`, innermost first, without the snapshot's root.

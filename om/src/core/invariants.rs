@@ -310,7 +310,12 @@ impl Checker {
             if last < sequence || recorded_name.as_deref() != Some(name) {
                 self.violations.push(format!("bucket does not record snapshot sequence {sequence} of {scope:?}"));
             }
-            self.add_usage(id, directory, &UsageRow { snapshots: 1, ..UsageRow::default() });
+            let (prefix, mut snapshot_bytes) = (snapshot::held_key(scope.bucket, sequence, &[]), 0);
+            for held in view.scan_prefix(snapshot::HELD, &prefix, std::ops::Bound::Unbounded)? {
+                let past: Option<PastRow> = crate::tables::get(view, past::TABLE, &held?.0[prefix.len()..])?;
+                snapshot_bytes += past.unwrap_or_default().owned_data()?.map_or(0, |row| row.replicated_bytes());
+            }
+            self.add_usage(id, directory, &UsageRow { snapshots: 1, snapshot_bytes, ..UsageRow::default() });
         }
         Ok(())
     }

@@ -34,6 +34,7 @@ use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 use crate::tables::open;
+use crate::tables::snapshot::{self, ScopeRow};
 use crate::tables::statistics::{self, Node};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::volume;
@@ -70,6 +71,8 @@ pub(crate) struct Tx<'a> {
     pub(super) user_counts: UserCounts,
     /// Number of rows that this command has written to the snapshot change journal.
     pub(super) journal_entries: u32,
+    /// The rows of [`snapshot::SCOPES`] that this command has updated, by row key.
+    pub(super) scope_rows: BTreeMap<Vec<u8>, ScopeRow>,
     /// Number of events that this command has queued.
     pub(super) queued_events: u16,
     /// Whether this command's deletes are lifecycle expirations.
@@ -173,6 +176,7 @@ impl<'a> Tx<'a> {
             holders: LeaseHolders::new(),
             user_counts: UserCounts::new(),
             journal_entries: 0,
+            scope_rows: BTreeMap::new(),
             queued_events: 0,
             is_expiry: false,
             expiry_updates: Updates::new(),
@@ -280,6 +284,22 @@ impl<'a> Tx<'a> {
             Some(row) => Ok(row.after),
             None => Ok(usage::get(self.view, bucket, directory)?),
         }
+    }
+
+    /// Charges a directory for data that a snapshot holds. Its quota can reject that only if `is_limited`.
+    pub fn add_snapshot_bytes(
+        &mut self,
+        bucket: BucketId,
+        directory: DirectoryId,
+        bytes: u64,
+        is_limited: bool,
+    ) -> Result<(), CoreError> {
+        let added = UsageRow { snapshot_bytes: bytes, ..UsageRow::default() };
+        self.usage(bucket, directory)?.add(&added);
+        if !is_limited {
+            self.usage.entry((bucket, directory)).and_modify(|change| change.before.add(&added));
+        }
+        Ok(())
     }
 
     /// Returns the usage counters of a key prefix for updating.
@@ -484,6 +504,9 @@ impl<'a> Tx<'a> {
         }
         for ((bucket, prefix), row) in self.prefix_usage.iter().filter(|(_, row)| row.before != row.after) {
             row.write(&mut self.batch, *bucket, &Node::Prefix(prefix.clone()), row.after.keys == 0);
+        }
+        for (key, row) in std::mem::take(&mut self.scope_rows) {
+            self.batch.put(snapshot::SCOPES, key, encode(&row));
         }
         for (name, row) in &self.holders {
             match row.files {

@@ -200,12 +200,22 @@ pub fn snapshot_directory(address: &Bucket, right: Right, name: &str) -> Require
 /// Requires permission to read all directories on both sides of a diff. A later page checks only the directories of
 /// its own changes, as it finds them.
 pub fn diff(request: &om::DiffSnapshots) -> Required {
-    let (directory, from) = split_snapshot_name(&request.from);
+    let (directory, from, subdirectory) = crate::core::snapshots::diff::split_name(&request.from);
+    let current = format!("{directory}{subdirectory}");
     let is_continued = request.cursor.as_ref().is_some_and(|cursor| !cursor.is_empty());
     let side = |name: &str| {
         let operation = if is_continued { Operation::Access(READ) } else { Operation::ReadTree(READ) };
-        let path = if name.is_empty() { directory.to_owned() } else { format!("{directory}.snapshot/{name}") };
+        let path = match (name, subdirectory) {
+            ("", _) => current.clone(),
+            (_, "") => format!("{directory}.snapshot/{name}"),
+            _ => format!("{directory}.snapshot/{name}/{subdirectory}"),
+        };
         in_bucket(&request.bucket, Right::Read, path.into(), operation)
     };
-    Ok([side(from)?, side(&request.to)?].concat())
+    let mut required = [side(from)?, side(&request.to)?].concat();
+    // The snapshots may show the subdirectory under another name.
+    if !subdirectory.is_empty() {
+        required.extend(in_bucket(&request.bucket, Right::Read, current.into(), Operation::Access(READ))?);
+    }
+    Ok(required)
 }

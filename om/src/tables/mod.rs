@@ -67,7 +67,8 @@ pub const PIN_WINDOWS_LAYOUT: u32 = 3;
 /// The first layout version with [`part::RUNS`] and [`key::KeyRow::spilled_slices`]. Earlier builds would misread the
 /// parts that a snapshot shows.
 pub const PART_INDEX_LAYOUT: u32 = 3;
-/// The first layout version with [`snapshot::MOVES`] and [`snapshot::RETAINED`]. Earlier builds would not update them.
+/// The first layout version with [`snapshot::MOVES`], [`snapshot::RETAINED`] and [`snapshot::SCOPES`].
+/// Earlier builds would not update them.
 pub const SNAPSHOT_INDEX_LAYOUT: u32 = 3;
 /// The first layout version in which all members enforce strict access rules.
 pub const STRICT_ACCESS_LAYOUT: u32 = 3;
@@ -115,6 +116,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (snapshot::NAMES, TableOptions::Rows),
     (snapshot::CHANGES, TableOptions::Rows),
     (snapshot::MOVES, TableOptions::Rows),
+    (snapshot::SCOPES, TableOptions::Rows),
+    (snapshot::HELD, TableOptions::Queue),
     (snapshot::RETAINED, TableOptions::Queue),
     (snapshot::DELETED, TableOptions::Queue),
     (open::TABLE, TableOptions::Rows),

@@ -2,7 +2,7 @@
 //!
 //! A snapshot stores no data. It is defined by the sequence number of the command that created it.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
@@ -18,14 +18,19 @@ pub const SNAPSHOTTABLE: Table = Table("snapshottable");
 pub const NAMES: Table = Table("snapshot_name");
 /// The change journal: [`change_key`] → [`ChangeRow`].
 pub const CHANGES: Table = Table("change");
-/// The renames of files that snapshots may show: [`move_key`] → [`MoveRow`].
+/// The renames of files and directories that snapshots may show: [`move_key`] → [`MoveRow`].
 pub const MOVES: Table = Table("move");
 /// The journal entries that moved a row to `past`, by the first snapshot that needed the row: [`retained_key`] → empty.
 pub const RETAINED: Table = Table("retained");
+/// The snapshots since layout version 3, under their own scope and under [`Scope::all`]: [`Scope::sequence_key`] →
+/// [`ScopeRow`].
+pub const SCOPES: Table = Table("snapshot_scope");
+/// The rows of `past` whose data a snapshot holds, in buckets with directory snapshots: [`held_key`] → empty.
+pub const HELD: Table = Table("held");
 /// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// A snapshot. Tags 1–4 in use.
+/// A snapshot. Tags 1–6 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
@@ -40,6 +45,20 @@ pub struct SnapshotRow {
     /// Whether [`MOVES`] and [`RETAINED`] cover all changes since the snapshot.
     #[prost(bool, tag = "4")]
     pub is_indexed: bool,
+    /// Bytes in the keys that the snapshot shows. Absent before layout version 3.
+    #[prost(uint64, optional, tag = "5")]
+    pub bytes: Option<u64>,
+    /// The same bytes after replication.
+    #[prost(uint64, optional, tag = "6")]
+    pub replicated_bytes: Option<u64>,
+}
+
+/// A snapshot's entry in [`SCOPES`]. Tag 1 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct ScopeRow {
+    /// For a directory's snapshot, the bytes after replication of its rows in [`HELD`].
+    #[prost(uint64, tag = "1")]
+    pub held_bytes: u64,
 }
 
 /// An entry of the change journal. Tags 1–5 in use.
@@ -63,7 +82,7 @@ pub struct ChangeRow {
     pub moved_inode: u64,
 }
 
-/// A rename of a file. Tags 1–2 in use.
+/// A rename of a file or directory. Tags 1–2 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct MoveRow {
     /// The file's former name in the table `key`.
@@ -74,7 +93,7 @@ pub struct MoveRow {
     pub to: Bytes,
 }
 
-/// A deleted snapshot whose rows are waiting to be reclaimed. Tags 1–4 in use.
+/// A deleted snapshot whose rows are waiting to be reclaimed. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedSnapshotRow {
     /// The bucket's id.
@@ -89,6 +108,9 @@ pub struct DeletedSnapshotRow {
     /// The snapshot's [`SnapshotRow::is_indexed`].
     #[prost(bool, tag = "4")]
     pub is_indexed: bool,
+    /// The key in `past` up to which the snapshot's rows in [`HELD`] are released.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub released: Bytes,
 }
 
 /// The bucket or directory that a snapshot covers.
@@ -101,6 +123,36 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// Returns the scope under which [`SCOPES`] lists all snapshots of a bucket.
+    pub const fn all(bucket: BucketId) -> Self {
+        Self { bucket, directory: DirectoryId(u64::MAX) }
+    }
+
+    /// Returns a snapshot's row key in [`SCOPES`].
+    pub fn sequence_key(self, sequence: u64) -> Vec<u8> {
+        [self.bucket.get(), self.directory.get(), sequence].map(u64::to_be_bytes).concat()
+    }
+
+    fn scan(self, view: &dyn Read, range: Range<u64>) -> Result<ozone_kvstore::Rows<'_>> {
+        let (from, to) = (self.sequence_key(range.start), self.sequence_key(range.end));
+        view.scan(SCOPES, Bound::Included(&from), Bound::Excluded(&to), Direction::Reverse)
+    }
+
+    /// Returns the scope's latest snapshot in `range`, among those that [`SCOPES`] lists.
+    pub fn latest(self, view: &dyn Read, range: Range<u64>) -> Result<Option<u64>> {
+        self.scan(view, range)?.next().map(|entry| last_number(SCOPES, &entry?.0)).transpose()
+    }
+
+    /// Returns the [`ScopeRow::held_bytes`] of one snapshot.
+    pub fn held_bytes(self, view: &dyn Read, sequence: u64) -> Result<u64> {
+        Ok(super::get::<ScopeRow>(view, SCOPES, &self.sequence_key(sequence))?.map_or(0, |row| row.held_bytes))
+    }
+
+    /// Returns the [`ScopeRow::held_bytes`] of all snapshots of the scope.
+    pub fn total_held_bytes(self, view: &dyn Read) -> Result<u64> {
+        self.scan(view, 0..u64::MAX)?.map(|entry| Ok(super::decode::<ScopeRow>(SCOPES, entry?.1)?.held_bytes)).sum()
+    }
+
     /// Returns the table that stores this scope's snapshots.
     pub fn table(self) -> Table {
         if self.directory == DirectoryId::ROOT { TABLE } else { DIRECTORY_SNAPSHOTS }
@@ -169,6 +221,18 @@ pub fn split_change_key(key: &[u8]) -> Result<(u64, u64, u32)> {
 /// Returns the row key in [`MOVES`] of the rename of a file by the command `sequence`.
 pub fn move_key(bucket: BucketId, inode: u64, sequence: u64) -> Vec<u8> {
     [bucket.get(), inode, sequence].map(u64::to_be_bytes).concat()
+}
+
+/// Returns the sequence number with which a row key of [`MOVES`] or [`SCOPES`] ends.
+pub fn last_number(table: Table, key: &[u8]) -> Result<u64> {
+    key.last_chunk()
+        .map(|bytes| u64::from_be_bytes(*bytes))
+        .ok_or_else(|| super::corrupt(table, "row key is too short"))
+}
+
+/// Returns the row key in [`HELD`] of a row of `past`, or the prefix of a snapshot's keys if `past_key` is empty.
+pub fn held_key(bucket: BucketId, snapshot: u64, past_key: &[u8]) -> Vec<u8> {
+    [&name_key(bucket, snapshot)[..], past_key].concat()
 }
 
 /// Returns the row key in [`RETAINED`] of a journal entry, or the prefix of a snapshot's keys if `change_key` is empty.

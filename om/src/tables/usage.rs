@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–36 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–37 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -136,6 +136,9 @@ pub struct UsageRow {
     /// Number of entries directly in a directory that has subdirectories; 0 = unknown. See [`Self::child_count`].
     #[prost(uint64, tag = "36")]
     pub children: u64,
+    /// Bytes after replication that snapshots of the directory and its descendants hold.
+    #[prost(uint64, tag = "37")]
+    pub snapshot_bytes: u64,
 }
 
 impl UsageRow {
@@ -260,6 +263,11 @@ impl UsageRow {
         if self.directories == 0 { Some(self.keys) } else { (self.children != 0).then_some(self.children) }
     }
 
+    /// Returns the bytes that count toward a directory's space quota.
+    pub const fn charged_bytes(&self) -> u64 {
+        self.replicated_bytes.saturating_add(self.snapshot_bytes)
+    }
+
     /// Returns whether there are no keys and no directories.
     pub const fn is_empty(&self) -> bool {
         self.keys == 0 && self.directories == 0
@@ -272,6 +280,7 @@ impl UsageRow {
         self.replicated_bytes = self.replicated_bytes.saturating_add(other.replicated_bytes);
         self.directories = self.directories.saturating_add(other.directories);
         self.snapshots = self.snapshots.saturating_add(other.snapshots);
+        self.snapshot_bytes = self.snapshot_bytes.saturating_add(other.snapshot_bytes);
         for (count, other) in self.sizes_mut().into_iter().zip(other.sizes()) {
             *count = count.saturating_add(other);
         }
@@ -284,6 +293,7 @@ impl UsageRow {
         self.replicated_bytes = self.replicated_bytes.saturating_sub(other.replicated_bytes);
         self.directories = self.directories.saturating_sub(other.directories);
         self.snapshots = self.snapshots.saturating_sub(other.snapshots);
+        self.snapshot_bytes = self.snapshot_bytes.saturating_sub(other.snapshot_bytes);
         for (count, other) in self.sizes_mut().into_iter().zip(other.sizes()) {
             *count = count.saturating_sub(other);
         }

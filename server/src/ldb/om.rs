@@ -51,10 +51,11 @@ rows! {
     upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
     part::PartRow { length modified_ms md5 slices checksum salt overhead has_fallback }
     part::RunRow { first_part count offset stored_offset length stored_length generation }
-    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed }
+    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed bytes replicated_bytes }
+    snapshot::ScopeRow { held_bytes }
     snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
     snapshot::MoveRow { ; text from to }
-    snapshot::DeletedSnapshotRow { bucket sequence is_indexed; text cursor }
+    snapshot::DeletedSnapshotRow { bucket sequence is_indexed; text cursor released }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
     open::StreamRow { gateway writer block offset epoch }
     open::HolderRow { renewed_ms files }
@@ -87,7 +88,8 @@ rows! {
         keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
-        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib admin_quota_bytes admin_quota_names
+        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib snapshot_bytes
+        admin_quota_bytes admin_quota_names
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     pinned::Window { from through }
@@ -171,6 +173,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         snapshot::NAMES => ("bucket snapshot", as_text),
         snapshot::CHANGES => ("bucket sequence", message::<snapshot::ChangeRow>),
         snapshot::MOVES => ("bucket inode sequence", message::<snapshot::MoveRow>),
+        snapshot::SCOPES => ("bucket directory snapshot", message::<snapshot::ScopeRow>),
+        snapshot::HELD => ("bucket snapshot", as_text),
         snapshot::RETAINED => ("bucket snapshot sequence", as_text),
         snapshot::DELETED => ("sequence", message::<snapshot::DeletedSnapshotRow>),
         open::TABLE => ("bucket lease", message::<open::OpenRow>),

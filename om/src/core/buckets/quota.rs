@@ -4,8 +4,8 @@
 //!
 //! - A bucket's quotas limit its bytes after replication and its names (keys and directories). The bytes include
 //!   noncurrent versions, parts of uploads in progress and data retained by snapshots.
-//! - A directory's quotas limit the bytes after replication of the current keys below it, and its names. As in HDFS,
-//!   the directory itself counts as one name.
+//! - A directory's quotas limit the bytes after replication of the keys below it and of the data that snapshots there
+//!   hold, and its names. As in HDFS, the directory itself counts as one name.
 //! - A volume's quotas limit the bytes after replication of all its buckets, and its number of buckets. The table
 //!   `volume_usage` tracks a volume's bytes only while the volume has a space quota.
 //!
@@ -131,7 +131,7 @@ pub(crate) fn check_directory(
     after: &UsageRow,
 ) -> Result<(), CoreError> {
     let names = |row: &UsageRow| row.keys + row.directories + 1;
-    let (old_bytes, new_bytes) = (before.replicated_bytes, after.replicated_bytes);
+    let (old_bytes, new_bytes) = (before.charged_bytes(), after.charged_bytes());
     for (code, unit, quota, old, new) in [
         (ErrorCode::NameQuotaExceeded, "names", after.quota_names, names(before), names(after)),
         (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, old_bytes, new_bytes),
@@ -155,7 +155,7 @@ pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocati
     }
     for directory in &location.ancestors {
         let used = tx.read_usage(id, directory.id)?;
-        left.extend((used.quota_bytes != 0).then(|| used.quota_bytes.saturating_sub(used.replicated_bytes)));
+        left.extend((used.quota_bytes != 0).then(|| used.quota_bytes.saturating_sub(used.charged_bytes())));
     }
     Ok(left.into_iter().min())
 }

@@ -1,6 +1,7 @@
 //! Directories: path resolution and its cache, renames, recursive deletes, inherited attributes, modification times,
 //! inode IDs, file status, listings and the trash.
 
+pub(super) mod ancestry;
 pub(super) mod cache;
 mod children;
 pub(crate) mod entries;

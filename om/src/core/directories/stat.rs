@@ -267,7 +267,7 @@ pub(crate) fn summary(
         length: sum.bytes,
         files: sum.keys,
         directories: sum.directories,
-        space_consumed: sum.replicated_bytes,
+        space_consumed: sum.charged_bytes(),
         quota_bytes,
         quota_names,
         snapshots: sum.snapshots,

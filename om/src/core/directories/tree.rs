@@ -221,9 +221,8 @@ impl Tx<'_> {
             if !contents.is_empty() {
                 self.scan_moved_directory(id, source, &to)?;
             }
-        } else {
-            self.record_move(id, &source.row, &source.location.name, &to.name)?;
         }
+        self.record_move(id, &source.row, &source.location.name, &to.name)?;
         let row = KeyRow {
             since: self.stamp.sequence,
             renamed_by,

@@ -85,7 +85,7 @@ fn find_movable(
     bucket: &BucketRow,
     concat: &ConcatFiles,
 ) -> Result<Option<(Entry, Vec<Entry>)>, CoreError> {
-    let (view, last_snapshot) = (tx.view, tx.last_snapshot(BucketId(bucket.id))?);
+    let view = tx.view;
     if !tx.tracks_blocks()
         || bucket.versioning() != Versioning::Off
         || encryption::bucket_default(view, bucket)?.is_some()
@@ -104,11 +104,12 @@ fn find_movable(
     let mut sources = Vec::new();
     for (path, generation) in &concat.sources {
         let is_movable = |Entry { row, .. }: &Entry| {
-            row.client_generation() == *generation
-                && last_snapshot < row.generation.min(row.since())
-                && (row.length == 0 || row.replication() == target.row.replication())
+            row.client_generation() == *generation && (row.length == 0 || row.replication() == target.row.replication())
         };
         let Some(source) = closed_file(path)?.filter(is_movable) else { return Ok(None) };
+        if tx.holder(BucketId(bucket.id), &source.location.name, &source.row, 0)?.is_some() {
+            return Ok(None);
+        }
         sources.push(source);
     }
     Ok(Some((target, sources)))

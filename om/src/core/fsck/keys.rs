@@ -156,7 +156,7 @@ impl Scan<'_> {
     }
 
     /// Adds the paths of an entry in the snapshots that were created during its `lifetime`. An entry that has no
-    /// current path gets the path that it had in the first of them.
+    /// current path gets the path that it had in the first one that shows it.
     fn add_snapshots(
         &mut self,
         affected: &mut AffectedKey,
@@ -176,12 +176,12 @@ impl Scan<'_> {
             self.rows_read += 16;
             let sequence = split_u64(snapshot::NAMES, split_u64(snapshot::NAMES, &name_key)?.1)?.0;
             let Some(ancestry) = Ancestry::at(view, id, directory, sequence)? else { continue };
-            if affected.key.is_empty() {
-                affected.key = [&ancestry.path()[..], leaf].concat().into();
-            }
             for (depth, root) in ancestry.ids().enumerate() {
                 let found = Scope { bucket: id, directory: root }.get(view, &String::from_utf8_lossy(&name))?;
                 if found.is_some_and(|snapshot| snapshot.sequence == sequence) {
+                    if affected.key.is_empty() {
+                        affected.key = [&ancestry.path()[..], leaf].concat().into();
+                    }
                     let root = Ancestry::current(view, id, root)?.as_ref().map(Ancestry::path).unwrap_or_default();
                     let within = ancestry.relative_path(depth);
                     let parts: [&[u8]; 6] = [&root, SNAPSHOT_DIRECTORY, &name, b"/", &within, leaf];

@@ -7,6 +7,7 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::local_set::LocalSet;
 use super::rows;
+use crate::core::snapshots::holder;
 use crate::tables::deleted::{BlockSpan, DeletedRow};
 use crate::tables::grant::GrantRow;
 use crate::tables::key::{KeyRow, Slice};
@@ -58,6 +59,8 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::SNAPSHOTTABLE, Content::NoBlocks),
     (snapshot::NAMES, Content::NoBlocks),
     (snapshot::CHANGES, Content::NoBlocks),
+    (snapshot::SCOPES, Content::NoBlocks),
+    (snapshot::HELD, Content::NoBlocks),
     (snapshot::MOVES, Content::NoBlocks),
     (snapshot::RETAINED, Content::NoBlocks),
     (part::RUNS, Content::NoBlocks),
@@ -181,8 +184,8 @@ impl Collector<'_> {
                 let Some(row) = &past.row else { return Ok(()) };
                 // The data of a row that no snapshot shows may have been freed together with a newer row.
                 let bucket = BucketId(split_u64(table, &row_key)?.0);
-                let is_shown =
-                    !row.slices.is_empty() && snapshot::latest_before(view, bucket, past.removed)? >= row.since();
+                let (name, lifetime) = (past::split(&row_key)?.0, row.since()..past.removed);
+                let is_shown = !row.slices.is_empty() && holder::find(view, bucket, (&name, row), lifetime)?.is_some();
                 self.add_key(table, row, is_shown)
             }),
             Content::Parts => {

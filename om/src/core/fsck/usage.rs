@@ -31,12 +31,13 @@ pub(crate) const CORRECTIONS_MAX: usize = if cfg!(test) { 100 } else { 100_000 }
 pub struct Field(usize);
 
 /// Each counter's name, whether it includes the subdirectories, and its place in the row.
-const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 14] = [
+const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 15] = [
     ("keys", true, |row| &mut row.keys),
     ("bytes", true, |row| &mut row.bytes),
     ("replicatedBytes", true, |row| &mut row.replicated_bytes),
     ("directories", true, |row| &mut row.directories),
     ("snapshots", true, |row| &mut row.snapshots),
+    ("snapshotBytes", true, |row| &mut row.snapshot_bytes),
     ("uploads", false, |row| &mut row.uploads),
     ("partBytes", false, |row| &mut row.part_bytes),
     ("replicatedPartBytes", false, |row| &mut row.replicated_part_bytes),
@@ -168,7 +169,9 @@ impl UsageErrors {
                 return Ok(());
             }
             if bucket.last_snapshot != 0 {
-                sum.snapshots = sum.snapshots.saturating_add(Scope { bucket: id, directory }.count(view)?.into());
+                let scope = Scope { bucket: id, directory };
+                sum.snapshots = sum.snapshots.saturating_add(scope.count(view)?.into());
+                sum.snapshot_bytes = sum.snapshot_bytes.saturating_add(scope.total_held_bytes(view)?);
             }
             errors.compare(view, id, directory, sum)
         };

@@ -131,8 +131,12 @@ fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
 }
 
 fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) -> Result<(), CoreError> {
+    // If only snapshots of other directories exist, the new row must still prove where the file was at their time.
+    let is_elsewhere =
+        tx.last_snapshot(bucket)? >= old.row.since() && tx.holder(bucket, &old.location.name, &old.row, 0)?.is_none();
+    let since = if is_elsewhere { old.row.since } else { tx.stamp.sequence };
     tx.retire_entry(bucket, &old.location, &old.row)?;
-    tx.put_entry(bucket, &old.location, &KeyRow { since: tx.stamp.sequence, ..row })
+    tx.put_entry(bucket, &old.location, &KeyRow { since, ..row })
 }
 
 fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {

@@ -9,6 +9,7 @@ use super::{Extent, check, hide_attributes};
 use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::queries::list;
+use crate::core::snapshots::diff;
 use crate::core::test_support::{address, bucket, name, put};
 use crate::prepare::operations::required_access;
 
@@ -115,6 +116,27 @@ fn denials_have_the_messages_of_hdfs() {
         ),
     ] {
         assert_eq!(test.check(&user(caller), text), Err(message.to_owned()));
+    }
+}
+
+#[test]
+fn diff_of_a_subdirectory_needs_access_to_its_earlier_place() {
+    for (parent, mode, is_allowed) in [("public", 0o755, true), ("public", 0o700, false), ("private", 0o755, false)] {
+        let (mut test, old, bob) = (setup(), format!("{parent}/d"), user("bob"));
+        share(&mut test, 0o755);
+        test.add(&format!("{old}/secret"));
+        test.set(&old, ("alice", "staff"), mode, "");
+        let create = Command::CreateSnapshot { address: bucket_address(), caller: user(OWNER), name: "s".into() };
+        test.fixture.run(create).unwrap();
+        let rename = Rename::unconditional(bucket_address(), name(old.as_bytes()), name(b"new"), false);
+        test.fixture.run(Command::Rename(rename)).unwrap();
+        test.set("new", ("alice", "staff"), 0o755, "");
+        test.fixture.apply(0);
+        let (view, required) = (test.fixture.view(), required_access(&request("ls new")).unwrap().remove(0));
+        let permissions = check(&view, &test.fixture.settings, &bob, &required, Extent::Whole).unwrap();
+        let request = om::DiffSnapshots { from: ".snapshot/s/new/".into(), ..Default::default() };
+        let page = diff::page(&view, &bucket_address(), &request, permissions.as_ref());
+        assert_eq!(page.is_ok(), is_allowed, "{old} with mode {mode:o}");
     }
 }
 

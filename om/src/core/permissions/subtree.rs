@@ -35,6 +35,11 @@ impl Permissions<'_> {
         self.require(directory, READ, || String::from_utf8_lossy(path).trim_end_matches('/').to_owned())
     }
 
+    /// Checks a directory that is or was above `path`.
+    pub(crate) fn require_searchable(&self, ancestor: &KeyRow, path: &str) -> Result<(), CoreError> {
+        self.require(ancestor, EXECUTE, || path.trim_end_matches('/').to_owned())
+    }
+
     /// Checks the directory at a path and all directories below it. Passes for any other path.
     pub(super) fn check_tree(
         &self,

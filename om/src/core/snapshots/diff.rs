@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
@@ -23,11 +24,13 @@ use super::moves::{Interval, Moves};
 use super::snapshot::snapshot_not_found;
 use super::snapshottable::Snapshottable;
 use crate::core::command::Address;
+use crate::core::directories::ancestry::Ancestry;
+use crate::core::directories::tree::find_file_or_directory;
 use crate::core::permissions::Permissions;
 use crate::core::queries::list::page_limit;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::bucket::Layout;
+use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
@@ -50,7 +53,8 @@ pub(crate) fn page(
     permissions: Option<&Permissions<'_>>,
 ) -> Result<om::SnapshotDiff, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let (Snapshottable { scope, .. }, from) = Snapshottable::from_snapshot_name(view, &bucket, &request.from)?;
+    let (directory, from, subdirectory) = split_name(&request.from);
+    let (Snapshottable { scope, .. }, _) = Snapshottable::from_snapshot_name(view, &bucket, directory)?;
     let find = |name: &str| scope.get(view, name)?.ok_or_else(|| snapshot_not_found(address, name));
     let earlier = find(from)?;
     let to = if request.to.is_empty() { CURRENT } else { find(&request.to)?.sequence };
@@ -58,11 +62,18 @@ pub(crate) fn page(
         return Err(Error::invalid(format!("snapshot `{}` is newer than `{}`", request.from, request.to)).into());
     }
     let interval = Interval { bucket: BucketId(bucket.id), from: earlier.sequence, to };
+    let root = match subdirectory {
+        "" => scope.directory,
+        _ => {
+            let path = format!("{directory}{subdirectory}");
+            find_subdirectory(view, &bucket, scope.directory, &path, interval, permissions)?
+        }
+    };
     let mut diff = Diff {
         view,
         interval,
         layout: bucket.layout(),
-        root: scope.directory,
+        root,
         permissions,
         moves: Moves::new(view, interval, earlier.is_indexed),
         paths: BTreeMap::new(),
@@ -75,6 +86,51 @@ pub(crate) fn page(
     sort(&mut entries);
     let cursor = next.map(|next| next.to_cursor(interval)).unwrap_or_default();
     Ok(om::SnapshotDiff { entries, truncated: next.is_some(), next: Some(cursor) })
+}
+
+/// Splits `DIR/NAME` or `DIR/.snapshot/NAME/SUB` into `DIR/`, `NAME` and `SUB`.
+pub(crate) fn split_name(from: &str) -> (&str, &str, &str) {
+    if let Some((directory, name, rest @ [_, ..])) = split_snapshot(from.as_bytes()) {
+        let (head, rest) = from.split_at(from.len() - rest.len());
+        return (&head[..directory.len()], &head[head.len() - name.len() - 1..head.len() - 1], rest);
+    }
+    let (directory, name) = from.split_at(from.rfind('/').map_or(0, |slash| slash + 1));
+    (directory, name, "")
+}
+
+/// Returns the directory at `path`. On each side of the diff, it must not exist yet, or be below `root` and readable.
+fn find_subdirectory(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    root: DirectoryId,
+    path: &str,
+    interval: Interval,
+    permissions: Option<&Permissions<'_>>,
+) -> Result<DirectoryId, CoreError> {
+    let directory = match find_file_or_directory(view, bucket, path.as_bytes(), None)?.map(|entry| entry.row.directory)
+    {
+        None => return Err(Error::new(ErrorCode::KeyNotFound, format!("`{path}` does not exist")).into()),
+        Some(0) => return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is not a directory")).into()),
+        Some(id) => DirectoryId(id),
+    };
+    for sequence in [interval.from, interval.to] {
+        let Some(ancestry) = Ancestry::at(view, interval.bucket, directory, sequence)? else { continue };
+        if ancestry.ids().all(|id| id != root) {
+            let text = format!("`{path}` was outside the snapshottable directory when a snapshot was created");
+            return Err(Error::new(ErrorCode::SnapshotNotFound, text).into());
+        }
+        // The request was authorized by the current path, but the directory may have been elsewhere.
+        let Some(permissions) = permissions else { continue };
+        for id in ancestry.ids().take_while(|id| *id != root) {
+            let Some(name) = past::directory_at(view, interval.bucket, id, sequence)? else { continue };
+            match row_at(view, interval.bucket, &name, Some(sequence))? {
+                Some(row) if id == directory => permissions.require_readable(&row, path.as_bytes())?,
+                Some(row) => permissions.require_searchable(&row, path)?,
+                None => {}
+            }
+        }
+    }
+    Ok(directory)
 }
 
 fn sort(entries: &mut [DiffEntry]) {
@@ -128,7 +184,7 @@ struct Diff<'a> {
     view: &'a NamespaceView<'a>,
     interval: Interval,
     layout: Layout,
-    /// The snapshots' directory.
+    /// The directory that is compared.
     root: DirectoryId,
     permissions: Option<&'a Permissions<'a>>,
     moves: Moves<'a>,

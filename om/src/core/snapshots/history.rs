@@ -2,8 +2,8 @@
 //!
 //! A snapshot is only a sequence number, so creating one copies nothing. A replaced or deleted row moves to `past` if
 //! it is visible in a snapshot, that is, if a snapshot was created during the row's lifetime. A key's data is retained
-//! as long as any row that refers to it may be visible, counting from the command that wrote the data and across later
-//! renames.
+//! as long as a snapshot shows any row that refers to it, counting from the command that wrote the data and across
+//! later renames ([`super::holder`]).
 
 use std::ops::Bound;
 
@@ -45,7 +45,7 @@ pub(super) fn past_row_at(
     bucket: BucketId,
     name: &[u8],
     sequence: u64,
-) -> Result<Option<(KeyRow, u64)>, CoreError> {
+) -> ozone_kvstore::Result<Option<(KeyRow, u64)>> {
     let from = past::key(bucket, name, sequence);
     // Only the newest row written at or before the snapshot can be visible. Older rows were removed before it was
     // written.
@@ -105,7 +105,7 @@ pub(crate) struct Removal {
 impl Tx<'_> {
     /// Returns the bucket's latest snapshot before `sequence`, or 0 if there is none. A `sequence` of 0 means the
     /// current command.
-    fn snapshot_before(&mut self, bucket: BucketId, sequence: u64) -> Result<u64, CoreError> {
+    pub(super) fn snapshot_before(&mut self, bucket: BucketId, sequence: u64) -> Result<u64, CoreError> {
         match sequence {
             0 => self.last_snapshot(bucket),
             sequence => Ok(snapshot::latest_before(self.view, bucket, sequence)?),
@@ -188,16 +188,14 @@ impl Tx<'_> {
     /// Handles the permanent removal of a row. Frees the row's data, unless the data is visible in a snapshot.
     pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, removal: Removal) -> Result<(), CoreError> {
         self.end_lease(bucket, row.lease)?;
-        let snapshot = self.snapshot_before(bucket, removal.removed)?;
-        if snapshot == 0 || snapshot < row.generation.min(row.since()) {
+        let Some(holder) = self.holder(bucket, name, row, removal.removed)? else {
             self.free_content(bucket, row, removal.not_before_ms);
-            self.remove_directory_location(bucket, row, removal.removed, false)?;
-            return Ok(());
-        }
+            return self.remove_directory_location(bucket, row, removal.removed, false);
+        };
         let with_directory = removal.removed != 0;
         self.preserve_row(bucket, name, row, false, removal.removed, with_directory)?;
         self.usage(bucket, DirectoryId::ROOT)?.add_retained(row);
-        Ok(())
+        self.hold(bucket, holder, (name, row.since()), row.replicated_bytes(), !with_directory)
     }
 
     /// Prepares to replace a row with one that has the same data, and preserves the old row if it is visible in a
@@ -244,6 +242,10 @@ impl Tx<'_> {
             let text = "cannot replace blocks that may be part of a snapshot until the OM's upgrade is finalized";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }
+        let Some(holder) = self.holder(bucket, name, row, 0)? else {
+            self.free_slices(&replaced, row);
+            return self.supersede(bucket, name, &shortened);
+        };
         // The row is preserved even if only its predecessors are visible, because they share its blocks.
         let past = PastRow {
             row: Some(KeyRow { lease: 0, skip_to: None, ..row.clone() }),
@@ -254,6 +256,7 @@ impl Tx<'_> {
         self.put_past_row(bucket, (name, row.since()), &past, false)?;
         if let Some(owned) = past.owned_data()? {
             self.usage(bucket, DirectoryId::ROOT)?.add_retained(&owned);
+            self.hold(bucket, holder, (name, row.since()), owned.replicated_bytes(), true)?;
         }
         Ok(KeyRow { since: self.stamp.sequence, snapshot_slice_bound, ..shortened })
     }

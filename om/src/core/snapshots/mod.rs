@@ -3,6 +3,7 @@
 pub(crate) mod diff;
 pub(super) mod gap_cache;
 pub(super) mod history;
+pub(super) mod holder;
 pub(super) mod moves;
 pub(super) mod reclaim;
 mod scan;
@@ -12,5 +13,7 @@ pub(crate) mod snapshottable;
 
 #[cfg(test)]
 mod diff_test;
+#[cfg(test)]
+mod holder_test;
 #[cfg(test)]
 mod scan_test;

@@ -1,6 +1,6 @@
 //! Finds the names that a renamed file had on the two sides of a snapshot diff.
 //!
-//! The table `move` records each rename of a file that a snapshot may show. It is complete for the snapshots that were
+//! The table `move` records each rename of an entry that a snapshot may show. It is complete for snapshots that were
 //! created since [`SNAPSHOT_INDEX_LAYOUT`]. For an older snapshot, the renames are collected from the journal and
 //! cached, so that only the first page of a diff pays for them.
 
@@ -43,10 +43,12 @@ impl Interval {
 }
 
 impl Tx<'_> {
-    /// Records that the file of `row` moves between two names in the table `key`.
+    /// Records that the file or directory of `row` moves between two names in the table `key`.
     pub fn record_move(&mut self, bucket: BucketId, row: &KeyRow, from: &[u8], to: &[u8]) -> Result<(), CoreError> {
         // A file's inode ID is the sequence number of its creation, so no snapshot shows a file with a higher one.
-        if self.stamp.layout < SNAPSHOT_INDEX_LAYOUT || row.inode() > self.last_snapshot(bucket)? {
+        // A directory's ID starts with that number.
+        let created = if row.directory == 0 { row.inode() } else { row.directory >> 16 };
+        if self.stamp.layout < SNAPSHOT_INDEX_LAYOUT || created > self.last_snapshot(bucket)? {
             return Ok(());
         }
         let moved = MoveRow { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };

@@ -44,6 +44,11 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let (queue_key, value) = first?;
     let mut queued: DeletedSnapshotRow = decode(snapshot::DELETED, value)?;
     let (id, limit) = (BucketId(queued.bucket), limit.max(1));
+    if queued.cursor.is_empty() && tx.release(&mut queued, limit)? {
+        tx.batch.put(snapshot::DELETED, queue_key, encode(&queued));
+        tx.hints.push(Hint::DeletedSnapshots);
+        return Ok(empty_response());
+    }
     let earlier = snapshot::latest_before(tx.view, id, queued.sequence)?;
     let later = Some(snapshot::first_after(tx.view, id, queued.sequence)?).filter(|later| *later != 0);
     let neighbours = Neighbours { earlier, later: later.unwrap_or(u64::MAX) };

@@ -28,6 +28,7 @@ use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::snapshot::{self, DeletedSnapshotRow, Scope, SnapshotRow};
+use crate::tables::usage::{self, UsageRow};
 use crate::tables::{SNAPSHOT_INDEX_LAYOUT, decode, deleted, encode};
 
 /// The path component under which snapshots are read.
@@ -102,13 +103,22 @@ pub(crate) fn check_writable(bucket: &BucketRow, key: &[u8]) -> Result<(), Error
     Ok(())
 }
 
-fn snapshot_info(address: &Address, name: &str, row: &SnapshotRow) -> om::SnapshotInfo {
-    om::SnapshotInfo {
+fn snapshot_info(
+    view: &dyn Read,
+    (address, scope): (&Address, Scope),
+    name: &str,
+    row: &SnapshotRow,
+) -> Result<om::SnapshotInfo, CoreError> {
+    let is_charged = row.is_indexed && scope.directory != DirectoryId::ROOT;
+    Ok(om::SnapshotInfo {
         bucket: Some(om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() }),
         name: name.to_owned(),
         moment: row.sequence,
         created_ms: row.created_ms,
-    }
+        referenced_bytes: row.bytes,
+        referenced_replicated_bytes: row.replicated_bytes,
+        held_bytes: is_charged.then(|| scope.held_bytes(view, row.sequence)).transpose()?,
+    })
 }
 
 /// Creates a snapshot of the current state of a bucket or directory.
@@ -135,16 +145,29 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
         let text = "cannot create a snapshot in the trash, because it would prevent emptying the trash";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }
-    root.adjust_snapshot_count(tx, 1)?;
+    root.count_snapshot(tx, |usage| usage.snapshots += 1)?;
     let root_attributes = row.root_attributes.clone().filter(|_| scope.directory == DirectoryId::ROOT);
     let is_indexed = tx.stamp.layout >= SNAPSHOT_INDEX_LAYOUT;
-    let new = SnapshotRow { sequence: tx.stamp.sequence, created_ms: tx.stamp.now_ms, root_attributes, is_indexed };
+    let mut new = SnapshotRow {
+        sequence: tx.stamp.sequence,
+        created_ms: tx.stamp.now_ms,
+        root_attributes,
+        is_indexed,
+        ..SnapshotRow::default()
+    };
+    if is_indexed {
+        let shown = usage::get(tx.view, id, scope.directory)?;
+        (new.bytes, new.replicated_bytes) = (Some(shown.bytes), Some(shown.replicated_bytes));
+        for scope in [scope, Scope::all(id)] {
+            tx.batch.put(snapshot::SCOPES, scope.sequence_key(new.sequence), Bytes::new());
+        }
+    }
     tx.batch.put(scope.table(), scope.key(name), encode(&new));
     tx.batch.put(snapshot::NAMES, snapshot::name_key(id, new.sequence), Bytes::copy_from_slice(name.as_bytes()));
     meta::put(&mut tx.batch, GlobalCounter::Snapshots, count + 1);
     row.last_snapshot = new.sequence;
     tx.put_bucket(&row)?;
-    Ok(Op::Snapshot(snapshot_info(address, full_name, &new)))
+    Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), full_name, &new)?))
 }
 
 /// Deletes a snapshot and queues its rows to be reclaimed. The name can be reused immediately.
@@ -158,8 +181,15 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     tx.batch.delete(snapshot::NAMES, snapshot::name_key(id, sequence));
     let count = meta::get(tx.view, GlobalCounter::Snapshots)?;
     meta::put(&mut tx.batch, GlobalCounter::Snapshots, count.saturating_sub(1));
-    root.adjust_snapshot_count(tx, -1)?;
-    let queued = DeletedSnapshotRow { bucket: row.id, sequence, cursor: Bytes::new(), is_indexed };
+    let counted =
+        UsageRow { snapshots: 1, snapshot_bytes: scope.held_bytes(tx.view, sequence)?, ..UsageRow::default() };
+    root.count_snapshot(tx, |usage| usage.subtract(&counted))?;
+    if is_indexed {
+        for scope in [scope, Scope::all(id)] {
+            tx.batch.delete(snapshot::SCOPES, scope.sequence_key(sequence));
+        }
+    }
+    let queued = DeletedSnapshotRow { bucket: row.id, sequence, is_indexed, ..Default::default() };
     tx.batch.put(snapshot::DELETED, deleted::key(tx.stamp.sequence).to_vec(), encode(&queued));
     tx.hints.push(Hint::DeletedSnapshots);
     tx.snapshot_deleted(&row, sequence)?;
@@ -183,7 +213,7 @@ pub(crate) fn rename(
     let (id, scope) = (BucketId(row.id), root.scope);
     let found = scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
     if name == to {
-        return Ok(Op::Snapshot(snapshot_info(address, full_name, &found)));
+        return Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), full_name, &found)?));
     }
     if scope.get(tx.view, to)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{to}`");
@@ -193,7 +223,7 @@ pub(crate) fn rename(
     tx.batch.put(scope.table(), scope.key(to), encode(&found));
     tx.batch.put(snapshot::NAMES, snapshot::name_key(id, found.sequence), Bytes::copy_from_slice(to.as_bytes()));
     let directory = full_name.strip_suffix(name).unwrap_or_default();
-    Ok(Op::Snapshot(snapshot_info(address, &format!("{directory}{to}"), &found)))
+    Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), &format!("{directory}{to}"), &found)?))
 }
 
 /// Looks up a snapshot by name.
@@ -204,7 +234,7 @@ pub(crate) fn info(
 ) -> Result<om::SnapshotInfo, CoreError> {
     let (root, name) = Snapshottable::from_snapshot_name(view, &find_bucket(view, address)?, full_name)?;
     let row = root.scope.get(view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
-    Ok(snapshot_info(address, full_name, &row))
+    snapshot_info(view, (address, root.scope), full_name, &row)
 }
 
 /// Returns one page of snapshots in name order. They belong to the bucket, or to the directory in the request's prefix.
@@ -217,7 +247,10 @@ pub(crate) fn list(
     let directory = request.prefix.strip_suffix(prefix).unwrap_or_default();
     let after = request.start_after.strip_prefix(directory).unwrap_or(&request.start_after);
     let (rows, truncated) = page(view, root.scope, prefix, after, request.limit)?;
-    let snapshots = rows.iter().map(|(name, row)| snapshot_info(address, &format!("{directory}{name}"), row)).collect();
+    let snapshots = rows
+        .iter()
+        .map(|(name, row)| snapshot_info(view, (address, root.scope), &format!("{directory}{name}"), row))
+        .collect::<Result<_, _>>()?;
     Ok(om::SnapshotList { snapshots, truncated })
 }
 

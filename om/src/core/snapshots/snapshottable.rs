@@ -101,16 +101,15 @@ impl Snapshottable {
         Ok((directory, name))
     }
 
-    /// Adds `delta` to the snapshot counts of this directory and its ancestors. As in HDFS, this also changes the
-    /// directory's modification time.
-    pub fn adjust_snapshot_count(&self, tx: &mut Tx<'_>, delta: i64) -> Result<(), CoreError> {
+    /// Counts a new or a deleted snapshot in the usage of this directory and its ancestors. As in HDFS, this also
+    /// changes the directory's modification time.
+    pub fn count_snapshot(&self, tx: &mut Tx<'_>, change: impl Fn(&mut UsageRow)) -> Result<(), CoreError> {
         let Scope { bucket, directory } = self.scope;
         if directory == DirectoryId::ROOT {
             return tx.touch(bucket, None);
         }
         let this = Directory { id: directory, name: self.name.clone(), row: self.row.clone() };
         tx.touch(bucket, Some(&Arc::new(this)))?;
-        let change = |usage: &mut UsageRow| usage.snapshots = usage.snapshots.saturating_add_signed(delta);
         change(tx.usage(bucket, directory)?);
         tx.update_usage(bucket, &self.ancestors, change)
     }

@@ -206,8 +206,11 @@ impl Tx<'_> {
 
     /// Has the objects that were skipped for a snapshot evaluated again. `bucket` is its row before the deletion.
     pub fn snapshot_deleted(&mut self, bucket: &BucketRow, sequence: u64) -> Result<(), CoreError> {
-        // A later snapshot retains all current keys that this one retained.
-        if bucket.has_work && (sequence == bucket.last_snapshot || bucket.versioning() != Versioning::Off) {
+        // A later snapshot of the whole bucket retains all current keys that this one retained.
+        let is_covered = sequence != bucket.last_snapshot
+            && bucket.versioning() == Versioning::Off
+            && self.usage(BucketId(bucket.id), ozone_common::id::DirectoryId::ROOT)?.snapshots == 0;
+        if bucket.has_work && !is_covered {
             let state = &mut self.ledger(bucket)?.state;
             state.is_rescan_due |= state.is_converting || state.skipped.keys != 0;
         }

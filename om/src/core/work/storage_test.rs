@@ -73,6 +73,31 @@ fn conversion_waits_for_the_close_and_for_snapshots_and_follows_a_rename() {
 }
 
 #[test]
+fn snapshot_does_not_delay_more_replicas() {
+    let mut test = with_file();
+    set(&mut test, "d/e/f", Replicas(1)).unwrap();
+    test.drain();
+    test.bucket.snapshot("kept");
+    set(&mut test, "d/e/f", Replicas(3)).unwrap();
+    assert_eq!((test.drain(), stored(&test, "d/e/f").0), (1, Replication::THREE));
+    assert_eq!(stored(&test, ".snapshot/kept/d/e/f").0, Replication::ONE);
+}
+
+#[test]
+fn snapshot_of_another_directory_never_retains_a_converted_file() {
+    let mut test = with_file();
+    test.put("other/f", Replication::THREE);
+    let (address, path) = (test.address(), name(b"other"));
+    let allow = UpdateDirectory { address, path, quota_bytes: None, quota_names: None, snapshottable: Some(true) };
+    test.bucket.run(Command::UpdateDirectory(allow));
+    test.bucket.snapshot("other/kept");
+    for replication in [Replication::TWO, Replication::ONE] {
+        test.convert(Some(replication), false);
+        assert_eq!((test.drain(), stored(&test, "d/e/f").0), (1, replication));
+    }
+}
+
+#[test]
 fn inline_value_moves_to_blocks_only_for_more_replicas() {
     let mut test = with_file();
     test.bucket.run(Command::CommitKey(put(test.address(), b"small", "o", "x")));

@@ -11,6 +11,7 @@ use ozone_proto::om::v1::WorkReason;
 use crate::core::directories::path::path_of;
 use crate::core::lifecycle::due_transition;
 use crate::core::snapshots::history::has_snapshot_between;
+use crate::core::snapshots::holder;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::expiry::{Item, ItemRow, Kind};
@@ -92,8 +93,15 @@ impl Object {
         if bucket.last_snapshot < self.row.generation || !self.has_blocks() {
             return Ok(false);
         }
+        let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.replication);
         match self.removed {
-            0 => Ok(!(state.copies_retained && self.is_converting(bucket, state))),
+            // With regular snapshots, a file would never get the protection that its user requested.
+            0 if self.row.due_target().is_some_and(is_safer) => Ok(false),
+            0 if state.copies_retained && self.is_converting(bucket, state) => Ok(false),
+            0 => {
+                let lifetime = self.row.generation..u64::MAX;
+                Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
+            }
             removed => has_snapshot_between(view, BucketId(bucket.id), self.row.generation, removed),
         }
     }

@@ -25,6 +25,8 @@ const OM_TABLES: &[Table] = &[
     om::part::TABLE,
     om::part::RUNS,
     om::snapshot::MOVES,
+    om::snapshot::SCOPES,
+    om::snapshot::HELD,
     om::snapshot::RETAINED,
     om::deleted::TABLE,
     om::deleted::PARTS,

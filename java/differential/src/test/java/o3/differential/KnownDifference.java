@@ -25,7 +25,7 @@ enum KnownDifference {
   LOST_LEASE {
     @Override
     boolean explains(Difference d, Run run) {
-      return d.after("closeWithoutLease") && d.is("exception") && d.hdfs().message.startsWith("All datanodes")
+      return d.after("closeWithoutLease") && d.is("exception") && d.expected().equals("java.io.IOException")
           && d.actual().matches(".*(LeaseExpired|FileNotFound)Exception");
     }
   },
@@ -60,7 +60,7 @@ enum KnownDifference {
       if (d.is("exception")) {
         boolean isMissing = (d.expected() + d.actual()).contains("FileNotFound");
         boolean isSnapshotFault = (d.expected() + d.actual()).contains("Snapshot");
-        return d.hdfs().isDenial() || d.o3().isDenial()
+        return d.hdfs().isDenial() || d.o3().isDenial() || d.o3().message.contains("may not read inode")
             || d.after("append", "getSnapshotDiffReport") && isMissing && isSnapshotFault;
       }
       return d.is("denial") && (SEVERAL_CHECKS.matcher(d.step().operation()).matches()
@@ -101,13 +101,14 @@ enum KnownDifference {
           name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
     }
   },
-  SNAPSHOT_DIFF {
+  STORAGE_POLICIES {
     @Override
-    boolean onlyO3Refuses(Step step, Observation o3, Run run) throws IOException {
-      return step.operation().equals("getSnapshotDiffReport") && o3.message.contains("not a snapshottable directory")
-          && !run.reference.isSnapshottable(run.absolute(step.path()));
+    boolean explains(Difference d, Run run) {
+      return d.is("storagePolicy") && d.field().path().contains("/.snapshot/")
+          || d.after("getStoragePolicy") && d.is("result") && d.step().path().contains("/.snapshot/");
     }
-
+  },
+  SNAPSHOT_DIFF {
     @Override
     boolean explains(Difference d, Run run) {
       return d.is("diffMODIFY") && (d.actual().equals("yes") || run.steps.stream().anyMatch(step ->

@@ -82,10 +82,6 @@ final class Reference implements AutoCloseable {
     return blocks.stream().limit(Math.max(blocks.size() - 1, 0)).anyMatch(block -> block.getBlockSize() != size);
   }
 
-  boolean isSnapshottable(String path) throws IOException {
-    return fs.exists(new Path(path)) && fs.getFileStatus(new Path(path)).isSnapshotEnabled();
-  }
-
   /** Returns whether any directory at or below {@code root} has a snapshot. */
   boolean hasSnapshots(String root) throws IOException {
     SnapshottableDirectoryStatus[] directories = fs.getSnapshottableDirListing();

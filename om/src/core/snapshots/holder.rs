@@ -1,0 +1,181 @@
+//! Decides which snapshot retains the data of a removed file, and charges the data to that snapshot's directory.
+//!
+//! The history of rows covers the whole bucket, but a directory's snapshot shows only the files that were below the
+//! directory. Data is retained only for a snapshot that shows it. One such snapshot of a directory is the data's
+//! *holder*. When the holder is deleted, the data passes to another one or is freed.
+
+use std::collections::btree_map::Entry;
+use std::ops::{Bound, Range};
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::{Direction, Read};
+
+use crate::core::CoreError;
+use crate::core::directories::ancestry::Ancestry;
+use crate::core::transaction::Tx;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::past::{self, PastRow};
+use crate::tables::snapshot::{self, DeletedSnapshotRow, MoveRow, Scope, ScopeRow};
+use crate::tables::{self, decode, split_u64, usage};
+
+/// LIMIT: places of one file that are searched for a snapshot. A file whose path changed between more snapshots is
+/// retained as if they all showed it.
+pub(super) const PLACES_MAX: usize = 32;
+
+/// The reason to retain a file's data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Holder {
+    /// The snapshot of this directory with this sequence number shows the file.
+    Directory(DirectoryId, u64),
+    /// The snapshot of the whole bucket with this sequence number shows the file.
+    Bucket(u64),
+    /// Any snapshot from the file's lifetime may show it.
+    Any,
+}
+
+/// Returns a snapshot from `lifetime` that shows the file of `row`, whose last name in the table `key` is `name`.
+pub(crate) fn find(
+    view: &dyn Read,
+    bucket: BucketId,
+    (name, row): (&[u8], &KeyRow),
+    lifetime: Range<u64>,
+) -> ozone_kvstore::Result<Option<Holder>> {
+    let first = snapshot::first_after(view, bucket, lifetime.start.saturating_sub(1))?;
+    if first == 0 || first >= lifetime.end {
+        return Ok(None);
+    }
+    if row.directory != 0 || usage::get(view, bucket, DirectoryId::ROOT)?.snapshots == 0 {
+        return Ok(Some(Holder::Any));
+    }
+    let mut end = lifetime.end;
+    for _ in 0..=PLACES_MAX {
+        let latest = snapshot::latest_before(view, bucket, end)?;
+        if latest < first {
+            // Snapshots from before the index are older than all others, so it suffices to check the first.
+            if Scope::all(bucket).latest(view, first..first + 1)?.is_none() {
+                break;
+            }
+            return Ok(Scope { bucket, directory: DirectoryId::ROOT }.latest(view, lifetime)?.map(Holder::Bucket));
+        }
+        let Some((ancestry, arrived)) = place_at(view, bucket, (name, row.inode()), latest)? else { break };
+        for directory in ancestry.ids().filter(|directory| *directory != DirectoryId::ROOT) {
+            if let Some(sequence) = (Scope { bucket, directory }).latest(view, arrived.max(first)..end)? {
+                return Ok(Some(Holder::Directory(directory, sequence)));
+            }
+        }
+        end = arrived.max(first);
+    }
+    Ok(Some(Holder::Any))
+}
+
+/// Returns the directories above a file at the snapshot `sequence`, and the last earlier command that moved the file or
+/// one of them, or 0. Returns `None` if the history does not confirm that place.
+fn place_at(
+    view: &dyn Read,
+    bucket: BucketId,
+    (name, inode): (&[u8], u64),
+    sequence: u64,
+) -> ozone_kvstore::Result<Option<(Ancestry, u64)>> {
+    let nearest_move = |inode, range: Range<u64>, direction| {
+        let (from, to) = (snapshot::move_key(bucket, inode, range.start), snapshot::move_key(bucket, inode, range.end));
+        view.scan(snapshot::MOVES, Bound::Included(&from), Bound::Excluded(&to), direction)?.next().transpose()
+    };
+    let name = match nearest_move(inode, sequence..u64::MAX, Direction::Forward)? {
+        Some((_, next)) => decode::<MoveRow>(snapshot::MOVES, next)?.from,
+        None => Bytes::copy_from_slice(name),
+    };
+    let row = match key::get(view, bucket, &name)? {
+        Some(row) if row.since() <= sequence => Some(row),
+        _ => super::history::past_row_at(view, bucket, &name, sequence)?.map(|(row, _)| row),
+    };
+    let ancestry = Ancestry::at(view, bucket, DirectoryId(split_u64(key::TABLE, &name)?.0), sequence)?;
+    let Some(ancestry) = ancestry.filter(|_| row.is_some_and(|row| row.inode() == inode)) else { return Ok(None) };
+    let directories = ancestry.ids().filter(|directory| *directory != DirectoryId::ROOT);
+    let mut arrived = 0;
+    for inode in directories.map(ozone_proto::inode::of_directory).chain([inode]) {
+        if let Some((move_key, _)) = nearest_move(inode, 0..sequence, Direction::Reverse)? {
+            arrived = arrived.max(snapshot::last_number(snapshot::MOVES, &move_key)?);
+        }
+    }
+    Ok(Some((ancestry, arrived)))
+}
+
+impl Tx<'_> {
+    /// Like [`find`], for a file that the command `removed` has removed, or this command if it is 0.
+    pub fn holder(
+        &mut self,
+        bucket: BucketId,
+        name: &[u8],
+        row: &KeyRow,
+        removed: u64,
+    ) -> Result<Option<Holder>, CoreError> {
+        let (written, latest) = (row.generation.min(row.since()), self.snapshot_before(bucket, removed)?);
+        if latest == 0 || latest < written {
+            return Ok(None);
+        }
+        if self.usage(bucket, DirectoryId::ROOT)?.snapshots == 0 {
+            return Ok(Some(Holder::Any));
+        }
+        Ok(find(self.view, bucket, (name, row), written..latest + 1)?)
+    }
+
+    /// Records that `holder` retains `bytes` for the row of `past` with this name and `since`.
+    ///
+    /// If the file `is_current`, the quotas of the directories above it apply. No other quota rejects the command,
+    /// because the command has written nothing there.
+    pub(super) fn hold(
+        &mut self,
+        bucket: BucketId,
+        holder: Holder,
+        (name, since): (&[u8], u64),
+        bytes: u64,
+        is_current: bool,
+    ) -> Result<(), CoreError> {
+        let (Holder::Directory(_, sequence) | Holder::Bucket(sequence)) = holder else { return Ok(()) };
+        self.batch.put(
+            snapshot::HELD,
+            snapshot::held_key(bucket, sequence, &past::key(bucket, name, since)),
+            Bytes::new(),
+        );
+        let Holder::Directory(directory, _) = holder else { return Ok(()) };
+        let scope = Scope { bucket, directory };
+        let row = match self.scope_rows.entry(scope.sequence_key(sequence)) {
+            Entry::Occupied(row) => row.into_mut(),
+            Entry::Vacant(slot) => slot.insert(ScopeRow { held_bytes: scope.held_bytes(self.view, sequence)? }),
+        };
+        row.held_bytes = row.held_bytes.saturating_add(bytes);
+        let parent = DirectoryId(split_u64(key::TABLE, name)?.0);
+        let above_file = if is_current { Ancestry::current(self.view, bucket, parent)? } else { None };
+        for charged in Ancestry::current(self.view, bucket, directory)?.iter().flat_map(Ancestry::ids) {
+            let is_limited = above_file.iter().flat_map(Ancestry::ids).any(|above| above == charged);
+            self.add_snapshot_bytes(bucket, charged, bytes, is_limited)?;
+        }
+        Ok(())
+    }
+
+    /// Passes on or frees at most `limit` files of a deleted snapshot. Returns whether it still held any.
+    pub(super) fn release(&mut self, queued: &mut DeletedSnapshotRow, limit: usize) -> Result<bool, CoreError> {
+        let (view, bucket) = (self.view, BucketId(queued.bucket));
+        let prefix = snapshot::held_key(bucket, queued.sequence, &[]);
+        let (after, mut has_held) = ([&prefix[..], &queued.released].concat(), false);
+        for entry in view.scan_prefix(snapshot::HELD, &prefix, Bound::Excluded(&after))?.take(limit) {
+            let held_key = entry?.0;
+            let past_key = held_key[prefix.len()..].to_vec();
+            (queued.released, has_held) = (past_key.clone().into(), true);
+            self.batch.delete(snapshot::HELD, held_key);
+            // The work for another deleted snapshot may have freed the row.
+            let Some(past) = tables::get::<PastRow>(view, past::TABLE, &past_key)? else { continue };
+            let (Some(row), Some(owned)) = (&past.row, past.owned_data()?) else { continue };
+            let (name, since) = past::split(&past_key)?;
+            match find(view, bucket, (&name, row), past.needed_from()..past.removed)? {
+                Some(holder) => self.hold(bucket, holder, (&name, since), owned.replicated_bytes(), false)?,
+                None => self.delete_past_row(bucket, past_key, &past)?,
+            }
+            if self.is_full() {
+                break;
+            }
+        }
+        Ok(has_held)
+    }
+}
