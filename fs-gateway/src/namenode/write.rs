@@ -16,7 +16,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_id_of};
 use super::modify::creation_failed;
-use super::{Call, WRITE, policies, to_unnamed_hdfs_status};
+use super::{Call, HAS_EC, WRITE, policies, to_unnamed_hdfs_status};
 use crate::block_token::BlockClaims;
 use crate::data::FULL_PACKET_MIN;
 use crate::data::unsynced::{Need, settle};
@@ -94,12 +94,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns the status of an open file for its writer. The file ID is the lease, which survives renames. The replication
 /// is 1, so that the writer does not request a replacement for a failed gateway.
 fn open_file_status(status: Inode) -> crate::hadoop::FileStatus {
+    let (lease, status) = (status.lease, to_unnamed_hdfs_status(status));
     crate::hadoop::FileStatus {
-        file_id: Some(status.lease),
+        file_id: Some(lease),
         block_replication: Some(1),
         // The gateway encodes the data, so the client must not write stripes.
         ec_policy: None,
-        ..to_unnamed_hdfs_status(status)
+        flags: Some(status.flags() & !HAS_EC),
+        ..status
     }
 }
 

@@ -252,12 +252,13 @@ fn check_policies_of_paths(cluster: &Cluster, client: &mut HadoopClient) {
         client.run_steps(&format!("create {file}; write {}; close", 2 * MIB));
     }
     assert_eq!(webhdfs(cluster, "root", "PUT", "/two?op=SETREPLICATION&replication=2")["boolean"], true);
-    for change in ["SETECPOLICY&ecpolicy=RS-3-2-1024k", "SETSTORAGEPOLICY&storagepolicy=COLD"] {
-        assert!(webhdfs(cluster, "root", "PUT", &format!("/table?op={change}")).is_null());
+    // Only a conversion that frees space also runs if the disk is almost full, so no existing file becomes cold.
+    ok(cluster, "fs -mkdir /s3v/hdfs/table/cold");
+    for change in ["?op=SETECPOLICY&ecpolicy=RS-3-2-1024k", "/cold?op=SETSTORAGEPOLICY&storagepolicy=COLD"] {
+        assert!(webhdfs(cluster, "root", "PUT", &format!("/table{change}")).is_null());
     }
-    client.run_steps(&format!("create /table/new; write {}; close", 2 * MIB));
-    for (file, stored) in [("/two", "TWO"), ("/table/day/old", "rs-3-2-1024k@HDD"), ("/table/new", "rs-3-2-1024k@HDD")]
-    {
+    client.run_steps(&format!("create /table/cold/a; write {MIB}; close; append /table/cold/a; write {MIB}; close"));
+    for (file, stored) in [("/two", "TWO"), ("/table/day/old", "rs-3-2-1024k"), ("/table/cold/a", "rs-3-2-1024k@HDD")] {
         let info = || ok(cluster, &format!("sh key info /s3v/hdfs{file}"));
         eventually(&format!("{file} is {stored}"), || info().contains(stored).then_some(()));
         assert_eq!(client.run_steps(&format!("verify {file}")), 2 * MIB);
