@@ -61,13 +61,18 @@ pub struct OzoneOptions {
     #[arg(long = "include-datanodes", hide = true,
           aliases = ["exclude-datanodes", "include-containers", "exclude-containers"])]
     selections: Vec<String>,
+    // The balancer always respects racks.
+    #[arg(long = "move-network-topology-enable", hide = true, num_args = 0..=1, value_parser = ["true"])]
+    _topology: Option<String>,
 }
 
 impl OzoneOptions {
     /// Warns about options that only pace the balancer, and rejects those that restrict which replicas it may move.
     fn check(&self) -> Result<(), Usage> {
         if !self.selections.is_empty() {
-            return Err(Usage("the balancer cannot include or exclude datanodes or containers".into()));
+            let text = "the balancer cannot include or exclude datanodes or containers; remove --include-datanodes, \
+                        --exclude-datanodes, --include-containers and --exclude-containers";
+            return Err(Usage(text.into()));
         }
         let limits = [
             self.max_datanodes_percentage_to_involve_per_iteration,

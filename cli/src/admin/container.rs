@@ -9,6 +9,7 @@ use ozone_client::proto::scm::v1::{
     AcceptContainerLoss, CloseContainers, ContainerInfo, ContainerList, GetContainers, ListContainers,
     ReconcileContainers, ReplicaInfo, ReplicationReport, ReplicationStatus,
 };
+use ozone_common::env::{Clock, SystemClock};
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::telemetry::print_stderr;
@@ -16,6 +17,7 @@ use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
 use super::IgnoredArgs;
+use crate::apache::{self, admin::container as ozone};
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, JsonList, Output};
@@ -29,9 +31,9 @@ pub enum Command {
     Report,
     /// Show the details and replicas of containers
     Info {
-        /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = parse_container_id)]
-        containers: Vec<ContainerId>,
+        /// IDs of the containers, such as 42, or - to read them from stdin
+        #[arg(required = true, allow_negative_numbers = true)]
+        containers: Vec<String>,
     },
     /// List the keys, versions and uploads that have a block in a container
     ///
@@ -62,9 +64,9 @@ pub enum Command {
         /// Only show whether the replicas match
         #[arg(long)]
         status: bool,
-        /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = parse_container_id)]
-        containers: Vec<ContainerId>,
+        /// IDs of the containers, such as 42, or - to read them from stdin
+        #[arg(required = true, allow_negative_numbers = true)]
+        containers: Vec<String>,
     },
     /// Close containers, so that they accept no new blocks
     ///
@@ -75,7 +77,7 @@ pub enum Command {
         containers: Vec<ContainerId>,
     },
     /// Not supported, because the SCM creates containers on demand
-    #[command(hide = true)]
+    #[command(hide = !apache::is_selected())]
     Create(IgnoredArgs),
 }
 
@@ -89,8 +91,8 @@ pub struct ListArgs {
     #[arg(short, long, visible_alias = "length", value_name = "COUNT", default_value_t = 20,
           value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// List all containers, without a limit
-    #[arg(short, long, conflicts_with = "count")]
+    /// List all containers, regardless of --count
+    #[arg(short, long)]
     all: bool,
     /// List only containers in this state
     #[arg(long, value_enum, ignore_case = true)]
@@ -142,10 +144,28 @@ pub fn parse_container_id(text: &str) -> Result<ContainerId, String> {
     id.ok_or_else(|| "expected a container ID; containers are numbered from 1".into())
 }
 
+/// Parses a list of container IDs. The error names all invalid ones.
+fn parse_container_ids(mut words: Vec<String>) -> Result<Vec<ContainerId>> {
+    super::expand_stdin(&mut words)?;
+    words.iter().map(|word| parse_container_id(word)).collect::<Result<_, _>>().map_err(|reason| {
+        let invalid: Vec<_> =
+            words.iter().map(String::as_str).filter(|word| parse_container_id(word).is_err()).collect();
+        let text = match apache::is_selected() {
+            true => ozone::invalid_ids(&invalid),
+            false => format!("invalid value '{}': {reason}", invalid.join("', '")),
+        };
+        Usage(text).into()
+    })
+}
+
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let manager = if matches!(self, Self::Keys { .. }) { Manager::Om } else { Manager::Scm };
+        let ids = match &self {
+            Self::Info { containers } | Self::Reconcile { containers, .. } => parse_container_ids(containers.clone())?,
+            _ => Vec::new(),
+        };
         cluster.run(manager, None, async |connection| match self {
             Self::Keys { container } => super::fsck::print_container_keys(&connection, output, container).await,
             Self::List(args) => list(&connection, output, &args).await,
@@ -153,16 +173,17 @@ impl Command {
                 let text = "the SCM creates containers on demand; `container list --state OPEN` lists the open ones";
                 Err(Usage(text.into()).into())
             }
-            Self::Reconcile { status: true, containers } => {
-                print_reconcile_status(&connection, output, &containers).await
-            }
-            Self::Reconcile { status: false, containers } => {
-                let request = ReconcileContainers { containers: containers.iter().map(|id| id.get()).collect() };
+            Self::Reconcile { status: true, .. } => print_reconcile_status(&connection, output, &ids).await,
+            Self::Reconcile { status: false, .. } => {
+                let request = ReconcileContainers { containers: ids.iter().map(|id| id.get()).collect() };
                 connection.client.scm()?.reconcile_containers(&connection.context(), request).await?;
-                for id in containers {
-                    output.line(format_args!(
-                        "reconciliation of container {id} started; check it with `reconcile --status`"
-                    ))?;
+                for id in ids {
+                    output.line(match apache::is_selected() {
+                        true => ozone::reconcile_started(id.get()),
+                        false => {
+                            format!("reconciliation of container {id} started; check it with `reconcile --status`")
+                        }
+                    })?;
                 }
                 Ok(())
             }
@@ -182,7 +203,7 @@ impl Command {
             }
             Self::Prune(prune) => prune.run(&connection, output).await,
             Self::Report => report(&connection, output).await,
-            Self::Info { containers } => info(&connection, output, &containers).await,
+            Self::Info { .. } => info(&connection, output, &ids, cluster.is_verbose()).await,
             Self::Close { containers } => {
                 let containers = containers.into_iter().map(ContainerId::get).collect();
                 let found = connection
@@ -191,7 +212,8 @@ impl Command {
                     .close_containers(&connection.context(), CloseContainers { containers })
                     .await?;
                 let json: Vec<_> = found.containers.iter().map(ContainerJson::from).collect();
-                Ok(output.show(&json, || format_table(&found.containers))?)
+                let text = || if apache::is_selected() { String::new() } else { format_table(&found.containers) };
+                Ok(output.show(&json, text)?)
             }
         })
     }
@@ -203,21 +225,32 @@ impl Command {
 struct ReconcileStatusJson {
     #[serde(rename = "containerID")]
     id: u64,
+    state: String,
     replicas_match: bool,
     replicas: Vec<ReplicaJson>,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 async fn print_reconcile_status(connection: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
-    let request = GetContainers { containers: ids.iter().map(|id| id.get()).collect() };
-    let found = connection.client.scm()?.get_containers(&connection.context(), request).await?.containers;
+    let found = fetch(connection, ids).await?;
     let statuses: Vec<ReconcileStatusJson> = found
         .iter()
         .map(|container| ReconcileStatusJson {
             id: container.id,
+            state: container.state.clone(),
             replicas_match: replicas_match(container),
             replicas: container.replicas.iter().map(ReplicaJson::from).collect(),
+            ozone: ozone::fields(container),
         })
         .collect();
+    if apache::is_selected() {
+        let (open, closed): (Vec<_>, Vec<_>) = statuses.iter().partition(|status| status.ozone["open"] == true);
+        Output::new(true).show(&ozone::reconcile_status(serde_json::to_value(closed)?), String::new)?;
+        let open: Vec<_> = open.iter().map(|status| status.id.to_string()).collect();
+        anyhow::ensure!(open.is_empty(), "open containers have no checksums to compare: {}", open.join(" "));
+        return Ok(());
+    }
     Ok(output.show(&statuses, || {
         let columns = [Column::Number("CONTAINER"), Column::Text("REPLICAS MATCH"), Column::Text("BLOCKS")];
         let row = |status: &ReconcileStatusJson| {
@@ -258,7 +291,9 @@ pub(super) async fn fetch_page(
 
 async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Result<()> {
     let mut remaining = if args.all { u64::MAX } else { args.count };
-    let mut after = args.start;
+    // Apache Ozone always prints JSON, and includes the container that `--start` names.
+    let output = Output::new(output.json || apache::is_selected());
+    let mut after = args.start.saturating_sub(apache::is_selected().into());
     let mut out = io::BufWriter::new(io::stdout());
     let mut json = JsonList::default();
     let mut more = true;
@@ -288,7 +323,8 @@ async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Resul
     }
     out.flush()?;
     if more {
-        print_stderr(format_args!("output truncated: use --all, or continue with --start {after}"));
+        let start = after + u64::from(apache::is_selected());
+        print_stderr(format_args!("output truncated: use --all, or continue with --start {start}"));
     }
     Ok(())
 }
@@ -301,6 +337,8 @@ struct ReportJson {
     moving: u32,
     unused: u64,
     worst: Vec<UnhealthyContainerJson>,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 #[derive(Serialize)]
@@ -345,6 +383,11 @@ pub(super) fn format_counts(status: &ReplicationReport) -> String {
 
 async fn report(connection: &Connection, output: Output) -> Result<()> {
     let status = connection.client.scm()?.replication_status(&connection.context(), ReplicationStatus {}).await?;
+    let now_ms = SystemClock.now_ms();
+    if apache::is_selected() && !output.json {
+        return Ok(output.line(ozone::report(&status, &stats(&status), now_ms).trim_end())?);
+    }
+    let ozone = ozone::report_fields(&status, now_ms);
     let (counts, stats) = (format_counts(&status), stats(&status).into());
     let worst = status.worst.into_iter().map(|container| UnhealthyContainerJson {
         id: container.container,
@@ -358,6 +401,7 @@ async fn report(connection: &Connection, output: Output) -> Result<()> {
         moving: status.moving,
         unused: status.unused,
         worst: worst.collect(),
+        ozone,
     };
     Ok(output.show(&report, || {
         if report.worst.is_empty() {
@@ -377,7 +421,8 @@ async fn report(connection: &Connection, output: Output) -> Result<()> {
     })?)
 }
 
-async fn info(connection: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
+/// Fetches containers, all of which must exist.
+async fn fetch(connection: &Connection, ids: &[ContainerId]) -> Result<Vec<ContainerInfo>> {
     let request = GetContainers { containers: ids.iter().map(|id| id.get()).collect() };
     let found = connection.client.scm()?.get_containers(&connection.context(), request).await?.containers;
     for id in ids {
@@ -385,8 +430,18 @@ async fn info(connection: &Connection, output: Output, ids: &[ContainerId]) -> R
             return Err(Error::new(ErrorCode::ContainerNotFound, format!("container {id} not found")).into());
         }
     }
-    let json: Vec<_> = found.iter().map(ContainerJson::from).collect();
-    Ok(output.show(&json, || found.iter().map(describe).collect::<Vec<_>>().join("\n"))?)
+    Ok(found)
+}
+
+async fn info(connection: &Connection, output: Output, ids: &[ContainerId], verbose: bool) -> Result<()> {
+    let found = fetch(connection, ids).await?;
+    let json: Vec<_> = found.iter().map(|one| ContainerJson { ozone: ozone::info_fields(one), ..one.into() }).collect();
+    let describe = |one| if apache::is_selected() { ozone::info(one, verbose) } else { describe(one) };
+    let text = || found.iter().map(describe).collect::<Vec<_>>().join("\n");
+    match &json[..] {
+        [only] if apache::is_selected() => Ok(output.show(only, text)?),
+        _ => Ok(output.show(&json, text)?),
+    }
 }
 
 fn format_table(containers: &[ContainerInfo]) -> String {
@@ -475,7 +530,8 @@ fn describe(container: &ContainerInfo) -> String {
     text
 }
 
-fn format_datanode_id(bytes: &[u8]) -> String {
+/// Formats an ID of the protocol as a UUID.
+pub fn format_datanode_id(bytes: &[u8]) -> String {
     DatanodeId::from_slice(bytes).map_or_else(|_| hex::encode(bytes), |id| id.to_string())
 }
 
@@ -497,6 +553,8 @@ struct ContainerJson {
     packed_in: Option<u64>,
     members: Vec<String>,
     replicas: Vec<ReplicaJson>,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 #[derive(Serialize)]
@@ -511,6 +569,8 @@ struct ReplicaJson {
     number_of_blocks: u64,
     member: bool,
     digest: String,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 impl From<&ReplicaInfo> for ReplicaJson {
@@ -526,6 +586,7 @@ impl From<&ReplicaInfo> for ReplicaJson {
             number_of_blocks: replica.blocks,
             member: replica.member,
             digest: hex::encode(&replica.digest),
+            ozone: ozone::replica_fields(replica),
         }
     }
 }
@@ -544,6 +605,7 @@ impl From<&ContainerInfo> for ContainerJson {
             packed_in: container.packed.as_ref().map(|packed| packed.id),
             members: container.members.iter().map(|member| format_datanode_id(&member.datanode)).collect(),
             replicas: container.replicas.iter().map(ReplicaJson::from).collect(),
+            ozone: ozone::fields(container),
         }
     }
 }

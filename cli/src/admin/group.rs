@@ -11,6 +11,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::time;
+use crate::apache::{self, admin::managers as ozone};
+use crate::connect::Manager;
 use crate::render::{self, Column, Output};
 
 /// Maximum time to wait for a leadership transfer.
@@ -24,7 +26,7 @@ pub enum Command {
     /// List the members of the group with their roles and health
     #[command(alias = "getserviceroles")]
     Roles {
-        /// Print a table, which is the default; accepted for compatibility with Apache Ozone
+        /// Print a table, which is the default unless OZONE_COMPAT=ozone is set
         #[arg(long, conflicts_with = "json")]
         table: bool,
     },
@@ -58,6 +60,9 @@ pub enum Command {
         #[arg(long, hide = true)]
         takeover: bool,
     },
+    /// Print FINALIZATION_REQUIRED if an upgrade awaits `finalizeupgrade`, or else ALREADY_FINALIZED
+    #[command(name = "finalizationstatus")]
+    FinalizationStatus,
     /// Remove a member from the group permanently
     ///
     /// If the member is the leader, leadership is transferred first. The member's data directory cannot be reused.
@@ -75,11 +80,24 @@ pub enum Command {
 }
 
 /// Runs a subcommand, using `send` to deliver requests to the group.
-pub async fn run(command: Command, output: Output, send: impl AsyncFn(GroupCommand) -> Result<Group>) -> Result<()> {
+pub async fn run(
+    command: Command,
+    manager: Manager,
+    output: Output,
+    send: impl AsyncFn(GroupCommand) -> Result<Group>,
+) -> Result<()> {
     let send = async |command| send(GroupCommand { command: Some(command) }).await;
     let mut group = send(GroupRequest::Describe(Empty {})).await?;
     match command {
+        Command::Roles { table } if apache::is_selected() => {
+            let members = group.members.iter().map(|one| (format_hex(one.id), one.address.as_str(), role(one)));
+            return Ok(ozone::show_roles(output, manager, &Vec::from_iter(members), table)?);
+        }
         Command::Roles { table: _ } => {}
+        Command::FinalizationStatus => {
+            let status = if group.layout_known > group.layout { "FINALIZATION_REQUIRED" } else { "ALREADY_FINALIZED" };
+            return Ok(output.show(&serde_json::json!({ "status": status }), || status.to_owned())?);
+        }
         Command::Time { command } => {
             if let Some(change) = command.and_then(time::Command::request) {
                 group = send(change).await?;
@@ -87,8 +105,13 @@ pub async fn run(command: Command, output: Output, send: impl AsyncFn(GroupComma
             return time::show(&group, output);
         }
         Command::Finalize { takeover: _ } => group = send(GroupRequest::Finalize(Empty {})).await?,
-        Command::Transfer { to: Some(to), .. } => group = transfer(&send, find_member(&group, &to)?).await?,
-        Command::Transfer { to: None, .. } => group = transfer(&send, choose_successor(&group)?).await?,
+        Command::Transfer { to, .. } => {
+            let next = to.as_ref().map_or_else(|| choose_successor(&group), |to| find_member(&group, to))?;
+            group = transfer(&send, next).await?;
+            if apache::is_selected() && !output.json {
+                return Ok(output.line(ozone::transferred(to.as_deref()))?);
+            }
+        }
         Command::Decommission { member, node_host_address: _, force: _ } => {
             let member = find_member(&group, &member)?;
             if group.members.iter().any(|other| other.id == member && other.leader) {
@@ -206,6 +229,8 @@ struct MemberJson<'a> {
     matched: Option<u64>,
     health: &'a str,
     applied: Option<u64>,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 impl<'a> GroupJson<'a> {
@@ -217,6 +242,7 @@ impl<'a> GroupJson<'a> {
             matched: member.matched,
             health: &member.health,
             applied: member.applied,
+            ozone: ozone::member_fields(&member.address, role(member)),
         };
         let digest = format_hex(group.digest);
         let members = group.members.iter().map(member).collect();

@@ -6,7 +6,7 @@ use ozone_client::proto::{om::v1 as om, scm::v1 as scm};
 use ozone_common::id::ClusterId;
 use serde::Serialize;
 
-use super::{group, open_files};
+use super::{IgnoredArgs, group, open_files, unsupported};
 use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
@@ -37,6 +37,14 @@ pub enum Om {
     /// Manage the leases of open files
     #[command(subcommand)]
     Lease(open_files::Lease),
+    #[command(hide = true)]
+    Prepare(IgnoredArgs),
+    #[command(hide = true)]
+    Cancelprepare(IgnoredArgs),
+    #[command(hide = true)]
+    Lifecycle(IgnoredArgs),
+    #[command(hide = true)]
+    Snapshot(IgnoredArgs),
     #[command(flatten)]
     Group(group::Command),
 }
@@ -59,11 +67,15 @@ impl Om {
         let om = match &self {
             Self::OpenFiles(list) => list.authority(cluster)?,
             Self::Lease(lease) => lease.authority(cluster)?,
+            Self::Prepare(_) => return unsupported("om prepare", "an upgrade needs no preparation"),
+            Self::Cancelprepare(_) => return unsupported("om cancelprepare", "an upgrade needs no preparation"),
+            Self::Lifecycle(_) => return unsupported("om lifecycle", "enable or disable the rules of each bucket"),
+            Self::Snapshot(_) => return unsupported("om snapshot defrag", "snapshots have no databases of their own"),
             _ => None,
         };
         cluster.run(Manager::Om, om.as_deref(), async |connection| {
             if let Self::Group(command) = self {
-                return group::run(command, output, async |command| {
+                return group::run(command, Manager::Om, output, async |command| {
                     Ok(connection.client.om_group(&connection.context(), command).await?)
                 })
                 .await;
@@ -110,7 +122,7 @@ impl Scm {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         cluster.run(Manager::Scm, None, async |connection| {
             if let Self::Group(command) = self {
-                return group::run(command, output, async |command| {
+                return group::run(command, Manager::Scm, output, async |command| {
                     Ok(connection.client.scm()?.group(&connection.context(), command).await?)
                 })
                 .await;

@@ -11,6 +11,7 @@ mod group;
 mod host;
 mod key;
 mod managers;
+mod namespace;
 mod open_files;
 mod pipeline;
 mod prune;
@@ -26,11 +27,13 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 
-pub use self::container::parse_container_id;
+pub use self::container::{format_datanode_id, parse_container_id};
+pub use self::pipeline::Pipeline;
 use crate::connect::ClusterArgs;
+use crate::exit::Usage;
 use crate::render::Output;
 
 /// The arguments of `ozone admin`.
@@ -49,6 +52,24 @@ pub struct Admin {
 pub struct IgnoredArgs {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
+}
+
+/// Returns the error for a command of Apache Ozone that has no meaning in O3.
+fn unsupported(command: &str, advice: &str) -> Result<()> {
+    Err(Usage(format!("`{command}` is not supported: {advice}")).into())
+}
+
+/// LIMIT: maximum size of a list of arguments on stdin, in bytes.
+const STDIN_MAX: u64 = 16 << 20;
+
+/// Replaces the sole argument `-` with the words on stdin.
+fn expand_stdin(words: &mut Vec<String>) -> Result<()> {
+    if *words == ["-"] {
+        let text = ozone_common::text::read(std::io::stdin(), STDIN_MAX).context("failed to read stdin")?;
+        *words = text.split_whitespace().map(str::to_owned).collect();
+        anyhow::ensure!(!words.is_empty(), Usage("the argument is `-`, but stdin is empty".into()));
+    }
+    Ok(())
 }
 
 #[derive(Subcommand, Debug)]
@@ -76,16 +97,19 @@ enum Command {
     PrintTopology {
         #[command(flatten)]
         which: datanode::NodeFilter,
-        /// Ignored, because the output is always sorted; accepted for compatibility with Apache Ozone
+        /// Group Apache Ozone's text by rack; O3's table is always sorted
         #[arg(short, long, hide = true)]
         order: bool,
-        /// Ignored, because the output is always complete; accepted for compatibility with Apache Ozone
+        /// Add the IDs to Apache Ozone's text; O3's table always has them
         #[arg(short, long, hide = true)]
         full: bool,
     },
     /// Inspect, close and reconcile containers
     #[command(subcommand)]
     Container(container::Command),
+    /// Show the counts, sizes and quotas of volumes, buckets and directories
+    #[command(subcommand)]
+    Namespace(namespace::Command),
     /// Find missing blocks, orphaned blocks and wrong counters, and optionally repair the last two
     ///
     /// The OM runs the check while the cluster serves requests, and continues it if this command is interrupted. Exits
@@ -127,6 +151,8 @@ enum Command {
     /// Inspect and manage the Storage Container Manager (SCM) group, which tracks containers
     #[command(subcommand)]
     Scm(managers::Scm),
+    #[command(hide = true)]
+    Reconfig(IgnoredArgs),
 }
 
 impl Admin {
@@ -139,10 +165,12 @@ impl Admin {
             Command::Safemode(command) => command.run(&self.cluster, output),
             Command::Host(command) => command.run(&self.cluster, output),
             Command::Datanode(command) => command.run(&self.cluster, output),
-            Command::PrintTopology { which, order: _, full: _ } => {
-                datanode::print_topology(&self.cluster, output, &which)
+            Command::PrintTopology { which, order, full } => {
+                datanode::print_topology(&self.cluster, output, &which, order, full)
             }
             Command::Container(command) => command.run(&self.cluster, output),
+            Command::Namespace(command) => command.run(&self.cluster, output),
+            Command::Reconfig(_) => unsupported("reconfig", "use `admin config set`, or `systemctl reload ozone`"),
             Command::Fsck(command) => return command.run(&self.cluster, output),
             Command::Pipeline(command) => command.run(&self.cluster, output),
             Command::ReplicationManager(command) => command.run(&self.cluster, output),

@@ -11,6 +11,7 @@ use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use crate::address::Address;
+use crate::apache::{self, admin::managers as ozone};
 use crate::connect::{ClusterArgs, Connection};
 use crate::fs;
 use crate::render::{self, Column, Output};
@@ -33,27 +34,33 @@ pub struct List {
 /// An address, or the path in an `ofs://` or `o3fs://` URI.
 #[derive(Clone, Debug)]
 pub struct PathArg {
-    address: Address,
+    pub(super) address: Address,
+    /// The argument as it was given.
+    text: String,
     /// The authority of an `ofs://` or `o3fs://` URI, which names a gateway or the cluster but not an OM.
     filesystem: String,
 }
 
 impl PathArg {
     /// Returns the OM address or service ID that the argument selects.
-    fn authority(&self, cluster: &ClusterArgs) -> Result<Option<String>> {
+    pub(super) fn authority(&self, cluster: &ClusterArgs) -> Result<Option<String>> {
         cluster.service_ids()?.check_authority(&self.filesystem)?;
         Ok(self.address.om.clone())
     }
 }
 
-fn path_parser() -> impl TypedValueParser<Value = PathArg> {
+/// Returns the parser of a [`PathArg`].
+pub(super) fn path_parser() -> impl TypedValueParser<Value = PathArg> {
     let parse = |text: &OsStr| -> Result<PathArg> {
         Ok(match text.to_str().filter(|text| text.starts_with("ofs://") || text.starts_with("o3fs://")) {
             Some(uri) => PathArg {
                 address: Address::parse(fs::address::resolve(uri)?.as_ref())?,
+                text: uri.to_owned(),
                 filesystem: fs::address::authority(uri).to_owned(),
             },
-            None => PathArg { address: Address::parse(text)?, filesystem: String::new() },
+            None => {
+                PathArg { address: Address::parse(text)?, text: text.display().to_string(), filesystem: String::new() }
+            }
         })
     };
     OsStringValueParser::new().try_map(move |text| parse(&text).map_err(|error| format!("{error:#}")))
@@ -121,9 +128,12 @@ impl List {
         let mut files = self.fetch(connection).await?;
         let is_truncated = files.len() > self.limit as usize;
         files.truncate(self.limit as usize);
-        let more = files.last().filter(|_| is_truncated).map_or_else(String::new, |last| {
-            format!("output truncated: continue with --start {}/{}\n", last.bucket_id, last.lease)
-        });
+        let next = files.last().filter(|_| is_truncated).map(|last| format!("{}/{}", last.bucket_id, last.lease));
+        if apache::is_selected() {
+            let (json, text) = ozone::open_files(&files, &self.prefix.text, self.limit, next.as_deref());
+            return Ok(output.show(&json, || text)?);
+        }
+        let more = next.map_or_else(String::new, |next| format!("output truncated: continue with --start {next}\n"));
         if output.json && !more.is_empty() {
             print_stderr(more.trim_end());
         }
@@ -165,10 +175,14 @@ impl Lease {
 
     /// Runs the command.
     pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
-        let Self::Recover { path: PathArg { address, .. } } = self;
+        let Self::Recover { path: PathArg { address, text, .. } } = self;
         let (bucket, path) = address.require_key()?;
         let request = om::RecoverLease { bucket: Some(bucket), path: path.to_shared() };
-        connection.client.recover_lease(&connection.context(), request).await?;
+        let outcome = connection.client.recover_lease(&connection.context(), request).await;
+        if apache::is_selected() {
+            return Ok(output.line(ozone::lease_recovery(&text, outcome.map(drop))?)?);
+        }
+        outcome?;
         Ok(output.line(format_args!("file {} closed", render::name(address.to_string().as_bytes())))?)
     }
 }

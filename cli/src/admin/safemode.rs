@@ -9,6 +9,7 @@ use ozone_common::config::TimeSpan;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::apache;
 use crate::connect::{self, ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
 
@@ -79,7 +80,9 @@ fn describe(reply: &SafeModeReply, verbose: bool) -> String {
         true => "SCM is in safe mode.\n".to_owned(),
         false => "SCM is out of safe mode.\n".to_owned(),
     };
-    if verbose || reply.in_safe_mode {
+    if apache::is_selected() {
+        text += &apache::admin::managers::safe_mode_rules(&reply.rules, verbose);
+    } else if verbose || reply.in_safe_mode {
         let columns = [Column::Text("RULE"), Column::Text("MET"), Column::Text("STATE")];
         text.push_str(&render::table(
             &columns,

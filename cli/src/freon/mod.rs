@@ -1,25 +1,26 @@
 //! `ozone freon`: runs load generators and benchmarks.
 
+mod numbered;
 mod random_keys;
+mod target;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use ozone_bench::{KeySpace, LoadOptions, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg, slow};
-use ozone_client::proto::om::v1 as om;
-use ozone_common::config::{self, Sources};
+use ozone_bench::{KeySpace, LoadOptions, Naming, OmKeys, dfsio, hg, ommg, ommg_named, s3bg, s3kg, slow};
+use ozone_common::config::{self, ByteSize, Sources};
 use ozone_common::env::Env;
-use ozone_common::name::{BucketName, VolumeName};
-use ozone_common::replication::Replication;
-use ozone_common::{Error, ErrorCode};
 use ozone_server::{FillOptions, Role, Settings, fill_om, load_credentials};
 
-use crate::connect::{ClusterArgs, Connection, Manager, block_on};
+pub use self::random_keys::Totals;
+use self::target::{BucketArgs, NewBucketArgs};
+use crate::apache;
+use crate::connect::{ClusterArgs, Manager, block_on};
+use crate::exit::Usage;
 use crate::progress::Progress;
 use crate::render::Output;
-use crate::sh::{DurabilityArg, InlineArg};
 
 /// The arguments of `ozone freon`.
 #[derive(Args, Debug)]
@@ -34,30 +35,8 @@ pub struct Freon {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Write keys with the native client (Ozone client key generator)
-    ///
-    /// Creates the volume and the bucket if they do not exist.
-    Ockg {
-        #[command(flatten)]
-        place: BucketArgs,
-        #[command(flatten)]
-        new: NewBucketArgs,
-        #[command(flatten)]
-        load: LoadOptions,
-        #[command(flatten)]
-        keys: KeySpace,
-    },
-    /// Read the keys that `ockg` wrote and verify every byte (Ozone client key validator)
-    ///
-    /// Use the same --prefix, --size, --seed and --number-of-tests as for `ockg`.
-    Ockv {
-        #[command(flatten)]
-        place: BucketArgs,
-        #[command(flatten)]
-        load: LoadOptions,
-        #[command(flatten)]
-        keys: KeySpace,
-    },
+    #[command(flatten)]
+    Numbered(numbered::Command),
     /// Measure file write and read throughput, like Hadoop's TestDFSIO
     ///
     /// Writes files and then reads them back. Reports the same statistics as TestDFSIO, plus CPU time and, with
@@ -99,7 +78,10 @@ enum Command {
         #[command(flatten)]
         keys: OmKeys,
     },
-    /// Benchmark metadata operations on the OM, without using datanodes (OM metadata generator)
+    /// Benchmark metadata operations on the OM (OM metadata generator)
+    ///
+    /// The lower-case operations use no datanodes. The upper-case operations are those of Apache Ozone.
+    #[command(alias = "om-metadata-generator")]
     Ommg {
         #[command(flatten)]
         place: BucketArgs,
@@ -108,6 +90,8 @@ enum Command {
         #[command(flatten)]
         options: ommg::Options,
         #[command(flatten)]
+        named: ommg_named::Options,
+        #[command(flatten)]
         load: LoadOptions,
         #[command(flatten)]
         keys: OmKeys,
@@ -115,7 +99,7 @@ enum Command {
     /// Benchmark small writes that are each followed by a sync (hsync generator)
     ///
     /// Each thread keeps one file open. Each operation appends --size bytes to the file and syncs it.
-    #[command(visible_alias = "hsync-generator")]
+    #[command(visible_alias = "hsync-generator", mut_arg("size", |arg| arg.alias("bytes-per-write")))]
     Hg {
         #[command(flatten)]
         place: BucketArgs,
@@ -124,6 +108,9 @@ enum Command {
         /// Append to the files of an earlier run instead of overwriting them
         #[arg(long)]
         append: bool,
+        /// Directory of the files, as /VOLUME/BUCKET/PATH or an ofs:// or o3fs:// URI
+        #[arg(long, conflicts_with_all = ["volume", "bucket"])]
+        path: Option<String>,
         #[command(flatten)]
         load: LoadOptions,
         #[command(flatten)]
@@ -134,41 +121,31 @@ enum Command {
     Randomkeys(random_keys::Options),
     /// Hold many slow transfers open and measure the gateway's memory use and latency
     Slow(Box<slow::Options>),
+    /// Create buckets through an S3 endpoint (S3 bucket generator)
+    #[command(alias = "s3-bucket-generator")]
+    S3bg {
+        #[command(flatten)]
+        options: s3bg::Options,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
     /// Benchmark an S3 endpoint with a mix of request types (S3 key generator)
+    #[command(alias = "s3-key-generator")]
     S3kg {
         #[command(flatten)]
         options: s3kg::Options,
+        /// Write each key as a multipart upload, whose parts have --size bytes
+        #[arg(long)]
+        multi_part_upload: bool,
+        /// Upload this many parts for each key
+        #[arg(long, default_value_t = 10, value_name = "COUNT", requires = "multi_part_upload")]
+        #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
+        parts: u16,
         #[command(flatten)]
         load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
-}
-
-/// The bucket that a load generator uses.
-#[derive(Args, Debug)]
-struct BucketArgs {
-    /// Name of the volume that contains the bucket
-    #[arg(short, long, default_value = "vol1", value_parser = |text: &str| VolumeName::new(text))]
-    volume: VolumeName,
-    /// Name of the bucket to use
-    #[arg(short, long, default_value = "bucket1", value_parser = |text: &str| BucketName::new(text))]
-    bucket: BucketName,
-}
-
-/// The settings for the bucket if the load generator has to create it.
-#[derive(Args, Debug)]
-struct NewBucketArgs {
-    /// Replication of a new bucket: ONE, TWO, THREE or an erasure code such as rs-3-2-1024k [default: the
-    /// `om.replication` setting, normally THREE]
-    #[arg(short, long, value_name = "CONFIG")]
-    replication: Option<Replication>,
-    /// When a write to a new bucket is acknowledged
-    #[arg(long, value_enum, default_value = "disk")]
-    durability: DurabilityArg,
-    /// When a new bucket stores the data of small keys in the OM instead of on datanodes
-    #[arg(long, value_enum, default_value = "auto")]
-    inline: InlineArg,
 }
 
 impl Freon {
@@ -199,29 +176,41 @@ impl Freon {
                 output.show(&report, || report.text())?;
                 return Ok(exit_code(report.errors()));
             }
-            Command::Ockg { place, new, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
-                let bucket = place.get_or_create(&connection, &new).await?;
-                ockg::run(&connection.client, &bucket, &load, &keys, progress_callback("ockg", &load)).await
-            }),
-            Command::Ockv { place, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
-                ockv::run(&connection.client, &place.address(), &load, &keys, progress_callback("ockv", &load)).await
-            }),
-            Command::Ommg { place, new, options, load, keys } => {
+            Command::Numbered(command) => {
+                self.cluster.run(Manager::Om, None, async |connection| command.run(&self.cluster, &connection).await)
+            }
+            Command::Ommg { place, new, options, named, load, keys } => {
+                let threads = named.threads(&options, load.threads).map_err(usage)?;
                 self.cluster.run(Manager::Om, None, async |connection| {
-                    let bucket = place.get_or_create(&connection, &new).await?;
-                    ommg::run(&connection.client, &bucket, &load, &keys, &options, progress_callback("ommg", &load))
-                        .await
+                    let progress = progress_callback("ommg", &load);
+                    let Some(threads) = threads else {
+                        let bucket = place.get_or_create(&connection, &new).await?;
+                        return ommg::run(&connection.client, &bucket, &load, &keys, &options, progress).await;
+                    };
+                    let data = KeySpace { prefix: String::new(), size: named.size.unwrap_or(ByteSize(0)), seed: 1 };
+                    let workload = place.workload(&connection, &new, &data).await?;
+                    named.run(workload, threads, &load, keys, &options, progress).await
                 })
             }
-            Command::Hg { place, new, append, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
-                let bucket = place.get_or_create(&connection, &new).await?;
-                hg::run(&connection.client, &bucket, &load, &keys, append, progress_callback("hg", &load)).await
-            }),
-            Command::S3kg { options, load, keys } => {
-                block_on(async { s3kg::run(&load, &keys, &options, progress_callback("s3kg", &load)).await })
+            Command::Hg { place, new, append, path, load, mut keys } => {
+                let path = path.map(|path| BucketArgs::from_path(&self.cluster, &path)).transpose()?;
+                let (place, directory) = path.unwrap_or((place, String::new()));
+                keys.prefix.insert_str(0, &directory);
+                self.cluster.run(Manager::Om, None, async |connection| {
+                    let bucket = place.get_or_create(&connection, &new).await?;
+                    hg::run(&connection.client, &bucket, &load, &keys, append, progress_callback("hg", &load)).await
+                })
+            }
+            Command::S3bg { options, load } => block_on(s3bg::run(&load, options, progress_callback("s3bg", &load))),
+            Command::S3kg { options, multi_part_upload, parts, load, keys } => {
+                let parts = multi_part_upload.then_some(parts);
+                block_on(s3kg::run_with(&load, &keys, &options, naming(), parts, progress_callback("s3kg", &load)))
             }
         }?;
         output.show(&report, || report.text())?;
+        if apache::is_selected() {
+            output.line(apache::admin::freon::totals(&report))?;
+        }
         Ok(exit_code(report.errors))
     }
 }
@@ -274,26 +263,12 @@ fn progress_callback(label: &str, load: &LoadOptions) -> impl Fn(u64) + Send + S
     move |n| progress.set(n)
 }
 
-impl BucketArgs {
-    fn address(&self) -> om::BucketAddress {
-        om::BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.to_string() }
-    }
+/// Returns the naming of numbered keys. Apache Ozone does not pad the numbers.
+fn naming() -> Naming {
+    if apache::is_selected() { Naming::Plain } else { Naming::Padded }
+}
 
-    /// Returns the bucket's info, after creating the bucket and its volume if they do not exist.
-    async fn get_or_create(&self, connection: &Connection, options: &NewBucketArgs) -> Result<om::BucketInfo> {
-        let request = om::CreateBucket {
-            address: Some(self.address()),
-            replication: options.replication.map(|replication| replication.to_string()).unwrap_or_default(),
-            durability: options.durability.to_proto() as i32,
-            inline: options.inline.to_proto() as i32,
-            create_volume: true,
-            ..Default::default()
-        };
-        match connection.client.create_bucket(&connection.context(), request).await {
-            Err(Error { code: ErrorCode::BucketAlreadyExists, .. }) => {}
-            created => return Ok(created?),
-        }
-        let request = om::InfoBucket { address: Some(self.address()) };
-        Ok(connection.client.info_bucket(&connection.context(), request).await?)
-    }
+/// Marks an error as one of the command line.
+fn usage(error: anyhow::Error) -> Usage {
+    Usage(error.to_string())
 }

@@ -1,15 +1,17 @@
 //! `ozone freon randomkeys`: runs `ockg`, and optionally `ockv`, in each of several new buckets.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use ozone_bench::driver::Processes;
-use ozone_bench::{KeySpace, LoadOptions, Report, ockg, ockv};
+use ozone_bench::workload::{Action, Step, Workload};
+use ozone_bench::{KeySpace, LoadOptions, Naming, Report, ockg, ockv};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use serde::Serialize;
 
 use super::progress_callback;
+use crate::apache;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::{self, Output};
 use crate::sh::quota::parse_size;
@@ -37,6 +39,15 @@ pub struct Options {
     /// Read every key back and verify its data
     #[arg(long, alias = "validateWrites")]
     validate_writes: bool,
+    /// Number of keys to verify concurrently [default: --num-of-threads]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    num_of_validate_threads: Option<u32>,
+    /// Layout of the buckets
+    #[arg(long, value_name = "LAYOUT", value_parser = ["OBJECT_STORE", "FILE_SYSTEM_OPTIMIZED"])]
+    bucket_layout: Option<String>,
+    /// Delete each bucket with its keys, and each volume, once it is complete
+    #[arg(long)]
+    clean_objects: bool,
     /// Ignored; accepted for compatibility with Apache Ozone
     #[arg(id = "buffer_size", long = "buffer-size", alias = "bufferSize", hide = true)]
     _buffer_size: Option<u64>,
@@ -47,14 +58,14 @@ pub struct Options {
 /// The totals of a run, which are also its JSON output.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Totals {
-    volumes: Vec<String>,
-    buckets: u64,
-    keys_written: u64,
-    keys_validated: u64,
+pub struct Totals {
+    pub volumes: Vec<String>,
+    pub buckets: u64,
+    pub keys_written: u64,
+    pub keys_validated: u64,
     /// The time spent writing keys.
     write_seconds: f64,
-    errors: u64,
+    pub errors: u64,
     first_errors: Vec<String>,
 }
 
@@ -84,6 +95,9 @@ impl Options {
         let replication = self.replication.get()?.map(|replication| replication.to_string()).unwrap_or_default();
         let totals = cluster.run(Manager::Om, None, async |connection| self.write(&connection, &replication).await)?;
         output.show(&totals, || totals.describe())?;
+        if apache::is_selected() {
+            output.line(apache::admin::freon::random_keys(&totals, self.key_size))?;
+        }
         Ok(totals.errors)
     }
 
@@ -104,14 +118,17 @@ impl Options {
             totals.volumes.push(client.create_volume(&connection.context(), request).await?.name);
             for bucket in (0..self.num_of_buckets).map(|index| format!("bucket-{index}")) {
                 let address = om::BucketAddress { volume: volume.clone(), bucket };
-                let replication = replication.to_owned();
-                let request = om::CreateBucket { address: Some(address.clone()), replication, ..Default::default() };
+                let (replication, layout) = (replication.to_owned(), self.bucket_layout.clone().unwrap_or_default());
+                let request =
+                    om::CreateBucket { address: Some(address.clone()), replication, layout, ..Default::default() };
                 let info = client.create_bucket(&connection.context(), request).await?;
                 totals.buckets += 1;
                 let report = ockg::run(client, &info, &load, &keys, progress_callback("write", &load)).await?;
                 totals.write_seconds += report.seconds;
                 totals.keys_written += totals.add(report);
                 if self.validate_writes && totals.errors == 0 {
+                    let threads = self.num_of_validate_threads.unwrap_or(load.threads);
+                    let load = LoadOptions { threads, ..load.clone() };
                     let report =
                         ockv::run(client, &address, &load, &keys, progress_callback("validate", &load)).await?;
                     totals.keys_validated += totals.add(report);
@@ -119,8 +136,32 @@ impl Options {
                 if totals.errors != 0 {
                     return Ok(totals);
                 }
+                if self.clean_objects {
+                    delete_bucket(connection, address, &load, &keys).await?;
+                }
+            }
+            if self.clean_objects {
+                client.delete_volume(&connection.context(), om::DeleteVolume { volume }).await?;
             }
         }
         Ok(totals)
     }
+}
+
+/// Deletes the keys of the run, their directory, and then the bucket.
+async fn delete_bucket(
+    connection: &Connection,
+    address: om::BucketAddress,
+    load: &LoadOptions,
+    keys: &KeySpace,
+) -> Result<()> {
+    let workload = Workload::at(&connection.client, address.clone(), keys, Naming::Padded);
+    let plan = |_, n| Step::new("DELETE", Action::Delete, n);
+    let report = workload.run("ockr", load, plan, progress_callback("delete", load)).await?;
+    ensure!(report.errors == 0, "failed to empty {}: {}", address.bucket, render::reasons(&report.first_errors));
+    let key = format!("{}/", keys.prefix).into();
+    let request = om::DeleteKey { bucket: Some(address.clone()), key, ..Default::default() };
+    connection.client.delete_key(&connection.context(), request).await?;
+    connection.client.delete_bucket(&connection.context(), om::DeleteBucket { address: Some(address) }).await?;
+    Ok(())
 }

@@ -40,8 +40,13 @@ impl KeyContents {
 
     /// Returns the first `length` bytes of a key's content as zero-copy slices of the pool.
     pub fn slices(&self, name: &[u8], length: u64) -> impl Iterator<Item = Bytes> + use<> {
+        self.slices_at(name, 0, length)
+    }
+
+    /// Like [`Self::slices`], for the bytes from `offset` on.
+    pub(crate) fn slices_at(&self, name: &[u8], offset: u64, length: u64) -> impl Iterator<Item = Bytes> + use<> {
         let pool = self.pool.clone();
-        let mut position = self.start_offset(name);
+        let mut position = (self.start_offset(name) + (offset % POOL_SIZE as u64) as usize) % POOL_SIZE;
         let mut remaining = length;
         std::iter::from_fn(move || {
             if remaining == 0 {

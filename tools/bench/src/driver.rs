@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, arg};
 use ozone_common::config::TimeSpan;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -18,6 +18,7 @@ const ERROR_MESSAGES_MAX: usize = 5;
 
 /// Options that control the concurrency and length of a run.
 #[derive(Args, Clone, Debug)]
+#[command(arg(arg!(fail_at_end: -f --"fail-at-end" "Continue after any number of failed operations")))]
 pub struct LoadOptions {
     /// Run this many operations concurrently
     #[arg(short, long, visible_alias = "thread", default_value_t = 10, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=4096))]
@@ -33,6 +34,7 @@ pub struct LoadOptions {
     pub pids: Processes,
     /// Stop after this many failed operations
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
+    #[arg(conflicts_with = "fail_at_end", default_value_if("fail_at_end", "true", "18446744073709551615"))]
     pub errors_max: u64,
 }
 

@@ -2,9 +2,9 @@
 //! over HTTP.
 //!
 //! ```text
-//!   ockg, ockv, dfsio, hg ── ozone-client ──▶ OM, datanodes
+//!   workload (ockg, ockv, dfsio and others), hg ── ozone-client ──▶ OM, datanodes
 //!   ommg ── ozone-client ──▶ OM
-//!   s3kg ── signed HTTP requests ──▶ S3 gateway
+//!   s3kg, s3bg ── signed HTTP requests ──▶ S3 gateway
 //!        └ each implements `Worker`; `run_workers` runs the workers, and `Report` summarizes the results
 //! ```
 //! A key's content is derived from its name and a seed (see [`content`]), so any later run can validate the data that
@@ -18,15 +18,19 @@ pub mod hg;
 pub mod histogram;
 mod key_space;
 pub mod ockg;
+pub mod ockrw;
 pub mod ockv;
 mod om_keys;
 pub mod ommg;
+pub mod ommg_named;
 pub mod report;
 pub mod s3;
+pub mod s3bg;
 pub mod s3kg;
 pub mod slow;
+pub mod workload;
 
 pub use driver::LoadOptions;
-pub use key_space::KeySpace;
+pub use key_space::{KeySpace, Naming};
 pub use om_keys::OmKeys;
 pub use report::Report;

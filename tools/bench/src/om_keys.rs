@@ -29,6 +29,12 @@ pub(crate) const fn mix64(n: u64) -> u64 {
     n ^ (n >> 31)
 }
 
+/// Returns pseudorandom number `n` of this run. The sequence depends on the process ID, so that a run does not benefit
+/// from keys that the previous run left in the cache.
+pub(crate) fn random(n: u64) -> u64 {
+    mix64(mix64(u64::from(std::process::id())).wrapping_add(n))
+}
+
 impl OmKeys {
     /// Returns the name of key number `n`. Names sort in numeric order. The padding after the number is pseudorandom,
     /// so that the names do not compress better than real ones.

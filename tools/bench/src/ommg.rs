@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use ozone_client::proto::common::v1::Block;
@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use crate::driver::{CompletedOperation, LoadOptions, StepOutcome, Worker, run_workers};
 use crate::ockg::TIMEOUT;
-use crate::om_keys::mix64;
+use crate::om_keys::{mix64, random};
 use crate::{OmKeys, Report};
 
 /// Length in bytes that is recorded for each created key. No data is written.
@@ -22,7 +22,7 @@ const KEY_LENGTH: u64 = 4096;
 /// Number of block IDs requested at a time, which is the maximum for one grant.
 const GRANT_BLOCKS: u32 = 1024;
 
-/// The metadata operation to benchmark.
+/// The metadata operation to benchmark. [`crate::ommg_named`] runs the operations with upper-case names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Operation {
     /// Commit keys with one block each, without writing any data
@@ -37,6 +37,36 @@ pub enum Operation {
     Insert,
     /// Commit new values for random existing keys
     Overwrite,
+    /// Write keys of --size bytes
+    #[value(name = "CREATE_KEY")]
+    CreateKey,
+    /// Open, write and close files of --size bytes
+    #[value(name = "CREATE_FILE")]
+    CreateFile,
+    /// Look up keys with their block locations (also LOOKUP_FILE, GET_KEYINFO)
+    #[value(name = "LOOKUP_KEY", alias = "LOOKUP_FILE", alias = "GET_KEYINFO")]
+    LookupKey,
+    /// Look up keys without their block locations
+    #[value(name = "HEAD_KEY")]
+    HeadKey,
+    /// Read keys (also READ_FILE)
+    #[value(name = "READ_KEY", alias = "READ_FILE")]
+    ReadKey,
+    /// List one page of keys per thread (also LIST_KEYS_LIGHT)
+    #[value(name = "LIST_KEYS", alias = "LIST_KEYS_LIGHT")]
+    ListKeys,
+    /// List one page of a directory per thread (also LIST_STATUS_LIGHT)
+    #[value(name = "LIST_STATUS", alias = "LIST_STATUS_LIGHT")]
+    ListStatus,
+    /// Read the bucket's info
+    #[value(name = "INFO_BUCKET")]
+    InfoBucket,
+    /// Read the volume's info
+    #[value(name = "INFO_VOLUME")]
+    InfoVolume,
+    /// Divide the threads among --ops
+    #[value(name = "MIXED")]
+    Mixed,
 }
 
 /// Options that select the operation and its keys.
@@ -156,11 +186,9 @@ impl OmWorker {
         Ok(1)
     }
 
-    /// Returns the name of a pseudorandom existing key. The sequence depends on the process ID, so that a run does not
-    /// benefit from keys that the previous run left in the cache.
+    /// Returns the name of a pseudorandom existing key.
     fn random_key(&self, n: u64) -> Bytes {
-        let run_seed = mix64(u64::from(std::process::id()));
-        self.names.name(mix64(run_seed.wrapping_add(n)) % self.key_count)
+        self.names.name(random(n) % self.key_count)
     }
 
     /// Returns a new name that sorts directly after a pseudorandom existing key.
@@ -225,6 +253,7 @@ impl Worker for OmWorker {
             Operation::Stat => ("STAT", self.stat(n).await),
             Operation::List => ("LIST", self.list(n).await),
             Operation::Delete => ("DELETE", self.delete(n).await),
+            other => ("OTHER", Err(anyhow!("{other:?} is an operation of `ommg_named`"))),
         };
         match outcome {
             Ok(items) => StepOutcome::Completed(CompletedOperation { operation, items, bytes: 0 }),

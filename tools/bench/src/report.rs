@@ -10,7 +10,7 @@ use crate::driver::{LoadOptions, Measurements, OperationStats};
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// Name of the load generator: `ockg`, `ockv`, `ommg`, `hg` or `s3kg`.
+    /// Name of the load generator, such as `ockg`.
     pub test: &'static str,
     /// Number of concurrent operations.
     pub threads: u32,

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use hyper::{Method, StatusCode};
+use ozone_common::config::ByteSize;
 use ozone_common::limits::{DELETE_KEYS_MAX, LIST_LIMIT_MAX};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +23,7 @@ use ring::digest;
 use crate::content::KeyContents;
 use crate::driver::{CompletedOperation, LoadOptions, StepOutcome, Worker, run_workers};
 use crate::s3::{Connection, Credentials, Endpoint, Request};
-use crate::{KeySpace, Report};
+use crate::{KeySpace, Naming, Report};
 
 /// Options that select the gateway, the credentials and the requests to send.
 #[derive(Args, Clone, Debug)]
@@ -146,6 +147,9 @@ struct SharedState {
     options: Options,
     keys: KeySpace,
     contents: KeyContents,
+    naming: Naming,
+    /// The number of parts of each key, if PUT uses multipart uploads.
+    parts: Option<u16>,
     /// Number of the next key to write.
     next_put: AtomicU64,
     /// Number of the next key to delete.
@@ -154,6 +158,12 @@ struct SharedState {
     delete_end: u64,
     /// Reads choose a random key number in `read_start..options.keys`.
     read_start: u64,
+}
+
+impl SharedState {
+    fn name(&self, n: u64) -> Bytes {
+        self.naming.name(&self.keys.prefix, n).into()
+    }
 }
 
 struct S3Worker {
@@ -175,6 +185,23 @@ pub async fn run(
     options: &Options,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
+    run_with(load, keys, options, Naming::Padded, None, progress).await
+}
+
+/// Like [`run`], with a choice of names. With `parts`, a key is a multipart upload whose parts have `keys.size` bytes.
+///
+/// # Errors
+/// The same as [`run`].
+pub async fn run_with(
+    load: &LoadOptions,
+    keys: &KeySpace,
+    options: &Options,
+    naming: Naming,
+    parts: Option<u16>,
+    progress: impl Fn(u64) + Send + Sync + 'static,
+) -> Result<Report> {
+    let size = keys.size.get().checked_mul(parts.unwrap_or(1).into()).context("--size is too large for --parts")?;
+    let keys = &KeySpace { size: ByteSize(size), ..keys.clone() };
     let mix = &options.mix;
     if options.keys == 0 && mix.any(|kind| kind.is_read() || kind.is_delete()) {
         bail!("a mix with reads or deletes requires --keys, the number of existing keys with the prefix");
@@ -192,12 +219,15 @@ pub async fn run(
         options: options.clone(),
         keys: keys.clone(),
         contents: keys.contents(),
+        naming,
+        parts,
         next_put: AtomicU64::new(options.keys),
         next_delete: AtomicU64::new(0),
         delete_end,
         read_start: delete_end,
     });
-    ensure_bucket(&mut Connection::new(&endpoint, &credentials), &options.bucket).await?;
+    let accepted = [StatusCode::OK, StatusCode::CONFLICT];
+    create_bucket(&mut Connection::new(&endpoint, &credentials), &options.bucket, &accepted).await?;
     let workers = (0..u64::from(load.threads)).map(|worker| S3Worker {
         shared: shared.clone(),
         connection: Connection::new(&endpoint, &credentials),
@@ -208,10 +238,11 @@ pub async fn run(
     Ok(Report::new("s3kg", load, keys.size.get(), &measured))
 }
 
-async fn ensure_bucket(connection: &mut Connection, bucket: &str) -> Result<()> {
+/// Sends CreateBucket, and fails unless the response has an `accepted` status.
+pub(crate) async fn create_bucket(connection: &mut Connection, bucket: &str, accepted: &[StatusCode]) -> Result<()> {
     let request =
         Request { method: Method::PUT, bucket, key: b"", query: &[], headers: &[], body: std::iter::empty().collect() };
-    let response = connection.send(request, &[StatusCode::OK, StatusCode::CONFLICT]).await;
+    let response = connection.send(request, accepted).await;
     response.with_context(|| format!("failed to create bucket {bucket}"))?.drain().await
 }
 
@@ -227,7 +258,11 @@ impl S3Worker {
         let completed = |items, bytes| Ok(Some(CompletedOperation { operation: kind.name(), items, bytes }));
         match kind {
             RequestKind::Put => {
-                let key = shared.keys.name(shared.next_put.fetch_add(1, Ordering::Relaxed));
+                let key = shared.name(shared.next_put.fetch_add(1, Ordering::Relaxed));
+                if let Some(parts) = shared.parts {
+                    self.upload_parts(&key, parts.into()).await?;
+                    return completed(1, size);
+                }
                 let body = shared.contents.slices(&key, size).collect();
                 let request = Request { body, ..self.new_request(Method::PUT, bucket, &key) };
                 self.connection.send(request, &[StatusCode::OK]).await?.drain().await?;
@@ -257,7 +292,7 @@ impl S3Worker {
                 if n >= shared.delete_end {
                     return Ok(None);
                 }
-                let key = shared.keys.name(n);
+                let key = shared.name(n);
                 let request = self.new_request(Method::DELETE, bucket, &key);
                 self.connection.send(request, &[StatusCode::NO_CONTENT]).await?.drain().await?;
                 completed(1, 0)
@@ -275,9 +310,41 @@ impl S3Worker {
         }
     }
 
+    async fn upload_parts(&mut self, key: &[u8], parts: u64) -> Result<()> {
+        let shared = self.shared.clone();
+        let bucket = shared.options.bucket.as_str();
+        let request = Request { query: &[("uploads", "")], ..self.new_request(Method::POST, bucket, key) };
+        let created = self.connection.send(request, &[StatusCode::OK]).await?.read_to_end().await?;
+        let id = xml_element(&String::from_utf8_lossy(&created), "UploadId").map(unescape_xml);
+        let id = id.context("the response to CreateMultipartUpload has no upload ID")?;
+        let mut list = "<CompleteMultipartUpload>".to_owned();
+        for index in 0..parts {
+            let (number, size) = ((index + 1).to_string(), shared.keys.size.get() / parts);
+            let request = Request {
+                query: &[("partNumber", &number), ("uploadId", &id)],
+                body: shared.contents.slices_at(key, index * size, size).collect(),
+                ..self.new_request(Method::PUT, bucket, key)
+            };
+            let response = self.connection.send(request, &[StatusCode::OK]).await?;
+            let etag = response.etag.as_ref().context("the response to UploadPart has no ETag")?.to_str()?;
+            list += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", escape_xml(etag));
+            response.drain().await?;
+        }
+        let request = Request {
+            query: &[("uploadId", &id)],
+            body: std::iter::once(Bytes::from(list + "</CompleteMultipartUpload>")).collect(),
+            ..self.new_request(Method::POST, bucket, key)
+        };
+        let response = self.connection.send(request, &[StatusCode::OK]).await?.read_to_end().await?;
+        if contains(&response, b"<Error>") {
+            bail!("CompleteMultipartUpload failed: {:.1000}", String::from_utf8_lossy(&response));
+        }
+        Ok(())
+    }
+
     fn random_key(&mut self) -> Bytes {
         let n = self.rng.random_range(self.shared.read_start..self.shared.options.keys);
-        self.shared.keys.name(n)
+        self.shared.name(n)
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<()> {
@@ -305,7 +372,7 @@ impl S3Worker {
         let shared = self.shared.clone();
         let mut body = r#"<Delete xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Quiet>true</Quiet>"#.to_owned();
         for n in numbers {
-            let name = shared.keys.name(n);
+            let name = shared.name(n);
             body.push_str("<Object><Key>");
             body.push_str(&escape_xml(&String::from_utf8_lossy(&name)));
             body.push_str("</Key></Object>");

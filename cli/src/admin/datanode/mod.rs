@@ -1,6 +1,7 @@
 //! `ozone admin datanode`: lists datanodes, manages their disks, and takes them out of service or back into it.
 
 mod disk;
+mod disk_balancer;
 mod drain;
 mod own_disk;
 mod remove;
@@ -20,6 +21,8 @@ use serde::Serialize;
 
 pub(super) use self::drain::{refuse_obstacles, wait_until_decommissioned};
 pub(super) use self::wait::{WaitArgs, Waiter};
+use super::{expand_stdin, pipeline};
+use crate::apache::{self, admin::datanode as ozone};
 use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Column, Output};
 
@@ -96,6 +99,9 @@ pub enum Command {
         #[command(flatten)]
         which: NodeFilter,
     },
+    /// Start or stop the moves of replicas between the disks of each datanode
+    #[command(subcommand)]
+    Diskbalancer(disk_balancer::Command),
 }
 
 /// Options that filter datanodes.
@@ -127,7 +133,7 @@ impl NodeFilter {
 /// The datanodes that a command applies to.
 #[derive(Args, Debug)]
 pub struct NodeArgs {
-    /// Datanodes, each given by ID, by HOST:PORT, or by host for all datanodes of that host
+    /// Datanodes, each given by ID, by HOST:PORT, or by host for all datanodes of that host; - reads them from stdin
     #[arg(required = true, value_name = "DATANODE")]
     nodes: Vec<String>,
     /// Skip the check whether the other datanodes can take the data; only `decommission` has that check
@@ -204,7 +210,15 @@ impl OperationalState {
 
 impl Command {
     /// Runs the command.
-    pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+    pub fn run(mut self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+        if let Self::Diskbalancer(command) = self {
+            return command.run(cluster, output);
+        }
+        if let Self::Decommission { nodes, .. } | Self::Maintenance { nodes, .. } | Self::Recommission { nodes } =
+            &mut self
+        {
+            expand_stdin(&mut nodes.nodes)?;
+        }
         cluster.run(Manager::Scm, None, async |connection| {
             let request = ListNodes { waits: matches!(self, Self::Status { .. }) };
             let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), request).await?.nodes;
@@ -213,6 +227,9 @@ impl Command {
                 let ids = found.iter().filter_map(|node| node.address.as_ref()).map(|address| address.datanode.clone());
                 let request = SetNodeOperation { nodes: ids.collect(), operation: operation.to_owned(), until_ms };
                 connection.client.scm()?.set_node_operation(&connection.context(), request).await?;
+                if apache::is_selected() {
+                    return Ok(output.line(ozone::state_change(operation, &targets.nodes))?);
+                }
                 for node in found {
                     output.line(format_args!("datanode {} ({}) is {operation}", uuid(node), node_address(node)))?;
                 }
@@ -229,13 +246,19 @@ impl Command {
                         nodes.reverse();
                     }
                     nodes.truncate(length.map_or(usize::MAX, |length| length as usize));
+                    if apache::is_selected() && !output.json {
+                        let pipelines = pipeline::fetch(&connection, &Default::default()).await?;
+                        return Ok(output.show(&(), || ozone::list(&nodes, &pipelines, most_used || least_used))?);
+                    }
                     let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
                     Ok(output.show(&json, || describe(&nodes))?)
                 }
                 Self::UsageInfo(args) => {
                     nodes.retain(|node| args.which.matches(node));
                     let selected = args.select(&nodes);
-                    Ok(output.show(&selected, || usage::describe(&selected))?)
+                    let json: Vec<_> = selected.iter().copied().map(usage::NodeUsage::from).collect();
+                    let text = || if apache::is_selected() { ozone::usage(&selected) } else { usage::describe(&json) };
+                    Ok(output.show(&json, text)?)
                 }
                 Self::Decommission { nodes: targets, wait } => {
                     let ids: Vec<_> = targets.select(&nodes)?.into_iter().map(wire_id).collect();
@@ -250,6 +273,7 @@ impl Command {
                     let line = |node| format!("datanode {} ({}) is DECOMMISSIONED\n", uuid(node), node_address(node));
                     Ok(output.show(&json, || done.iter().map(line).collect())?)
                 }
+                Self::Diskbalancer(_) => unreachable!("it makes its own connection, above"),
                 Self::Remove(args) => args.run(&connection, output, &nodes).await,
                 Self::OkToStop(args) => args.run(&connection, output).await,
                 Self::Disk(command) => command.run(&connection, output, &nodes).await,
@@ -260,6 +284,11 @@ impl Command {
                         end => SystemClock.now_ms().saturating_add(end),
                     };
                     set_state(nodes, "ENTERING_MAINTENANCE", until_ms).await
+                }
+                Self::Status { kind: DrainKind::Decommission, which } if apache::is_selected() => {
+                    nodes.retain(|node| node.operation == "DECOMMISSIONING" && which.matches(node));
+                    let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
+                    Ok(output.show(&json, || ozone::decommission_status(&nodes))?)
                 }
                 Self::Status { kind, which } => {
                     let state_name = if kind == DrainKind::Maintenance { "MAINTENANCE" } else { "DECOMMISSION" };
@@ -281,13 +310,21 @@ fn parse_hours(text: &str) -> Result<TimeSpan, String> {
 }
 
 /// Runs `ozone admin printTopology`.
-pub fn print_topology(cluster: &ClusterArgs, output: Output, which: &NodeFilter) -> Result<()> {
+pub fn print_topology(
+    cluster: &ClusterArgs,
+    output: Output,
+    which: &NodeFilter,
+    order: bool,
+    full: bool,
+) -> Result<()> {
     cluster.run(Manager::Scm, None, async |connection| {
         let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), ListNodes::default()).await?.nodes;
         nodes.retain(|node| which.matches(node));
         nodes.sort_by_cached_key(|node| (node.rack.clone(), node.machine.clone(), node_address(node)));
         let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
-        Ok(output.show(&json, || describe_topology(&nodes))?)
+        let text =
+            || if apache::is_selected() { ozone::topology(&nodes, order, full) } else { describe_topology(&nodes) };
+        Ok(output.show(&json, text)?)
     })
 }
 
@@ -310,7 +347,9 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
 }
 
 fn is_on_host(node: &NodeInfo, host: &str) -> bool {
-    node.address.as_ref().is_some_and(|address| address.host.eq_ignore_ascii_case(host))
+    let has_ip =
+        |name| host.parse::<std::net::IpAddr>().is_ok() && apache::admin::ip_address(name).as_deref() == Some(host);
+    node.address.as_ref().is_some_and(|address| address.host.eq_ignore_ascii_case(host) || has_ip(&address.host))
 }
 
 fn has_name(node: &NodeInfo, name: &str) -> bool {
@@ -417,6 +456,8 @@ struct NodeJson {
     waits: Vec<drain::ReasonJson>,
     version: String,
     volumes: Vec<VolumeJson>,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 #[derive(Serialize)]
@@ -466,6 +507,7 @@ impl From<&NodeInfo> for NodeJson {
             waits: node.waits.iter().map(drain::ReasonJson::from).collect(),
             version: node.version.clone(),
             volumes: volumes.collect(),
+            ozone: ozone::fields(node),
         }
     }
 }

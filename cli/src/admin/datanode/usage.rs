@@ -8,6 +8,7 @@ use ozone_console::nodes::Space;
 use serde::Serialize;
 
 use super::{NodeFilter, node_address, uuid};
+use crate::apache;
 use crate::render::{self, Column};
 
 /// The arguments of `ozone admin datanode usageinfo`.
@@ -27,16 +28,17 @@ pub struct UsageArgs {
 }
 
 impl UsageArgs {
-    /// Returns the usage of `nodes`, sorted and truncated as the options request.
-    pub fn select(&self, nodes: &[NodeInfo]) -> Vec<NodeUsage> {
-        let mut usages: Vec<NodeUsage> = nodes.iter().map(NodeUsage::from).collect();
+    /// Returns `nodes`, sorted and truncated as the options request.
+    pub fn select<'a>(&self, nodes: &'a [NodeInfo]) -> Vec<&'a NodeInfo> {
+        let mut nodes: Vec<_> = nodes.iter().collect();
         if self.most_used {
-            usages.sort_by_key(|usage| Reverse(usage.fullness()));
+            nodes.sort_by_cached_key(|node| Reverse(NodeUsage::from(*node).fullness()));
         } else if self.least_used {
-            usages.sort_by_key(NodeUsage::fullness);
+            nodes.sort_by_cached_key(|node| NodeUsage::from(*node).fullness());
         }
-        usages.truncate(self.count.map_or(usize::MAX, |count| count as usize));
-        usages
+        let default = if apache::is_selected() && (self.most_used || self.least_used) { 3 } else { usize::MAX };
+        nodes.truncate(self.count.map_or(default, |count| count as usize));
+        nodes
     }
 }
 
@@ -53,6 +55,8 @@ pub struct NodeUsage {
     /// Percentage of the capacity that is used, by containers or by any other files.
     used_percent: f64,
     container_count: u32,
+    #[serde(flatten)]
+    ozone: serde_json::Value,
 }
 
 impl NodeUsage {
@@ -73,6 +77,7 @@ impl From<&NodeInfo> for NodeUsage {
             remaining,
             used_percent: capacity.saturating_sub(remaining) as f64 * 100.0 / capacity.max(1) as f64,
             container_count: node.containers,
+            ozone: apache::admin::datanode::usage_fields(node),
         }
     }
 }
@@ -116,7 +121,7 @@ mod tests {
         let selected = |most_used, least_used, count| {
             let which = NodeFilter::default();
             let all = UsageArgs { which, most_used, least_used, count }.select(&nodes);
-            all.into_iter().map(|usage| usage.address).collect::<Vec<_>>()
+            all.into_iter().map(node_address).collect::<Vec<_>>()
         };
         assert_eq!(selected(false, false, None), ["h:1", "h:2", "h:3"]);
         assert_eq!(selected(true, false, Some(2)), ["h:2", "h:1"]);

@@ -134,6 +134,8 @@ pub struct Response {
     pub status: StatusCode,
     /// Value of the `content-length` header, if present.
     pub length: Option<u64>,
+    /// Value of the `etag` header, if present.
+    pub(crate) etag: Option<hyper::header::HeaderValue>,
     body: Incoming,
 }
 
@@ -219,7 +221,7 @@ impl Connection {
         self.sender = Some(sender);
         let (status, headers) = (http_response.status(), http_response.headers());
         let length = headers.get("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
-        let response = Response { status, length, body: http_response.into_body() };
+        let response = Response { status, length, etag: headers.get("etag").cloned(), body: http_response.into_body() };
         if expected_statuses.contains(&status) {
             return Ok(response);
         }
