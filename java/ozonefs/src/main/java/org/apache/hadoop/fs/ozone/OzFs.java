@@ -5,6 +5,7 @@ import java.net.URI;
 import java.net.URISyntaxException;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.DelegateToFileSystem;
+import org.apache.hadoop.fs.Path;
 
 /** {@code o3fs://} for what asks a FileContext. */
 public class OzFs extends DelegateToFileSystem {
@@ -17,5 +18,18 @@ public class OzFs extends DelegateToFileSystem {
   @Override
   public int getUriDefaultPort() {
     return -1;
+  }
+
+  /** Returns the URI as it was given. The superclass would add a port, which a service does not have. */
+  @Override
+  public URI getUri() {
+    return fsImpl.getUri();
+  }
+
+  @Override
+  public void checkPath(Path path) {
+    super.checkPath(path);
+    // The superclass compares hosts, but Java finds none in an authority with an IP address or an underscore.
+    ((OzoneFileSystem) fsImpl).checkContextPath(path);
   }
 }

@@ -19,15 +19,14 @@ public class OzoneFileSystem extends RootedOzoneFileSystem {
   public void initialize(URI name, Configuration conf) throws IOException {
     String authority = name.getAuthority();
     String[] parts = authority == null ? new String[0] : authority.split("\\.", 3);
-    if (parts.length < 3) {
+    if (parts.length < 2 || parts[0].isEmpty() || parts[1].isEmpty()) {
       throw new IOException("Incomplete address: " + name + "; o3fs://BUCKET.VOLUME.HOST/PATH is needed");
     }
-    URI gateway = URI.create(RootedOzoneFileSystem.SCHEME + "://" + parts[2]);
-    Configuration own = new Configuration(conf);
-    own.set(BucketProxyProvider.BUCKET, "/" + parts[1] + "/" + parts[0]);
-    Class<?> provider = isService(gateway, conf) ? BucketProxyProvider.OfService.class : BucketProxyProvider.class;
-    own.set("dfs.client.failover.proxy.provider." + gateway.getHost(), provider.getName());
-    connect(URI.create(SCHEME + "://" + authority), gateway, own);
+    Gateways gateways = new Gateways(parts.length == 3 ? parts[2] : Gateways.defaultAuthority(name, conf), conf);
+    // The gateway would take `/tmp` for the mount of the user's own bucket.
+    String volumes = parts[1].equals("tmp") ? ALL_VOLUMES : "";
+    gateways.mount(volumes + "/" + parts[1] + "/" + parts[0], "");
+    connect(URI.create(SCHEME + "://" + authority), gateways, conf);
   }
 
   @Override
@@ -51,6 +50,11 @@ public class OzoneFileSystem extends RootedOzoneFileSystem {
       throw new PathIsNotEmptyDirectoryException(path.toString());
     }
     return false;
+  }
+
+  @Override
+  Path bucketOf(Path path) {
+    return ROOT;
   }
 
   @Override

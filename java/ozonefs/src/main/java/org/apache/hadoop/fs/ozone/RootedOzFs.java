@@ -5,6 +5,7 @@ import java.net.URI;
 import java.net.URISyntaxException;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.DelegateToFileSystem;
+import org.apache.hadoop.fs.Path;
 
 /** {@code ofs://} for what asks a FileContext, such as checkpoints of Spark's streaming and YARN. */
 public class RootedOzFs extends DelegateToFileSystem {
@@ -15,6 +16,23 @@ public class RootedOzFs extends DelegateToFileSystem {
 
   @Override
   public int getUriDefaultPort() {
-    return RootedOzoneFileSystem.DEFAULT_PORT;
+    return fs().hasDefaultPort() ? RootedOzoneFileSystem.DEFAULT_PORT : -1;
+  }
+
+  /** The superclass adds the default port, which is wrong for a service and for gateways on another port. */
+  @Override
+  public URI getUri() {
+    return fs().hasDefaultPort() ? super.getUri() : fs().getUri();
+  }
+
+  @Override
+  public void checkPath(Path path) {
+    super.checkPath(path);
+    // The superclass compares hosts, but Java finds none in a service ID with an underscore.
+    fs().checkContextPath(path);
+  }
+
+  private RootedOzoneFileSystem fs() {
+    return (RootedOzoneFileSystem) fsImpl;
   }
 }
