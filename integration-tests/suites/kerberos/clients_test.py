@@ -87,3 +87,8 @@ def test_spark_logs_in_with_keytab(directory, kdc, cluster):
 def test_contract(directory, cluster, alice):
     uri = cluster.environment["OZONE_HDFS_URI"]
     check_contract("--kerberos", directory / "conf/core-site.xml", uri, variables=alice)
+
+
+def test_service_id_with_om_principal(directory, cluster, alice):
+    uri, variables = cluster.environment["OZONE_OFS_URI"], alice | {"OZONE_TEST_TOKENS": "kerberos"}
+    check_contract("--kerberos", directory / "conf/core-site.xml", uri, "OmPrincipal", variables=variables)
