@@ -20,7 +20,7 @@ use super::replication::{ReplicationArgs, ReplicationConfig};
 use super::{get, put, with_om};
 use crate::address::{self, Address};
 use crate::apache::shell::Report;
-use crate::connect::ClusterArgs;
+use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
@@ -199,7 +199,10 @@ impl Command {
                 let (bucket, key) = address.require_key()?;
                 with_om(cluster, &address, async |connection| {
                     let found = get::find(&connection, &bucket, key).await?;
-                    let info = found.info.clone().unwrap_or_default();
+                    let mut info = found.info.clone().unwrap_or_default();
+                    if info.is_directory {
+                        info.replication = directory_replication(&connection, &bucket, &info).await?;
+                    }
                     Ok(output
                         .show(&KeyDetailsJson::new(&bucket, &info, &found), || describe(&bucket, &info, &found))?)
                 })
@@ -238,6 +241,15 @@ impl Command {
                 })
             }
         }
+    }
+}
+
+/// Returns the replication that new files in a directory get.
+async fn directory_replication(connection: &Connection, bucket: &BucketAddress, info: &om::KeyInfo) -> Result<String> {
+    let request = om::InfoBucket { address: Some(bucket.clone()) };
+    match info.storage.as_ref().filter(|storage| !storage.erasure_coding.is_empty()) {
+        Some(storage) => Ok(storage.erasure_coding.clone()),
+        None => Ok(connection.client.info_bucket(&connection.context(), request).await?.replication),
     }
 }
 
