@@ -50,7 +50,6 @@ impl Cluster {
     /// Ends fault injection, repairs all faults and restarts crashed members.
     pub(super) fn heal(&mut self) -> Result<()> {
         self.trace.record(self.now_us, "heal", &[]);
-        self.healed = true;
         self.network_faults = NetworkFaults::HEALED;
         self.network.heal();
         let now_us = self.now_us;
@@ -58,10 +57,14 @@ impl Cluster {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.disk.faults.clear();
                 node.clock.set_rate(now_us, 1000);
+                node.paused_until = 0;
             }
+            // A snapshot that failed before the repair stops its member only in the next iteration.
+            self.drive_member(id)?;
             self.start(id)?;
             self.drive_member(id)?;
         }
+        self.healed = true;
         Ok(())
     }
 
