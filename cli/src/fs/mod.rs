@@ -339,11 +339,10 @@ impl Fs {
         let Self { command, default_fs, cluster } = self;
         let (service_ids, property) = (cluster.service_ids()?, |name| cluster.properties.get(name));
         let umask = property(properties::UMASK).map_or(Ok(UMASK), mode::parse_umask)?;
-        let default_fs = match default_fs.as_deref().or(property(properties::DEFAULT_FS)).map(address::split) {
-            Some(("", text)) => {
-                return Err(Usage(format!("invalid default filesystem `{text}`: expected a URI")).into());
-            }
-            parts => parts.unwrap_or_default().0.to_owned(),
+        let uri = default_fs.as_deref().or(property(properties::DEFAULT_FS)).unwrap_or_default();
+        let default_fs = match address::split(uri) {
+            (root, "" | "/") => root.to_owned(),
+            _ => return Err(Usage(format!("invalid default filesystem `{uri}`: expected a URI without a path")).into()),
         };
         cluster.run(Manager::Om, None, async |connection| {
             let tmp_bucket = match property(properties::SHARED_TMP) {

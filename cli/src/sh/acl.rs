@@ -112,7 +112,12 @@ impl ChangeArgs {
         let mut object = to_acl_object(kind, &self.target.object)?;
         with_om(cluster, &self.target.object, async |connection| {
             if kind == ObjectKind::Bucket && !self.link {
-                object = follow_links(&connection, object.clone()).await?;
+                let source = follow_links(&connection, object.clone()).await?;
+                if source != object && !apache::is_selected() {
+                    let om::AclObject { volume, bucket, .. } = &source;
+                    print_stderr(format_args!("note: changing /{volume}/{bucket}; --link changes the link's own ACL"));
+                }
+                object = source;
             }
             let change = async |entries: &[Entry]| {
                 let entries = entries.iter().map(Entry::to_string).collect();

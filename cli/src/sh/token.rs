@@ -165,6 +165,12 @@ fn services(gateways: &[String]) -> Result<Services> {
             }
         };
         let authority = rest.split('/').next().unwrap_or_default();
+        // The jar connects to the gateway on a host that is named with the OM's port.
+        if uri.starts_with("ofs:")
+            && let Some(host) = authority.strip_suffix(":9862")
+        {
+            services.extend(self::services(&[format!("ofs://{host}:8021")])?);
+        }
         if authority.contains(':') {
             // By default the Java client looks up a token by IP address, and other clients by host name.
             let addresses = authority.to_socket_addrs().with_context(|| format!("cannot resolve `{authority}`"))?;
@@ -191,6 +197,7 @@ mod tests {
         ] {
             assert_eq!(services(&[uri.to_owned()]).unwrap(), Services::from([(kind, service.to_owned())]));
         }
+        assert!(services(&["ofs://10.0.0.1:9862".to_owned()]).unwrap().contains(&(HDFS_KIND, "10.0.0.1:8021".into())));
         assert!(services(&["s3://lake".to_owned()]).is_err());
     }
 }

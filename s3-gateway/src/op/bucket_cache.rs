@@ -1,9 +1,9 @@
 //! A short-lived cache of bucket metadata (replication, durability and settings such as CORS), so that a PUT or GET
 //! does not have to query the OM for its bucket.
 //!
-//! A settings change takes effect immediately on the gateway that made it, and on all others within [`TTL`]. In the
-//! second half of an entry's TTL, one request refreshes the entry while the others keep using it. The OM resends the
-//! settings only if they changed.
+//! A settings change takes effect immediately on the gateway that made it. It reaches other gateways, and the bucket's
+//! other names, within [`TTL`]. In the second half of an entry's TTL, one request refreshes the entry while the others
+//! keep using it. The OM resends the settings only if they changed.
 //!
 //! A stale entry is safe for writes. A commit includes the bucket ID, so the OM rejects data that was written for an
 //! earlier bucket of the same name. The OM also checks again whether a value may be stored inline.
