@@ -15,7 +15,6 @@ import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Options;
 import org.apache.hadoop.fs.Path;
-import org.apache.hadoop.fs.PathIsNotEmptyDirectoryException;
 import org.junit.jupiter.api.Test;
 
 /** Tests buckets and links as directories. */
@@ -57,14 +56,11 @@ class SiteBucketsTest extends Site {
   }
 
   @Test
-  void aTrailingSlashEmptiesTheSourceAndKeepsTheLink() throws Exception {
+  void deletingALinkWithATrailingSlashKeepsTheData() throws Exception {
     FileSystem fs = connect(ofs);
     write(fs, path("source/directory/file"), "data");
-    Path contents = new Path(URI.create(link("source") + "/"));
-    assertThrows(PathIsNotEmptyDirectoryException.class, () -> fs.delete(contents, false));
-    assertTrue(fs.delete(contents, true));
-    assertEquals(List.of("link", "source"), names(fs, path("")));
-    assertEquals(List.of(), names(fs, path("source")));
+    assertTrue(fs.delete(new Path(URI.create(link("source") + "/")), true));
+    assertEquals(List.of("directory"), names(fs, path("source")));
   }
 
   @Test

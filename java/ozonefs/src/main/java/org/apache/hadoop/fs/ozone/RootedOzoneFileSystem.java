@@ -11,8 +11,6 @@ import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.InvalidPathException;
 import org.apache.hadoop.fs.Path;
-import org.apache.hadoop.fs.PathIsNotEmptyDirectoryException;
-import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.protocol.HdfsFileStatus;
 import org.apache.hadoop.hdfs.security.token.delegation.DelegationTokenIdentifier;
@@ -141,25 +139,6 @@ public class RootedOzoneFileSystem extends DistributedFileSystem {
     }
     HdfsFileStatus entry = bucket == null ? null : getClient().getFileInfo(path);
     return entry == null || entry.getFileId() != bucket.getFileId();
-  }
-
-  /**
-   * Deletes a path. As in Apache Ozone, a bucket or link with a trailing slash is emptied instead. Only
-   * {@link Path#Path(URI)} preserves such a slash.
-   */
-  @Override
-  public boolean delete(Path path, boolean recursive) throws IOException {
-    String name = path.toUri().getPath();
-    if (!name.endsWith("/") || !new Path(name).equals(bucketOf(path)) || !exists(path)) {
-      return super.delete(path, recursive);
-    }
-    for (RemoteIterator<FileStatus> entries = listStatusIterator(path); entries.hasNext(); ) {
-      if (!recursive) {
-        throw new PathIsNotEmptyDirectoryException(path.toString());
-      }
-      super.delete(entries.next().getPath(), true);
-    }
-    return true;
   }
 
   @Override
