@@ -22,13 +22,6 @@ enum KnownDifference {
       return d.is("length", "blocks", "checksum") && run.reference.isOpen(run.absolute(d.field().path()));
     }
   },
-  LOST_LEASE {
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.after("closeWithoutLease") && d.is("exception") && d.expected().equals("java.io.IOException")
-          && d.actual().matches(".*(LeaseExpired|FileNotFound)Exception");
-    }
-  },
   BLOCK_RANGES {
     @Override
     boolean explains(Difference d, Run run) throws IOException {
@@ -36,9 +29,17 @@ enum KnownDifference {
       return dependsOnBlocks && run.reference.hasUnevenBlocks(run.absolute(d.field().path()));
     }
   },
-  IMPOSSIBLE_PATHS {
+  FAILING_CALLS {
+    /** The operations that need several permissions, in another order than in HDFS, or that must not reveal a path. */
+    private static final Pattern SEVERAL_CHECKS = Pattern.compile(
+        "concat|rename2?|delete|getContentSummary|getQuotaUsage|getSnapshotDiffReport|.*Inode|openHandle");
+
     @Override
     boolean explains(Difference d, Run run) {
+      return hasImpossiblePath(d) || hasTwoFaults(d);
+    }
+
+    private boolean hasImpossiblePath(Difference d) {
       boolean isBelowFile = d.hdfs().message.contains("is not a directory)");
       boolean isReserved = d.o3().message.contains("`.snapshot` is reserved")
           && !d.expected().endsWith("SnapshotAccessControlException");
@@ -46,14 +47,8 @@ enum KnownDifference {
       boolean isMissed = !d.o3().succeeded() || d.after("globStatus");
       return d.is("exception") && (isBelowFile || isReserved) && !d.hdfs().succeeded() && isMissed;
     }
-  },
-  TWO_FAULTS {
-    /** The operations that need several permissions, in another order than in HDFS, or that must not reveal a path. */
-    private static final Pattern SEVERAL_CHECKS = Pattern.compile(
-        "concat|rename2?|delete|getContentSummary|getQuotaUsage|getSnapshotDiffReport|.*Inode|openHandle");
 
-    @Override
-    boolean explains(Difference d, Run run) {
+    private boolean hasTwoFaults(Difference d) {
       if (d.hdfs().succeeded() || d.o3().succeeded()) {
         return false;
       }
@@ -101,13 +96,6 @@ enum KnownDifference {
           name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
     }
   },
-  STORAGE_POLICIES {
-    @Override
-    boolean explains(Difference d, Run run) {
-      return d.is("storagePolicy") && d.field().path().contains("/.snapshot/")
-          || d.after("getStoragePolicy") && d.is("result") && d.step().path().contains("/.snapshot/");
-    }
-  },
   SNAPSHOT_DIFF {
     @Override
     boolean explains(Difference d, Run run) {
@@ -115,11 +103,12 @@ enum KnownDifference {
           step.operation().matches("setQuota|.*setStoragePolicy") && step.path().endsWith(d.field().path())));
     }
   },
-  SNAPSHOT_TIME {
+  FROZEN_SNAPSHOTS {
     @Override
     boolean explains(Difference d, Run run) {
-      return d.is("modificationTime") && !d.isFile() && d.field().path().contains("/.snapshot/")
-          && stepOf(d.expected()) > stepOf(d.actual());
+      boolean isLaterTime = d.is("modificationTime") && !d.isFile() && stepOf(d.expected()) > stepOf(d.actual());
+      return (isLaterTime || d.is("storagePolicy")) && d.field().path().contains("/.snapshot/")
+          || d.after("getStoragePolicy") && d.is("result") && d.step().path().contains("/.snapshot/");
     }
   },
   SNAPSHOT_ONLY_FILES {

@@ -11,6 +11,7 @@ import java.util.logging.LogManager;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.StorageType;
+import org.apache.hadoop.hdfs.DFSClient;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.HdfsConfiguration;
 import org.apache.hadoop.hdfs.MiniDFSCluster;
@@ -52,6 +53,13 @@ final class Reference implements AutoCloseable {
   Target target(String scheme) {
     URI web = URI.create("webhdfs://127.0.0.1:" + cluster.getNameNode().getHttpAddress().getPort());
     return new Target(scheme.equals("webhdfs") ? web : cluster.getURI()) {
+      /** Within a block, a writer sees only a failed pipeline. The NameNode knows what became of its lease. */
+      @Override
+      void explainFailedWriter(Client client, long fileId) throws IOException {
+        DFSClient dfs = client.rpc().getClient();
+        dfs.getNamenode().fsync("/", fileId, dfs.getClientName(), -1);
+      }
+
       @Override
       void awaitClosed(Path file) throws IOException, InterruptedException {
         Instant deadline = Instant.now().plus(RECOVERY_TIMEOUT);

@@ -54,6 +54,9 @@ class Target implements AutoCloseable {
     throw new IllegalStateException("the call returned before " + file + " was closed");
   }
 
+  /** Throws the reason for a writer's failure, if the writer cannot know it. O3 reports the reason to the writer. */
+  void explainFailedWriter(Client client, long fileId) throws IOException {}
+
   @Override
   public void close() throws IOException {
     for (FileSystem fs : connections.values()) {

@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.util.EnumSet;
 import java.util.List;
 import org.apache.hadoop.fs.FSDataOutputStream;
+import org.apache.hadoop.hdfs.DFSOutputStream;
 import org.apache.hadoop.hdfs.client.HdfsDataOutputStream;
 import org.apache.hadoop.hdfs.client.HdfsDataOutputStream.SyncFlag;
 
@@ -62,13 +63,24 @@ record Writers(Generator g) {
   private Step close(String operation, int slot, byte[] data) {
     return g.change(operation, List.of(), "writer " + slot + ", " + data.length + " bytes", (c, out) -> {
       FSDataOutputStream writer = c.session().writers.remove(slot);
-      // After a failure both calls throw the same exception, which try-with-resources cannot handle.
       try {
-        writer.write(data);
-      } finally {
-        writer.close();
+        writeAndClose(writer, data);
+      } catch (IOException e) {
+        if (operation.equals("closeWithoutLease")) {
+          c.session().target.explainFailedWriter(c, ((DFSOutputStream) writer.getWrappedStream()).getFileId());
+        }
+        throw e;
       }
     });
+  }
+
+  private static void writeAndClose(FSDataOutputStream writer, byte[] data) throws IOException {
+    // After a failure both calls throw the same exception, which try-with-resources cannot handle.
+    try {
+      writer.write(data);
+    } finally {
+      writer.close();
+    }
   }
 
   /** Returns a step in which a writer whose file was deleted, replaced or recovered writes and closes, or null. */
