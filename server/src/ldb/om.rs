@@ -1,6 +1,6 @@
 //! Decodes the OM's rows (docs/internals/formats/om-rows.md).
 
-use ozone_client::proto::om::v1::{S3Acl, S3Grant};
+use ozone_client::proto::om::v1::{CrcFormat, S3Acl, S3Grant};
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
@@ -32,9 +32,10 @@ rows! {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices has_fallback
+        spilled_slices has_fallback child_count target_replication
     }
-    key::AttributesRow { mode group accessed_ms extended block_size }
+    key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
+    CrcFormat { is_crc32 chunk_size }
     key::ExtendedRow { name; text value }
     key::LockRow { mode until_ms legal_hold }
     key::MetaRow { headers user tags encryption s3_acl owned_by_bucket_owner lock replication_chosen }
@@ -88,7 +89,7 @@ rows! {
         keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
-        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib snapshot_bytes
+        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib children snapshot_bytes
         admin_quota_bytes admin_quota_names
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
