@@ -1,7 +1,9 @@
 //! `-D NAME=VALUE` and `--conf FILE`, with which scripts for Apache Ozone and Hadoop set properties.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -9,6 +11,7 @@ use quick_xml::Reader;
 use quick_xml::escape::unescape;
 use quick_xml::events::Event;
 
+use crate::apache;
 use crate::exit::Usage;
 
 /// LIMIT: bytes in the file of `--conf`.
@@ -17,9 +20,11 @@ const FILE_MAX: u64 = 4 << 20;
 pub const DEFAULT_FS: &str = "fs.defaultFS";
 pub const UMASK: &str = "fs.permissions.umask-mode";
 pub const SHARED_TMP: &str = "ozone.om.enable.ofs.shared.tmp.dir";
+const TRASH: &str = "fs.trash.interval";
+const OZONE_TRASH: &str = "ozone.fs.trash.interval";
 
 /// The properties that take effect. A name that ends with a dot is a prefix.
-const SUPPORTED: [&str; 13] = [
+const SUPPORTED: [&str; 15] = [
     "client.",
     "ozone.om.address",
     "ozone.om.address.",
@@ -33,6 +38,8 @@ const SUPPORTED: [&str; 13] = [
     DEFAULT_FS,
     UMASK,
     SHARED_TMP,
+    TRASH,
+    OZONE_TRASH,
 ];
 
 /// The properties that choose the classes, buffers and retries of the Java client. No result depends on them.
@@ -62,6 +69,18 @@ pub struct Properties {
     /// Read addresses and service IDs from an ozone-site.xml, before the subcommand (also `-conf`)
     #[arg(long = "conf", value_name = "FILE", value_parser = read_site_file)]
     site_files: Vec<Values>,
+    #[arg(long = "default-conf", hide = true, value_parser = read_site_file, default_values = default_site_files())]
+    default_files: Vec<Values>,
+}
+
+/// Returns the files that Apache Ozone's commands would read, if its behaviour is selected.
+fn default_site_files() -> impl Iterator<Item = &'static OsStr> {
+    static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
+        let directory = std::env::var_os("OZONE_CONF_DIR").filter(|name| apache::is_selected() && !name.is_empty());
+        let files = directory.map(|it| ["core-site.xml", "ozone-site.xml"].map(|name| Path::new(&it).join(name)));
+        files.into_iter().flatten().filter(|file| file.exists()).collect()
+    });
+    FILES.iter().map(|file| file.as_os_str())
 }
 
 fn is_listed(list: &[&str], name: &str) -> bool {
@@ -115,7 +134,8 @@ fn parse_site_file(text: &str) -> Result<Values> {
 impl Properties {
     /// Returns the properties that are not empty. `-D` overrides the files, and a later value an earlier one.
     fn all(&self) -> BTreeMap<&str, &str> {
-        let pairs = self.site_files.iter().flatten().chain(self.properties.iter().map(|(name, value)| (name, value)));
+        let files = self.default_files.iter().chain(&self.site_files);
+        let pairs = files.flatten().chain(self.properties.iter().map(|(name, value)| (name, value)));
         let mut all: BTreeMap<_, _> = pairs.map(|(name, value)| (name.as_str(), value.as_str())).collect();
         all.retain(|_, value| !value.is_empty());
         all
@@ -124,6 +144,11 @@ impl Properties {
     /// Returns the value of a property.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.all().get(name).copied()
+    }
+
+    /// Returns whether deletes must use the trash. A malformed interval counts as enabled, which loses nothing.
+    pub fn has_trash(&self) -> bool {
+        [TRASH, OZONE_TRASH].iter().filter_map(|name| self.get(name)).any(|minutes| minutes.parse() != Ok(0.0))
     }
 
     /// Returns a property of the files that would change a result in Ozone, but is not applied.
@@ -172,7 +197,7 @@ mod tests {
 
     fn settings(pairs: &str) -> Result<String> {
         let properties = pairs.split(' ').map(parse_property).collect::<Result<_>>()?;
-        let settings = Properties { properties, site_files: Vec::new() }.settings()?;
+        let settings = Properties { properties, site_files: Vec::new(), default_files: Vec::new() }.settings()?;
         Ok(settings.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" "))
     }
 

@@ -254,6 +254,8 @@ struct FsShell {
     default_fs: String,
     /// The bucket that is mounted at `/tmp`, if any.
     tmp_bucket: Option<String>,
+    /// Whether the client's properties enable the trash.
+    has_trash: bool,
 }
 
 impl FsShell {
@@ -351,7 +353,8 @@ impl Fs {
                 _ => None,
             };
             let fs = FileSystem::new(connection.client.clone(), Root::Volumes).with_umask(umask);
-            command.run(&FsShell { connection, fs, service_ids, default_fs, tmp_bucket }).await
+            let has_trash = cluster.properties.has_trash();
+            command.run(&FsShell { connection, fs, service_ids, default_fs, tmp_bucket, has_trash }).await
         })
     }
 }

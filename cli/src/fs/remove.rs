@@ -57,7 +57,14 @@ impl RemoveArgs {
                     return Err(Error::new(ErrorCode::NotAFile, text).into());
                 }
                 let (bucket, path) = (Some(bucket.clone()), relative.clone());
-                let request = DeletePath { bucket, path, recursive, to_trash: !skip_trash, if_closed_at: 0 };
+                let request = DeletePath {
+                    bucket,
+                    path,
+                    recursive,
+                    to_trash: !skip_trash,
+                    has_client_trash: shell.has_trash,
+                    if_closed_at: 0,
+                };
                 match shell.connection.client.delete_path(&shell.context(), request).await {
                     Ok(deleted) if !deleted.trash.is_empty() => return Ok(()),
                     Err(Error { code: ErrorCode::KeyNotFound, .. }) => false,

@@ -226,6 +226,7 @@ impl Command {
                     path: key.to_shared(),
                     recursive,
                     to_trash: !skip_trash,
+                    has_client_trash: cluster.properties.has_trash(),
                     if_closed_at: 0,
                 };
                 with_om(cluster, &address, async |connection| {

@@ -294,6 +294,7 @@ pub(super) fn samples() -> Vec<Op> {
             path: "c".into(),
             recursive: true,
             to_trash: true,
+            has_client_trash: true,
             if_closed_at: 0,
         }),
         Op::SetAttributes(om::SetAttributes {

@@ -45,7 +45,13 @@ fn put(key: &str) -> Op {
 }
 
 fn remove(path: &str, to_trash: bool) -> Op {
-    Op::DeletePath(om::DeletePath { bucket: lake(), path: bytes(path), recursive: true, to_trash, if_closed_at: 0 })
+    Op::DeletePath(om::DeletePath {
+        bucket: lake(),
+        path: bytes(path),
+        recursive: true,
+        to_trash,
+        ..Default::default()
+    })
 }
 
 fn rename(from: &str, to: &str) -> Op {

@@ -58,7 +58,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
-        let to_trash = request.to_trash && self.config.trash_interval.as_millis() != 0;
+        let to_trash = request.to_trash && (request.has_client_trash || self.config.trash_interval.as_millis() != 0);
         let (recursive, if_closed_at) = (request.recursive, request.if_closed_at);
         if recursive {
             self.check_whole_tree(context).await?;

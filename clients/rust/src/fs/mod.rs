@@ -385,7 +385,7 @@ impl FileSystem {
         let deleted = match location {
             ResolvedPath::In(bucket, path) if !path.is_empty() => {
                 let (bucket, path) = (Some(bucket.clone()), path.clone());
-                let request = om::DeletePath { bucket, path, recursive, to_trash: false, if_closed_at: 0 };
+                let request = om::DeletePath { bucket, path, recursive, ..Default::default() };
                 self.client.delete_path(ctx, request).await.map(drop)
             }
             ResolvedPath::Volume(volume) => {

@@ -354,8 +354,7 @@ impl FileSystem {
         for (source, before) in sources.iter().zip(statuses) {
             let (bucket, path) = self.bucket_and_path(source, "file data")?;
             let (bucket, if_closed_at) = (Some(bucket), before.generation);
-            let request =
-                om::DeletePath { bucket, path: path.clone(), recursive: false, to_trash: false, if_closed_at };
+            let request = om::DeletePath { bucket, path: path.clone(), if_closed_at, ..Default::default() };
             self.client.delete_path(&ctx.renewed(STEP_TIMEOUT), request).await.map_err(|error| {
                 let path = String::from_utf8_lossy(&path);
                 partial_concat_error(
