@@ -46,11 +46,16 @@ impl RecursiveArgs {
     }
 }
 
-/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots.
+/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots, or the volume is a
+/// tenant's.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
 pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
+    if connection.client.info_volume(&connection.context(), om::InfoVolume { volume: name.to_owned() }).await?.tenant {
+        let text = format!("volume `{name}` belongs to a tenant: delete the tenant first");
+        return Err(Error::new(ErrorCode::TenantNotEmpty, text).context("nothing was deleted").into());
+    }
     let request = om::ListBuckets { volume: name.to_owned(), ..Default::default() };
     let mut start = Vec::new();
     loop {
