@@ -153,10 +153,13 @@ pub fn skip_unlistable_bucket(parent: &ResolvedPath, outcome: Result<()>) -> Res
     }
 }
 
-/// Returns whether `error` means that a bucket's layout has no directories, or that the bucket is a dangling link.
+/// Returns whether `error` means that a bucket's layout has no directories, or that the bucket is a broken link.
 pub fn is_unlistable(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<Error>().map(|error| error.code);
-    matches!(code, Some(ErrorCode::NotSupported | ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound))
+    matches!(
+        code,
+        Some(ErrorCode::NotSupported | ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound | ErrorCode::LinkLoop)
+    )
 }
 
 /// Calls `visit` for each entry of a directory.

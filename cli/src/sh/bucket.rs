@@ -4,9 +4,9 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1::{self as om, InlinePolicy, Versioning};
-use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::telemetry::print_stderr;
+use ozone_common::{Error, ErrorCode};
 
 use super::acl::{self, ObjectKind};
 use super::bucket_output::{BucketJson, describe, describe_with, name, path, table};
@@ -241,6 +241,7 @@ fn parse_layout(text: &str) -> Result<&'static str> {
     match text.to_ascii_uppercase().as_str() {
         "OBJECT_STORE" | "OBS" => Ok("OBJECT_STORE"),
         "FILE_SYSTEM_OPTIMIZED" | "FSO" => Ok("FILE_SYSTEM_OPTIMIZED"),
+        "LEGACY" => bail!("no such layout; FILE_SYSTEM_OPTIMIZED (FSO) serves both S3 and filesystem clients"),
         _ => bail!("no such layout; expected OBJECT_STORE (OBS) or FILE_SYSTEM_OPTIMIZED (FSO)"),
     }
 }
@@ -401,7 +402,7 @@ async fn list(
         let mut selected = Vec::with_capacity(entries.len());
         for bucket in entries {
             if !only_with_snapshot || has_snapshot(connection, &bucket).await? {
-                selected.push(bucket);
+                selected.push(with_source_properties(connection, bucket).await?);
             }
         }
         Ok(Page { entries: selected, next })
@@ -411,6 +412,24 @@ async fn list(
     output.show(&json, || table(&buckets))?;
     print_truncation_notice(next.as_deref());
     Ok(())
+}
+
+/// Returns whether a request for a listed bucket has failed because it is a link that leads to no bucket.
+pub(super) fn is_broken_link(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound | ErrorCode::LinkLoop)
+}
+
+/// Adds the layout, replication and usage of its source to a listed link, if the user may see them. Only Ozone's
+/// rendering does so, because a script that adds up the usage would count it twice.
+async fn with_source_properties(connection: &Connection, listed: om::BucketInfo) -> Result<om::BucketInfo> {
+    if listed.source.is_none() || !crate::apache::is_selected() {
+        return Ok(listed);
+    }
+    let request = om::InfoBucket { address: listed.address.clone() };
+    match connection.client.info_bucket(&connection.context(), request).await {
+        Err(error) if is_broken_link(&error) || error.code == ErrorCode::PermissionDenied => Ok(listed),
+        info => Ok(info?),
+    }
 }
 
 pub(super) async fn has_snapshot(connection: &Connection, bucket: &om::BucketInfo) -> Result<bool> {

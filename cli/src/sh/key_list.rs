@@ -93,7 +93,13 @@ impl ListArgs {
                 limit,
                 ..Default::default()
             };
-            let page = connection.client.list_keys(&connection.context(), request).await?;
+            let page = match connection.client.list_keys(&connection.context(), request).await {
+                Err(error) if self.bucket.bucket.is_none() && bucket::is_broken_link(&error) => {
+                    print_stderr(format_args!("skipped {}: {error}", bucket.bucket));
+                    om::KeyList::default()
+                }
+                page => page?,
+            };
             let prefixes = page.common_prefixes.into_iter().map(Entry::Prefix);
             let entries = page.keys.into_iter().map(Entry::Key).chain(prefixes);
             let mut entries: Vec<_> = entries.map(|entry| (index, entry)).collect();

@@ -478,8 +478,8 @@ impl FileSystem {
                 while let Some(entry) = entries.try_next().await? {
                     let child = parent.join(&entry.name)?;
                     let child_usage = match Box::pin(self.summary(ctx, &child)).await {
-                        // Skip a dangling link, or a bucket that was deleted concurrently.
-                        Err(error) if is_not_found(&error) => continue,
+                        // Skip a broken link, or a bucket that was deleted concurrently.
+                        Err(error) if is_not_found(&error) || error.code == ErrorCode::LinkLoop => continue,
                         summary => summary?.used,
                     };
                     sum.used.length += child_usage.length;
