@@ -82,6 +82,7 @@ pub async fn content_summary(call: &Call, request: Src) -> HdfsResult<ContentSum
         quota: quota_names.unwrap_or(NO_QUOTA),
         space_consumed: used.space_consumed,
         space_quota: quota_bytes.unwrap_or(NO_QUOTA),
+        snapshot_space_consumed: Some(used.snapshot_space),
         // HDFS names a policy for every file, but only for a directory that has one.
         erasure_coding_policy: Some(
             match Replication::from_number(used.erasure_coding).ok().and_then(Replication::scheme) {

@@ -64,7 +64,7 @@ pub(super) fn content_summary(summary: &ContentSummary) -> Value {
         "snapshotDirectoryCount": 0,
         "snapshotFileCount": 0,
         "snapshotLength": 0,
-        "snapshotSpaceConsumed": 0,
+        "snapshotSpaceConsumed": summary.snapshot_space_consumed(),
         "spaceConsumed": summary.space_consumed,
         "spaceQuota": signed(summary.space_quota),
         "typeQuota": {},

@@ -486,6 +486,7 @@ impl FileSystem {
                     sum.used.files += child_usage.files;
                     sum.used.directories += child_usage.directories;
                     sum.used.space_consumed += child_usage.space_consumed;
+                    sum.used.snapshot_space += child_usage.snapshot_space;
                 }
                 Ok(sum)
             }

@@ -271,5 +271,6 @@ pub(crate) fn summary(
         quota_bytes,
         quota_names,
         snapshots: sum.snapshots,
+        snapshot_space: sum.snapshot_bytes,
     })
 }

@@ -168,6 +168,7 @@ fn retained_data_counts_toward_the_quota_but_never_prevents_a_delete() {
     assert_eq!(test.0.run(command("put up/d/f 123")).err(), Some(ErrorCode::QuotaExceeded));
     test.run("mv up/d/g out, quota up/d 1, rm out, rm up/d/f, rm up/d/e");
     assert_eq!((test.used("up/d"), test.used("up")), (7, 7));
+    assert_eq!(stat::summary(&test.0.view(), &files(), Some(&name(b"up"))).unwrap().snapshot_space, 7);
     test.run("drop up/d/two, mv up/d d");
     assert_eq!((test.used("d"), test.used("up")), (7, 0));
     let found = info(&test.0.view(), &files(), "d/one").unwrap();
