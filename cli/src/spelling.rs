@@ -92,7 +92,22 @@ fn respell_word(command: &Command, word: &str) -> Option<String> {
     let long = [renamed, Some(name)].into_iter().flatten().find(|long| find_long(command, long).is_some());
     match long {
         Some(long) => Some(format!("--{long}{value}")),
-        None => (has_dashed_subcommands && option.len() > 1 && !option.starts_with('D')).then(|| option.to_owned()),
+        None if has_dashed_subcommands => (option.len() > 1 && !option.starts_with('D')).then(|| option.to_owned()),
+        None => respell_letters(command, option),
+    }
+}
+
+/// Separates an optional value from its letter, as in `-ptop`. Gives an unknown word two dashes, so that the error
+/// names all of it.
+fn respell_letters(command: &Command, option: &str) -> Option<String> {
+    let is_word = option.len() > 1 && option.bytes().all(|byte| byte.is_ascii_alphabetic());
+    let (letter, rest) = option.split_at_checked(1).filter(|_| is_word)?;
+    let has_letter = |arg: &&Arg| {
+        arg.get_all_short_aliases().into_iter().flatten().chain(arg.get_short()).any(|short| letter.starts_with(short))
+    };
+    match command.get_arguments().find(has_letter) {
+        Some(arg) => arg.is_require_equals_set().then(|| format!("-{letter}={rest}")),
+        None => (!command.get_positionals().any(Arg::is_allow_hyphen_values_set)).then(|| format!("--{option}")),
     }
 }
 
@@ -149,8 +164,8 @@ mod tests {
             ("fs -id c1 -unknown", "fs --service-id c1 unknown"),
             ("fs -Da=b -D -ls -conf f -ls /", "fs -Da=b -D -ls --conf f ls /"),
             ("sh key list --all=true --json=false -p --all=true", "sh key list --all -p --all=true"),
-            ("sh -volume", "sh -volume"),
-            ("sh volume info -al x", "sh volume info -al x"),
+            ("sh -volume", "sh --volume"),
+            ("sh volume info -al x", "sh volume info --al x"),
             ("fs --help", "fs --help"),
             ("sh -h", "sh -h"),
             ("fs", "fs"),

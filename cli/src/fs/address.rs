@@ -12,6 +12,23 @@ pub fn split(address: &str) -> (&str, &str) {
     }
 }
 
+/// Returns the path of a `file:` URI.
+pub fn local(address: &str) -> Option<&str> {
+    address.strip_prefix("file://").or(address.strip_prefix("file:")).filter(|path| path.starts_with('/'))
+}
+
+/// Resolves the components `.` and `..`, as Hadoop does. A `..` that would leave the filesystem stays, and is refused.
+pub fn without_dots(address: &str) -> String {
+    let (origin, path) = split(address);
+    let mut names = Vec::new();
+    for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+        if name != ".." || names.pop_if(|last| *last != "..").is_none() {
+            names.push(name);
+        }
+    }
+    if path.starts_with('/') { format!("{origin}/{}", names.join("/")) } else { address.to_owned() }
+}
+
 /// Returns the part of a URI that names a gateway or the cluster, or an empty string if there is none.
 pub fn authority(address: &str) -> &str {
     match split(address).0.split_once("://") {
@@ -43,6 +60,12 @@ pub fn resolve(address: &str) -> Result<String, Usage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dots_never_leave_the_filesystem() {
+        let resolved = ["/v/b/.", "/v/b/d/../f", "o3fs://b.v/../../f", "./f"].map(without_dots);
+        assert_eq!(resolved, ["/v/b", "/v/b/f", "o3fs://b.v/../../f", "./f"]);
+    }
 
     #[test]
     fn finds_the_authority() {

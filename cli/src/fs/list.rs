@@ -1,4 +1,4 @@
-//! The commands that print metadata, in the formats of `hdfs dfs`: `ls`, `du`, `count` and `stat`.
+//! The commands that print metadata, in the formats of `hdfs dfs`: `ls` and `stat`.
 
 use std::cmp::Reverse;
 use std::io::{self, Write};
@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use futures::TryStreamExt;
-use ozone_client::fs::Summary;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_common::time::Utc;
@@ -37,6 +36,12 @@ pub struct ListArgs {
     /// Sort by size, largest first
     #[arg(short = 'S')]
     by_size: bool,
+    /// Show and sort by the access time instead of the modification time
+    #[arg(short = 'u')]
+    access_time: bool,
+    /// Ignored, because control characters are always escaped; accepted for compatibility with Hadoop
+    #[arg(id = "quote", short = 'q', hide = true)]
+    _quote: bool,
     /// Reverse the order
     #[arg(short = 'r')]
     reversed: bool,
@@ -51,7 +56,7 @@ fn format_time(ms: u64) -> String {
     text.get(..16).unwrap_or(&text).replace('T', " ")
 }
 
-fn format_size(bytes: u64, human: bool) -> String {
+pub fn format_size(bytes: u64, human: bool) -> String {
     match human {
         true if apache::is_selected() => super::capacity::format_size(bytes),
         true => render::bytes(bytes),
@@ -108,7 +113,7 @@ impl ListArgs {
         }
         let mut entries: Vec<FileStatus> = shell.fs.entries(|| shell.context(), location).try_collect().await?;
         if self.by_time || self.by_size {
-            entries.sort_by_key(|entry| Reverse(if self.by_time { entry.modified_ms } else { entry.length }));
+            entries.sort_by_key(|entry| Reverse(if self.by_time { self.time_of(entry) } else { entry.length }));
         }
         if self.reversed {
             entries.reverse();
@@ -117,6 +122,10 @@ impl ListArgs {
             writeln!(io::stdout(), "{line}")?;
         }
         print(&entries).await
+    }
+
+    fn time_of(&self, status: &FileStatus) -> u64 {
+        if self.access_time { status.accessed_ms } else { status.modified_ms }
     }
 
     /// Formats one line for each entry. `path_of` returns an entry's path from its name.
@@ -128,7 +137,7 @@ impl ListArgs {
         let rows = entries.iter().map(|status| {
             let replication = if status.is_directory { "-".to_owned() } else { status.replication.to_string() };
             let (owner, group) = (status.owner.clone(), status.group().to_owned());
-            let rest = format!("{} {}", format_time(status.modified_ms), path(status));
+            let rest = format!("{} {}", format_time(self.time_of(status)), path(status));
             [format_mode(status), replication, owner, group, format_size(status.length, self.human), rest]
         });
         if apache::is_selected() {
@@ -172,44 +181,6 @@ pub async fn for_each_entry(
     while let Some(entry) = entries.try_next().await? {
         visit(entry).await?;
     }
-    Ok(())
-}
-
-pub async fn disk_usage(shell: &FsShell, path: &str, summary: bool, human: bool) -> Result<()> {
-    let show = async |path: &str, location: &ResolvedPath| -> Result<()> {
-        let used = shell.fs.summary(&shell.context(), location).await?.used;
-        let (length, replicated) = (format_size(used.length, human), format_size(used.space_consumed, human));
-        writeln!(io::stdout(), "{length:<12} {replicated:<12} {}", render::name(path.as_bytes()))?;
-        Ok(())
-    };
-    let location = shell.resolve(path)?;
-    if summary || !shell.fs.status(&shell.context(), &location).await?.is_directory {
-        show(path, &location).await?;
-    } else {
-        for_each_entry(shell, &location, async |entry| {
-            skip_unlistable_bucket(&location, show(&child_path(path, &entry.name), &location.join(&entry.name)?).await)
-        })
-        .await?;
-    }
-    Ok(())
-}
-
-/// Formats a quota and its remaining amount as two columns.
-fn format_quota(limit: Option<u64>, used: u64, width: usize) -> String {
-    match limit {
-        Some(limit) => format!("{limit:>width$} {:>15} ", i128::from(limit) - i128::from(used)),
-        None => format!("{:>width$} {:>15} ", "none", "inf"),
-    }
-}
-
-pub async fn count(shell: &FsShell, path: &str, quotas: bool) -> Result<()> {
-    let Summary { used, quota_names, quota_bytes } = shell.fs.summary(&shell.context(), &shell.resolve(path)?).await?;
-    if quotas {
-        let names = format_quota(quota_names, used.files + used.directories, 12);
-        write!(io::stdout(), "{names}{}", format_quota(quota_bytes, used.space_consumed, 15))?;
-    }
-    let path = render::name(path.as_bytes());
-    writeln!(io::stdout(), "{:>12} {:>12} {:>18} {path}", used.directories, used.files, used.length)?;
     Ok(())
 }
 

@@ -8,6 +8,7 @@ pub mod address;
 mod attributes;
 mod capacity;
 mod content;
+mod copy;
 mod find;
 mod globs;
 mod list;
@@ -16,6 +17,7 @@ mod remove;
 mod snapshot;
 mod transfer;
 mod trash;
+mod usage;
 mod visit;
 
 use std::process::ExitCode;
@@ -78,14 +80,7 @@ enum Command {
     MoveFromLocal(transfer::PutArgs),
     /// Download files and directories
     #[command(visible_alias = "copyToLocal", override_usage = "ozone fs get [OPTIONS] <SOURCE>... [LOCAL]")]
-    Get {
-        /// Overwrite existing local files
-        #[arg(short)]
-        force: bool,
-        /// Source paths or globs, then the local destination; with one argument, download to the current directory
-        #[arg(required = true, num_args = 1..)]
-        paths: Vec<String>,
-    },
+    Get(transfer::GetArgs),
     /// Print the contents of files to stdout
     ///
     /// Unlike in Hadoop, the alias `text` does not decompress or decode the data.
@@ -109,16 +104,11 @@ enum Command {
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Copy files and directories within the cluster
+    /// Copy files and directories
+    ///
+    /// Either the sources or the destination can be local, as file:///PATH.
     #[command(override_usage = "ozone fs cp [OPTIONS] <SOURCE>... <DEST>")]
-    Cp {
-        /// Overwrite existing files
-        #[arg(short)]
-        force: bool,
-        /// Source paths or globs, then the destination, which must be a directory if there are several sources
-        #[arg(required = true, num_args = 2..)]
-        paths: Vec<String>,
-    },
+    Cp(copy::CopyArgs),
     /// Move or rename files and directories within a bucket
     #[command(override_usage = "ozone fs mv [OPTIONS] <SOURCE>... <DEST>")]
     Mv {
@@ -151,26 +141,9 @@ enum Command {
         paths: Vec<String>,
     },
     /// Show the size of files and directories, before and after replication
-    Du {
-        /// Show one total for each path instead of one line for each of its entries
-        #[arg(short)]
-        summary: bool,
-        /// Print sizes with units, such as 1.50 MiB (`-h` also works)
-        #[arg(short = 'H', long = "human")]
-        human: bool,
-        /// Paths or globs to measure, such as /VOLUME/BUCKET/DIR
-        #[arg(required = true)]
-        paths: Vec<String>,
-    },
+    Du(usage::DiskUsageArgs),
     /// Count the directories, files and bytes under paths
-    Count {
-        /// Start each line with the name quota, remaining names, space quota and remaining space
-        #[arg(short = 'q')]
-        quotas: bool,
-        /// Paths or globs to count, such as /VOLUME/BUCKET/DIR
-        #[arg(required = true)]
-        paths: Vec<String>,
-    },
+    Count(usage::CountArgs),
     /// Print the metadata of files and directories in a custom format
     ///
     /// The format can contain %b (size in bytes), %n (name), %F (type), %o (block size) and %r (replication).
@@ -201,6 +174,12 @@ enum Command {
         /// Test whether the path is a file that is not empty
         #[arg(short = 's', group = "condition")]
         has_data: bool,
+        /// Test whether you may read the path
+        #[arg(short, group = "condition")]
+        readable: bool,
+        /// Test whether you may write to the path
+        #[arg(short, group = "condition")]
+        writable: bool,
         /// Path or glob to test; with a glob, the condition must be true for every match
         path: String,
     },
@@ -267,6 +246,7 @@ impl FsShell {
     fn resolve(&self, path: &str) -> Result<ResolvedPath> {
         let is_plain = address::split(path).0.is_empty() && path.starts_with('/');
         let uri = format!("{}{path}", if is_plain { &self.default_fs } else { "" });
+        let uri = if apache::is_selected() { address::without_dots(&uri) } else { uri };
         self.service_ids.check_authority(address::authority(&uri))?;
         let location = self.fs.find(&address::resolve(&uri)?)?;
         Ok(match self.tmp_bucket.as_ref().filter(|_| !uri.starts_with("o3fs:")) {
@@ -308,6 +288,14 @@ impl FsShell {
         match self.connection.client.info_bucket(&self.context(), request).await {
             Err(error) if matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound) => Ok(false),
             info => Ok(info?.source.is_none()),
+        }
+    }
+
+    /// Returns whether the user has these permission bits on a path.
+    async fn may_access(&self, path: &str, bits: u32) -> Result<bool> {
+        match self.fs.check_access(&self.context(), &self.resolve(path)?, bits).await {
+            Err(error) if error.code == ErrorCode::PermissionDenied => Ok(false),
+            checked => Ok(checked.map(|()| true)?),
         }
     }
 
@@ -372,10 +360,7 @@ impl Command {
             Self::Content(command) => command.run(shell).await,
             Self::Attributes(command) => command.run(shell).await,
             Self::Snapshot(command) => command.run(shell).await,
-            Self::Get { force, paths } => {
-                let (from, to) = if paths.len() == 1 { (&paths[..], ".") } else { split_last(&paths) };
-                transfer::get(shell, &globs::expand(shell, from).await?, to.as_ref(), force).await
-            }
+            Self::Get(get) => transfer::get(shell, &get).await,
             Self::Cat { paths } => {
                 visit::matches(shell, &paths, async |path| transfer::cat(shell, path, None).await).await
             }
@@ -385,10 +370,7 @@ impl Command {
             Self::Checksum { paths } => {
                 visit::matches(shell, &paths, async |path| transfer::checksum(shell, path).await).await
             }
-            Self::Cp { force, paths } => {
-                let (from, to) = split_last(&paths);
-                transfer::copy(shell, &globs::expand(shell, from).await?, to, force).await
-            }
+            Self::Cp(copy) => copy.run(shell).await,
             Self::Mv { paths } => {
                 let (from, to) = split_last(&paths);
                 let from = globs::expand(shell, from).await?;
@@ -408,12 +390,8 @@ impl Command {
             Self::Rmdir { paths, ignore_fail_on_non_empty: may_keep } => {
                 visit::matches(shell, &paths, async |path| remove::directory(shell, path, may_keep).await).await
             }
-            Self::Du { summary, human, paths } => {
-                visit::matches(shell, &paths, async |path| list::disk_usage(shell, path, summary, human).await).await
-            }
-            Self::Count { quotas, paths } => {
-                visit::matches(shell, &paths, async |path| list::count(shell, path, quotas).await).await
-            }
+            Self::Du(usage) => usage.run(shell).await,
+            Self::Count(count) => count.run(shell).await,
             Self::Stat { arguments } => {
                 let (format, paths) = match &arguments[..] {
                     [only] => ("%y", std::slice::from_ref(only)),
@@ -422,18 +400,23 @@ impl Command {
                 };
                 visit::matches(shell, paths, async |path| list::stat(shell, format, path).await).await
             }
-            Self::Test { exists, directory, file, empty, has_data, path } => {
+            Self::Test { exists, directory, file, empty, has_data, readable, writable, path } => {
                 let paths = globs::expand_one(shell, &path, true).await?;
                 let mut is_true = !paths.is_empty();
                 for path in &paths {
                     let status = shell.fs.try_status(&shell.context(), &shell.resolve(path)?).await?;
                     is_true &= status.is_some_and(|status| {
                         exists
+                            || readable
+                            || writable
                             || directory && status.is_directory
                             || file && !status.is_directory
                             || empty && !status.is_directory && status.length == 0
                             || has_data && status.length != 0
                     });
+                    if is_true && (readable || writable) {
+                        is_true = shell.may_access(path, if readable { 0o4 } else { 0o2 }).await?;
+                    }
                 }
                 Ok(if is_true { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }

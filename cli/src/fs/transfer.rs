@@ -1,11 +1,11 @@
-//! The commands that read or write file data: `touchz`, `put`, `moveFromLocal`, `get`, `cat`, `tail`, `checksum` and
-//! `cp`.
+//! The commands that read or write file data: `touchz`, `put`, `moveFromLocal`, `get`, `cat`, `tail` and `checksum`.
 
-use std::fs::File;
+use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -17,33 +17,63 @@ use ozone_common::Error;
 
 use super::list::for_each_entry;
 use super::visit::{self, Failures};
-use super::{FsShell, split_last};
+use super::{FsShell, address, globs, split_last};
 use crate::exit::Usage;
 use crate::render;
 use crate::sh::file::{BackgroundWriter, DownloadTarget, read_ahead};
+
+// Hadoop's options for temporary files, memory storage and threads. The copy is the same without them.
+#[derive(Args, Debug)]
+pub struct Tuning {
+    #[arg(id = "direct", short = 'd', hide = true)]
+    _direct: bool,
+    #[arg(id = "lazy", short = 'l', hide = true)]
+    _lazy: bool,
+    #[arg(id = "threads", short = 't', hide = true)]
+    _threads: Option<u32>,
+    #[arg(id = "queue", short = 'q', hide = true)]
+    _queue: Option<u32>,
+}
 
 // The arguments of `put` and `moveFromLocal`.
 #[derive(Args, Debug)]
 pub struct PutArgs {
     /// Overwrite existing files
     #[arg(short)]
-    force: bool,
+    pub force: bool,
     /// Keep the permissions and the access and modification times
     #[arg(short)]
-    preserve: bool,
-    /// Ignored, because no temporary file is used; accepted for compatibility with Hadoop
-    #[arg(id = "direct", short = 'd', hide = true)]
-    _direct: bool,
-    /// Ignored, because the bucket determines the durability; accepted for compatibility with Hadoop
-    #[arg(id = "lazy", short = 'l', hide = true)]
-    _lazy: bool,
+    pub preserve: bool,
+    #[command(flatten)]
+    pub _tuning: Tuning,
     /// Local sources (for `put`, `-` reads stdin), then the destination, such as /VOLUME/BUCKET/DIR
     #[arg(required = true, num_args = 2..)]
-    paths: Vec<String>,
+    pub paths: Vec<String>,
+}
+
+// The arguments of `get`.
+#[derive(Args, Debug)]
+pub struct GetArgs {
+    /// Overwrite existing local files
+    #[arg(short)]
+    pub force: bool,
+    /// Keep the permissions and the access and modification times
+    #[arg(short)]
+    pub preserve: bool,
+    #[command(flatten)]
+    pub _tuning: Tuning,
+    /// Source paths or globs, then the local destination; with one argument, download to the current directory
+    #[arg(required = true, num_args = 1..)]
+    pub paths: Vec<String>,
+}
+
+/// Returns the path of a local argument, which may be a `file:` URI.
+fn local(argument: &str) -> &Path {
+    address::local(argument).unwrap_or(argument).as_ref()
 }
 
 /// Returns the options with which these commands create files.
-const fn create_options(overwrite: bool) -> Creation {
+pub const fn create_options(overwrite: bool) -> Creation {
     Creation { overwrite, mode: 0o666, block_size: 0, only_last: true }
 }
 
@@ -86,7 +116,7 @@ pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<ExitCode> {
     visit::paths(from, async |path| {
         let stored = match path {
             "-" => upload(shell, io::stdin(), &shell.resolve_checked(to).await?, args.force).await,
-            _ => put_one(shell, path.as_ref(), &destination(shell, path.as_ref(), args).await?, args, false).await,
+            _ => put_one(shell, local(path), &destination(shell, local(path), args).await?, args, false).await,
         };
         visit::blame_destination(to, stored)
     })
@@ -102,7 +132,7 @@ pub async fn move_from_local(shell: &FsShell, args: &PutArgs) -> Result<ExitCode
     let mut failures = Failures::default();
     for path in from {
         // Without a trailing slash, a symbolic link is recognized as one.
-        let source: std::path::PathBuf = Path::new(path).components().collect();
+        let source: std::path::PathBuf = local(path).components().collect();
         let moved = async {
             let to = destination(shell, &source, args).await?;
             let existing = shell.fs.try_status(&shell.context(), &to).await?;
@@ -172,34 +202,49 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
     removed.with_context(|| format!("`{}` was uploaded, but cannot be deleted", from.display()))
 }
 
-pub async fn get(shell: &FsShell, from: &[String], to: &Path, force: bool) -> Result<ExitCode> {
+pub async fn get(shell: &FsShell, args: &GetArgs) -> Result<ExitCode> {
+    let (from, to) = if args.paths.len() == 1 { (&args.paths[..], ".") } else { split_last(&args.paths) };
+    let (from, to) = (&globs::expand(shell, from).await?, local(to));
     if from.len() > 1 && !to.is_dir() {
         bail!("`{}` must be a directory for multiple sources", to.display());
     }
     visit::paths(from, async |path| {
         let location = shell.resolve(path)?;
         let to = if to.is_dir() { to.join(String::from_utf8_lossy(location.name()).as_ref()) } else { to.to_owned() };
-        get_one(shell, &location, &to, force).await.with_context(|| format!("`{path}`"))
+        get_one(shell, &location, &to, args).await.with_context(|| format!("`{path}`"))
     })
     .await
 }
 
 #[expect(clippy::disallowed_methods, reason = "the directory is the user's, not the cluster's")]
-async fn get_one(shell: &FsShell, from: &ResolvedPath, to: &Path, force: bool) -> Result<()> {
-    if shell.fs.status(&shell.context(), from).await?.is_directory {
+async fn get_one(shell: &FsShell, from: &ResolvedPath, to: &Path, args: &GetArgs) -> Result<()> {
+    let status = shell.fs.status(&shell.context(), from).await?;
+    let preserve = |file: &File| {
+        let time = |ms| UNIX_EPOCH + Duration::from_millis(ms);
+        file.set_times(FileTimes::new().set_accessed(time(status.accessed_ms)).set_modified(time(status.modified_ms)))?;
+        file.set_permissions(Permissions::from_mode(status.mode & 0o1777))
+    };
+    if status.is_directory {
         std::fs::create_dir_all(to).with_context(|| format!("`{}`", to.display()))?;
-        return for_each_entry(shell, from, async |entry| {
+        for_each_entry(shell, from, async |entry| {
             let name = String::from_utf8_lossy(&entry.name).into_owned();
             if name.contains('/') || name == ".." {
                 bail!("`{name}` is not a valid local file name");
             }
-            Box::pin(get_one(shell, &from.join(&entry.name)?, &to.join(name), force)).await
+            Box::pin(get_one(shell, &from.join(&entry.name)?, &to.join(name), args)).await
         })
-        .await;
+        .await?;
+        if args.preserve {
+            preserve(&File::open(to)?)?;
+        }
+        return Ok(());
     }
-    let target = DownloadTarget::new(to, from.name(), force)?;
+    let target = DownloadTarget::new(to, from.name(), args.force)?;
     let (partial, file) = target.create_partial()?;
     let file = download(shell, from, 0, None, file).await?;
+    if args.preserve {
+        preserve(&file)?;
+    }
     tokio::task::spawn_blocking(move || target.publish(partial, &file)).await??;
     Ok(())
 }
@@ -238,56 +283,6 @@ pub async fn checksum(shell: &FsShell, path: &str) -> Result<()> {
     let sum = FileChecksum::read(&status, reader).await.with_context(error_context)?;
     writeln!(io::stdout(), "{}\t{}\t{}", render::name(path.as_bytes()), sum.algorithm, hex::encode(&sum.bytes))?;
     Ok(())
-}
-
-pub async fn copy(shell: &FsShell, from: &[String], to: &str, force: bool) -> Result<ExitCode> {
-    visit::paths(from, async |path| {
-        let location = shell.resolve(path)?;
-        let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
-        if is_within(&target, &location) {
-            bail!("cannot copy `{path}` into itself");
-        }
-        let copied = copy_one(shell, &location, &target, force).await.with_context(|| format!("`{path}`"));
-        visit::blame_destination(to, copied)
-    })
-    .await
-}
-
-/// Returns whether `location` is `ancestor` or is below it.
-fn is_within(location: &ResolvedPath, ancestor: &ResolvedPath) -> bool {
-    match (location, ancestor) {
-        (ResolvedPath::In(bucket, path), ResolvedPath::In(ancestor_bucket, ancestor_path)) => {
-            let has_prefix = bucket == ancestor_bucket && path.starts_with(ancestor_path);
-            has_prefix
-                && (ancestor_path.is_empty() || path.len() == ancestor_path.len() || path[ancestor_path.len()] == b'/')
-        }
-        (ResolvedPath::In(bucket, _), ResolvedPath::Volume(volume)) => bucket.volume == *volume,
-        (_, ResolvedPath::Top) => true,
-        _ => location == ancestor,
-    }
-}
-
-async fn copy_one(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, force: bool) -> Result<()> {
-    if shell.fs.status(&shell.context(), from).await?.is_directory {
-        shell.fs.make_directory(&shell.context(), to, 0o777, true).await?;
-        return for_each_entry(shell, from, async |entry| {
-            Box::pin(copy_one(shell, &from.join(&entry.name)?, &to.join(&entry.name)?, force)).await
-        })
-        .await;
-    }
-    let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
-    let (_, mut reader) = shell.fs.open(&shell.context(), from, 0, None).await?;
-    let length = reader.as_ref().map_or(0, |reader| reader.remaining());
-    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), Some(length)).await?;
-    while let Some(reader) = &mut reader
-        && let Some(bytes) = reader.next().await?
-    {
-        upload.write(&mut writer, bytes).await?;
-    }
-    writer.renew(&shell.context());
-    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
-    upload.finish(committed.as_ref().err());
-    Ok(committed?)
 }
 
 #[cfg(test)]

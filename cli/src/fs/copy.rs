@@ -1,0 +1,120 @@
+//! `ozone fs -cp`.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use ozone_client::fs::path::ResolvedPath;
+use ozone_client::fs::status::FileStatus;
+use ozone_client::proto::om::v1::SetAttributes;
+use ozone_common::name::POSIX_ACL;
+
+use super::list::for_each_entry;
+use super::transfer::{self, GetArgs, PutArgs, Tuning, create_options};
+use super::{FsShell, address, globs, split_last, visit};
+use crate::exit::Usage;
+
+// The arguments of `cp`.
+#[derive(Args, Debug)]
+pub struct CopyArgs {
+    /// Overwrite existing files
+    #[arg(short)]
+    force: bool,
+    /// Keep the times (t), owner (o), permissions (p), ACL (a) or extended attributes (x), as in -ptopax; -p is -ptop
+    #[arg(short, value_name = "LETTERS", num_args = 0..=1, require_equals = true, default_missing_value = "top")]
+    preserve: Option<String>,
+    #[command(flatten)]
+    tuning: Tuning,
+    /// Source paths or globs, then the destination, which must be a directory if there are several sources
+    #[arg(required = true, num_args = 2..)]
+    paths: Vec<String>,
+}
+
+impl CopyArgs {
+    /// Runs the command.
+    pub async fn run(self, shell: &FsShell) -> Result<ExitCode> {
+        let ((from, to), letters) = (split_last(&self.paths), self.preserve.as_deref().unwrap_or_default());
+        let is_valid = letters.chars().all(|letter| "topax".contains(letter));
+        ensure!(is_valid, Usage(format!("invalid option -p{letters}: expected letters of `topax`")));
+        let is_download = address::local(to).is_some();
+        if is_download || from.iter().all(|path| address::local(path).is_some()) {
+            ensure!(letters.is_empty(), Usage("-p is not supported with file://; use -put -p or -get -p".into()));
+            let (Self { force, tuning, paths, .. }, preserve) = (self, false);
+            return match is_download {
+                true => transfer::get(shell, &GetArgs { force, preserve, _tuning: tuning, paths }).await,
+                false => transfer::put(shell, &PutArgs { force, preserve, _tuning: tuning, paths }).await,
+            };
+        }
+        let from = globs::expand(shell, from).await?;
+        visit::paths(&from, async |path| {
+            let location = shell.resolve(path)?;
+            let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
+            if is_within(&target, &location) {
+                bail!("cannot copy `{path}` into itself");
+            }
+            let copied = self.copy(shell, &location, &target).await.with_context(|| format!("`{path}`"));
+            visit::blame_destination(to, copied)
+        })
+        .await
+    }
+
+    async fn copy(&self, shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
+        let status = shell.fs.status(&shell.context(), from).await?;
+        if status.is_directory {
+            shell.fs.make_directory(&shell.context(), to, 0o777, true).await?;
+            for_each_entry(shell, from, async |entry| {
+                Box::pin(self.copy(shell, &from.join(&entry.name)?, &to.join(&entry.name)?)).await
+            })
+            .await?;
+        } else {
+            copy_file(shell, from, to, self.force).await?;
+        }
+        let Some(letters) = &self.preserve else { return Ok(()) };
+        Ok(shell.fs.set_attributes(&shell.context(), to, preserved(&status, letters)).await?)
+    }
+}
+
+/// Returns the attributes that the letters of `-p` select.
+fn preserved(status: &FileStatus, letters: &str) -> SetAttributes {
+    let acl = status.extended.iter().filter(|(name, _)| name == POSIX_ACL && letters.contains('a'));
+    SetAttributes {
+        modified_ms: letters.contains('t').then_some(status.modified_ms),
+        accessed_ms: letters.contains('t').then_some(status.accessed_ms),
+        owner: letters.contains('o').then(|| status.owner.clone()),
+        group: Some(status.group.clone()).filter(|group| letters.contains('o') && !group.is_empty()),
+        // The mode is a part of the ACL.
+        mode: letters.contains(['p', 'a']).then_some(status.mode),
+        extended: status.attributes().filter(|_| letters.contains('x')).chain(acl).cloned().collect(),
+        ..SetAttributes::default()
+    }
+}
+
+/// Returns whether `location` is `ancestor` or is below it.
+fn is_within(location: &ResolvedPath, ancestor: &ResolvedPath) -> bool {
+    match (location, ancestor) {
+        (ResolvedPath::In(bucket, path), ResolvedPath::In(ancestor_bucket, ancestor_path)) => {
+            let has_prefix = bucket == ancestor_bucket && path.starts_with(ancestor_path);
+            has_prefix
+                && (ancestor_path.is_empty() || path.len() == ancestor_path.len() || path[ancestor_path.len()] == b'/')
+        }
+        (ResolvedPath::In(bucket, _), ResolvedPath::Volume(volume)) => bucket.volume == *volume,
+        (_, ResolvedPath::Top) => true,
+        _ => location == ancestor,
+    }
+}
+
+async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, force: bool) -> Result<()> {
+    let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
+    let (_, mut reader) = shell.fs.open(&shell.context(), from, 0, None).await?;
+    let length = reader.as_ref().map_or(0, |reader| reader.remaining());
+    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), Some(length)).await?;
+    while let Some(reader) = &mut reader
+        && let Some(bytes) = reader.next().await?
+    {
+        upload.write(&mut writer, bytes).await?;
+    }
+    writer.renew(&shell.context());
+    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
+    upload.finish(committed.as_ref().err());
+    Ok(committed?)
+}
