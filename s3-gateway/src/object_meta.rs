@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::USER_METADATA_MAX;
 use ozone_common::tag::{self, OBJECT_TAGS_MAX};
+pub(crate) use ozone_s3::upload::STORAGE_CLASSES;
 
 use crate::encryption::put_encryption_headers;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -51,21 +52,6 @@ const STANDARD_HEADERS: [(HeaderName, &str); 6] = [
     (header::CONTENT_LANGUAGE, "response-content-language"),
     (header::CONTENT_TYPE, "response-content-type"),
     (header::EXPIRES, "response-expires"),
-];
-
-/// The storage classes that S3 defines.
-pub(crate) const STORAGE_CLASSES: [&str; 11] = [
-    STANDARD,
-    "REDUCED_REDUNDANCY",
-    "STANDARD_IA",
-    "ONEZONE_IA",
-    "INTELLIGENT_TIERING",
-    "GLACIER",
-    "DEEP_ARCHIVE",
-    "OUTPOSTS",
-    "GLACIER_IR",
-    "SNOW",
-    "EXPRESS_ONEZONE",
 ];
 
 /// Parses the metadata of a new object from the request headers.
@@ -169,7 +155,7 @@ pub(crate) fn set_lock_headers(headers: &mut HeaderMap, lock: &om::Lock) {
 }
 
 /// Parses the retention and legal hold headers. Returns `None` if the request sets neither.
-fn parse_lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
+pub(crate) fn parse_lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
     let [mode, until, hold] = [LOCK_MODE, LOCK_UNTIL, LEGAL_HOLD].map(|name| (joined_values(headers, &name), name));
     let invalid = |(text, name): &(Option<String>, HeaderName), reason: &'static str| {
         let text = text.as_deref().unwrap_or_default().as_bytes();

@@ -5,6 +5,7 @@ pub mod checksum;
 pub mod etag;
 pub mod lifecycle;
 pub mod range;
+pub mod replica;
 pub mod signature;
 pub mod transition;
 pub mod upload;

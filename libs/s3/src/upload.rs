@@ -7,6 +7,21 @@ use ozone_proto::om::v1 as om;
 use crate::checksum::{Algorithm, Checksum};
 use crate::etag::ETag;
 
+/// The storage classes that S3 defines.
+pub const STORAGE_CLASSES: [&str; 11] = [
+    "STANDARD",
+    "REDUCED_REDUNDANCY",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+    "INTELLIGENT_TIERING",
+    "GLACIER",
+    "DEEP_ARCHIVE",
+    "OUTPOSTS",
+    "GLACIER_IR",
+    "SNOW",
+    "EXPRESS_ONEZONE",
+];
+
 /// The digests that are stored with an object or a part.
 #[derive(Clone, Copy, Debug)]
 pub struct DataDigests {

@@ -322,7 +322,7 @@ impl Checker {
 
     /// Checks noncurrent versions and delete markers.
     fn check_versions(&mut self, view: &dyn Read) -> Result<()> {
-        let mut previous_key = None;
+        let (mut previous_key, mut foreign) = (None, BTreeMap::new());
         for (row_key, row_value) in rows(view, version::TABLE)? {
             let (id, _) = split_u64(version::TABLE, &row_key)?;
             let (bucket, (key, generation)) = (BucketId(id), past::split(&row_key)?);
@@ -339,7 +339,14 @@ impl Checker {
                 self.violations.push(format!("{name} is the latest version, but the key has no current row"));
             }
             self.check_content(view, bucket, &name, &row)?;
+            foreign.extend(version::foreign_key_of(bucket, &key, &row).map(|entry| (entry, generation.to_be_bytes())));
         }
+        for (entry, value) in rows(view, version::FOREIGN)? {
+            if foreign.remove(&entry[..]).is_none_or(|generation| value[..] != generation) {
+                self.violations.push(format!("the foreign ID {} names no version", entry.escape_ascii()));
+            }
+        }
+        self.violations.extend(foreign.keys().map(|id| format!("the foreign ID {} is not indexed", id.escape_ascii())));
         Ok(())
     }
 

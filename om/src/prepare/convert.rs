@@ -135,7 +135,18 @@ pub fn conditions(wire: Option<om::Conditions>) -> Result<Conditions, Error> {
         if_match: etag(wire.if_match_md5, wire.if_match_parts)?,
         if_none_match: etag(wire.unless_md5, wire.unless_parts)?,
         if_generation: wire.if_generation,
+        replica: wire.replica.map(replica_write).transpose()?,
     })
+}
+
+fn replica_write(write: om::ReplicaWrite) -> Result<Box<om::ReplicaWrite>, Error> {
+    version(&write.version)?.ok_or_else(|| Error::invalid("a replica needs the ID of its version"))?;
+    md5(write.etag_md5.clone())?;
+    write.lock.map(lock).transpose()?;
+    if ozone_common::time::Utc::from_ms(write.modified_ms).year > 9999 {
+        return Err(Error::invalid("the modification time of a replica is after the year 9999"));
+    }
+    Ok(Box::new(write))
 }
 
 fn check_metadata(meta: &om::ObjectMeta) -> Result<(), Error> {

@@ -55,7 +55,7 @@ impl Lookup {
         permissions: Option<&Permissions<'_>>,
         parts_max: usize,
     ) -> Result<Option<KeyDetails>, CoreError> {
-        let found = read::find_key(view, &self.address, &self.key, self.selector)?;
+        let found = read::find_key(view, &self.address, &self.key, self.selector.clone())?;
         let mut details = read::describe_range(view, &self.key, &found, &self.request, parts_max)?;
         if let Some(details) = details.as_mut().filter(|_| permissions.is_some()) {
             hide_attributes(&mut details.info, true);

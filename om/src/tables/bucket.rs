@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–41 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–42 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -181,6 +181,9 @@ pub struct BucketRow {
     /// A copy of [`StateRow::has_work`](super::work::StateRow::has_work), which spares other buckets the read.
     #[prost(bool, tag = "41")]
     pub has_work: bool,
+    /// Whether a version ever had another store's ID. Other buckets never read [`super::version::FOREIGN`].
+    #[prost(bool, tag = "42")]
+    pub has_foreign_ids: bool,
 }
 
 impl BucketRow {

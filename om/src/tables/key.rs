@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–45 in use.
+/// A key or directory. Tags 1–29, 32 and 40–46 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -136,6 +136,9 @@ pub struct KeyRow {
     /// The number of the `Replication` to which the key has yet to be converted; 0 = none. See `core::files::storage`.
     #[prost(uint32, tag = "45")]
     pub target_replication: u32,
+    /// If the version was copied from another store, its ID there, which is also its ID here.
+    #[prost(string, tag = "46")]
+    pub foreign_id: String,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

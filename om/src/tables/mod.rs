@@ -110,6 +110,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (past::TABLE, TableOptions::Listing),
     (past::DIRECTORIES, TableOptions::Rows),
     (version::TABLE, TableOptions::Listing),
+    (version::FOREIGN, TableOptions::Listing),
     (snapshot::TABLE, TableOptions::Rows),
     (snapshot::DIRECTORY_SNAPSHOTS, TableOptions::Rows),
     (snapshot::SNAPSHOTTABLE, TableOptions::Rows),

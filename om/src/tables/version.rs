@@ -15,6 +15,12 @@ use super::{decode, past};
 
 /// The table of noncurrent versions and delete markers.
 pub const TABLE: Table = Table("version");
+/// The rows of [`TABLE`] that have another store's ID: bucket id ‖ escaped key name ‖ ID → generation.
+pub const FOREIGN: Table = Table("foreign_version");
+/// LIMIT: bytes in another store's version ID.
+pub const FOREIGN_ID_MAX: usize = 256;
+/// Starts a listing's marker that is a generation, if that could be mistaken for another store's ID.
+pub const POSITION_PREFIX: char = '~';
 
 /// A version of a key, or a delete marker. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -68,8 +74,8 @@ impl From<UploadId> for AssignedId {
     }
 }
 
-/// An S3 version id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// An S3 version id, by the form of its text. Another store's ID can have any of these forms.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VersionId {
     /// The version that was written while versioning was off or suspended. Each key has at most one.
     Null,
@@ -77,11 +83,16 @@ pub enum VersionId {
     Generation(u64),
     /// The version that was committed with this id.
     Assigned(AssignedId),
+    /// An ID that only another store can have issued.
+    Foreign(Box<str>),
 }
 
 impl VersionId {
     /// Returns the version id of a row.
-    pub const fn of(row: &KeyRow) -> Self {
+    pub fn of(row: &KeyRow) -> Self {
+        if let Some(id) = Self::parse(&row.foreign_id) {
+            return id;
+        }
         match (row.versioned, row.assigned_id) {
             (false, _) => Self::Null,
             (true, None) => Self::Generation(row.generation),
@@ -96,6 +107,9 @@ impl VersionId {
             _ if text == "null" => Some(Self::Null),
             16 if is_hex => u64::from_str_radix(text, 16).ok().map(Self::Generation),
             32 if is_hex => u128::from_str_radix(text, 16).ok().map(AssignedId::from_number).map(Self::Assigned),
+            1..=FOREIGN_ID_MAX if text.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                (!text.starts_with(POSITION_PREFIX)).then(|| Self::Foreign(text.into()))
+            }
             _ => None,
         }
     }
@@ -105,6 +119,7 @@ impl fmt::Display for VersionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Null => f.write_str("null"),
+            Self::Foreign(text) => f.write_str(text),
             Self::Generation(generation) => write!(f, "{generation:016x}"),
             Self::Assigned(AssignedId { after, random }) => write!(f, "{after:016x}{random:016x}"),
         }
@@ -114,6 +129,16 @@ impl fmt::Display for VersionId {
 /// Reads a noncurrent version or a delete marker.
 pub fn get(view: &dyn Read, bucket: BucketId, name: &[u8], generation: u64) -> Result<Option<VersionRow>> {
     super::get(view, TABLE, &past::key(bucket, name, generation))
+}
+
+/// Returns the row key in [`FOREIGN`].
+pub fn foreign_key(bucket: BucketId, name: &[u8], id: &str) -> Vec<u8> {
+    [&past::prefix(bucket, name), id.as_bytes()].concat()
+}
+
+/// Returns the row key in [`FOREIGN`] that a row of [`TABLE`] needs, if any.
+pub fn foreign_key_of(bucket: BucketId, name: &[u8], row: &KeyRow) -> Option<Vec<u8>> {
+    (row.versioned && !row.foreign_id.is_empty()).then(|| foreign_key(bucket, name, &row.foreign_id))
 }
 
 /// Reads a key's newest row in this table.
@@ -136,7 +161,10 @@ mod tests {
         let upload = UploadId::new(7, 0xab);
         let assigned = VersionId::Assigned(upload.into());
         assert_eq!((assigned.to_string(), VersionId::parse(&upload.to_string())), (upload.to_string(), Some(assigned)));
-        for bad in ["", "Null", "ab", "00000000000000AB", "+0000000000000ab", "00000000000000ab0"] {
+        for text in ["Null", "ab", "00000000000000AB", "+0000000000000ab", &"0".repeat(FOREIGN_ID_MAX)] {
+            assert_eq!(VersionId::parse(text), Some(VersionId::Foreign(text.into())));
+        }
+        for bad in ["", "a b", "é", "~1", &"0".repeat(FOREIGN_ID_MAX + 1)] {
             assert_eq!(VersionId::parse(bad), None, "{bad}");
         }
     }

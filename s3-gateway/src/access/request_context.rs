@@ -26,6 +26,8 @@ pub(crate) struct Extras {
     pub entry_etag: Option<String>,
     /// Whether the request is for a page of a website.
     pub is_website: bool,
+    /// The request's replica write, once it is authorized.
+    pub replica: Option<Box<ozone_client::proto::om::v1::ReplicaWrite>>,
 }
 
 /// The configuration in a CreateBucket request.

@@ -69,7 +69,7 @@ impl<'a> Subject<'a> {
 }
 
 /// The error does not name the deciding rule, which could reveal that an object exists or how it is tagged.
-fn access_denied(request: &Request, action: Action) -> S3Error {
+pub(super) fn access_denied(request: &Request, action: Action) -> S3Error {
     let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
     tracing::debug!(user, %action, request_id = &*request.id, "request denied");
     let text = format!("Access Denied: no rule allows {action} for user `{user}`, or a policy denies it");

@@ -205,6 +205,7 @@ impl<B: Backend> Gateway<B> {
             .number(OBJECT_COUNT.clone(), bucket.key_count)
             .number(BYTES_USED.clone(), bucket.used_bytes)
             .header(ACCESS_POINT_ALIAS.clone(), HeaderValue::from_static("false"))
+            .header(HeaderName::from_static(ozone_s3::replica::SUPPORTED), HeaderValue::from_static("true"))
             .text(BUCKET_REGION.clone(), &self.config.region)
     }
 

@@ -167,8 +167,14 @@ impl<B: Backend> Gateway<B> {
         let preconditions = DeleteConditions::from_headers(&request.headers)?;
         let entry =
             DeleteEntry { key: object.key.clone(), version: version_of(&request.query)?.to_owned(), preconditions };
-        let deleted =
-            self.delete_if(&object.ctx, &object.address(), &entry, requests_governance_bypass(&request)).await?;
+        let deleted = if request.extras.replica.is_some() {
+            let DeleteEntry { key, version, .. } = entry;
+            let mut delete = om::DeleteKey { bucket: Some(object.address()), key, version, ..Default::default() };
+            super::replica::add_to(&mut delete.conditions, &request);
+            Box::pin(self.client.delete_key(&object.ctx, delete)).await?
+        } else {
+            self.delete_if(&object.ctx, &object.address(), &entry, requests_governance_bypass(&request)).await?
+        };
         let mut response = Response::no_content();
         put_version(&mut response.headers, &deleted.version);
         if deleted.delete_marker {

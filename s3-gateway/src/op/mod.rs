@@ -62,6 +62,7 @@ mod put;
 mod rate_limit;
 mod rejected_part;
 mod rename;
+mod replica;
 mod settings;
 #[cfg(test)]
 mod slow_copy_test;
@@ -418,6 +419,9 @@ async fn dispatch<B: Backend>(
     gateway.require_tls_for_customer_keys(&request)?;
     gateway.check_expected_owners(&request).await?;
     gateway.authorize(&mut request).await?;
+    if replica::is_requested(&request) {
+        Box::pin(gateway.authorize_replica_write(&mut request)).await?;
+    }
     match request.op {
         Op::GetObject => gateway.get_object(request).await,
         Op::HeadObject => gateway.head_object(request).await,

@@ -300,7 +300,7 @@ impl<B: Backend> Gateway<B> {
     /// the response needs no keep-alive and always has its real status and headers.
     pub(super) async fn complete_multipart_upload(&self, mut request: Request) -> S3Result<Response> {
         let upload = request.upload_id()?;
-        let conditions = object::put_conditions(&request.headers)?;
+        let mut conditions = object::put_conditions(&request.headers)?;
         let (list, _reservation) = self.read_document(&mut request, COMPLETE_MAX).await?;
         let object = self.target_object(&request)?;
         // Parsing 10,000 parts takes milliseconds, which is too long for a runtime thread.
@@ -330,7 +330,7 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == ErrorCode::UploadNotFound => None,
             Err(error) => return Err(error.into()),
         };
-        let etag = ETag::from_parts(&parts);
+        let etag = super::replica::add_to(&mut conditions, &request).unwrap_or_else(|| ETag::from_parts(&parts));
         let location = self.object_url(&request)?;
         let bucket = self.bucket(&request, &object.bucket).await?;
         let complete = om::CompleteUpload {

@@ -176,6 +176,9 @@ impl<B: Backend> Gateway<B> {
         }
         let bucket = self.bucket(&request, &object.bucket).await?;
         self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
+        let source_etag = super::replica::add_to(&mut conditions, &request);
+        // A replica write carries the lock itself, because it may have expired.
+        meta.lock.take_if(|_| request.extras.replica.is_some());
         let algorithm = request.body.declared_checksum().unwrap_or(Algorithm::DEFAULT);
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
@@ -194,7 +197,7 @@ impl<B: Backend> Gateway<B> {
         let committed = if offset.is_some() { committed.map_err(append::map_write_conflict)? } else { committed? };
         put_expiration(&mut response.headers, &bucket, &object.key, length, &tags, committed.modified_ms);
         put_new_version(&mut response.headers, &committed.version);
-        put_etag(&mut response.headers, digests.etag());
+        put_etag(&mut response.headers, source_etag.unwrap_or(digests.etag()));
         Ok(if offset.is_some() { response.number(append::OBJECT_SIZE, length) } else { response })
     }
 }

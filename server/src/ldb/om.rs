@@ -25,14 +25,14 @@ rows! {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
-        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work;
+        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices has_fallback child_count target_replication
+        spilled_slices has_fallback child_count target_replication foreign_id
     }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
@@ -167,6 +167,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         part::RUNS => ("bucket", message::<part::RunRow>),
         past::TABLE => ("bucket", message::<past::PastRow>),
         past::DIRECTORIES => ("bucket directory", message::<past::DirectoryRow>),
+        version::FOREIGN => ("bucket", as_number),
         version::TABLE => ("bucket", message::<version::VersionRow>),
         snapshot::TABLE => ("bucket", message::<snapshot::SnapshotRow>),
         snapshot::DIRECTORY_SNAPSHOTS => ("bucket directory", message::<snapshot::SnapshotRow>),
@@ -222,7 +223,7 @@ mod tests {
     #[test]
     fn every_table_except_the_inline_values_is_decoded() {
         for (table, _) in ozone_om::tables::TABLES {
-            let value: &[u8] = if [meta::TABLE, grant::USED].contains(table) { &[0; 8] } else { &[] };
+            let value: &[u8] = if [meta::TABLE, grant::USED, version::FOREIGN].contains(table) { &[0; 8] } else { &[] };
             let decoded = decode(*table, &[0; 16], value, &mut Map::new()).unwrap();
             assert_eq!(decoded.is_some(), *table != ozone_om::tables::value::TABLE, "{table:?}");
         }

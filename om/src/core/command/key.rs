@@ -13,7 +13,7 @@ use crate::tables::key::{ChecksumRow, MetaRow, Pair};
 use crate::tables::version::{AssignedId, VersionId};
 
 /// Preconditions on the existing key, which must hold for a command to succeed.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct Conditions {
     /// The key must not exist.
     pub if_absent: bool,
@@ -25,6 +25,8 @@ pub struct Conditions {
     pub if_none_match: Option<(Bytes, u32)>,
     /// The key must have this generation. 0 skips this check.
     pub if_generation: u64,
+    /// The version of another store that the command copies, with the version that must precede it.
+    pub replica: Option<Box<ozone_proto::om::v1::ReplicaWrite>>,
 }
 
 /// An object's metadata, in the form in which rows store it.

@@ -60,6 +60,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::NAMES, Content::NoBlocks),
     (snapshot::CHANGES, Content::NoBlocks),
     (snapshot::SCOPES, Content::NoBlocks),
+    (version::FOREIGN, Content::NoBlocks),
     (snapshot::HELD, Content::NoBlocks),
     (snapshot::MOVES, Content::NoBlocks),
     (snapshot::RETAINED, Content::NoBlocks),

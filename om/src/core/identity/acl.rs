@@ -301,10 +301,10 @@ impl ReachedBucket {
             }
             AclTarget::Key(_, key, version) => {
                 check_bucket(parent_right(right))?;
-                if !prefix_allows(view, caller, bucket, key, *version, required)? {
+                if !prefix_allows(view, caller, bucket, key, version.as_ref(), required)? {
                     return Err(denied(caller, parent_right(right), &required.target));
                 }
-                let Some(row) = find_row(view, bucket, key, *version)? else { return Ok(()) };
+                let Some(row) = find_row(view, bucket, key, version.as_ref())? else { return Ok(()) };
                 let right = match right {
                     // Creating an existing directory changes nothing in it.
                     Right::Create if row.directory != 0 => return Ok(()),
@@ -333,7 +333,7 @@ impl ReachedBucket {
             return Ok(false);
         }
         match &required.target {
-            AclTarget::Key(_, key, version) => prefix_allows(view, caller, bucket, key, *version, required),
+            AclTarget::Key(_, key, version) => prefix_allows(view, caller, bucket, key, version.as_ref(), required),
             _ => Ok(true),
         }
     }
@@ -362,7 +362,7 @@ fn find_row(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     key: &KeyName,
-    version: Option<VersionId>,
+    version: Option<&VersionId>,
 ) -> Result<Option<KeyRow>, CoreError> {
     if let Some(version) = version {
         return Ok(version::find(view, bucket, key.as_bytes(), version)?.and_then(|found| found.row));
@@ -394,7 +394,7 @@ fn prefix_allows(
     caller: &Caller,
     bucket: &BucketRow,
     key: &KeyName,
-    version: Option<VersionId>,
+    version: Option<&VersionId>,
     required: &RequiredAccess,
 ) -> Result<bool, CoreError> {
     if bucket.prefix_acl_count == 0 {
@@ -610,7 +610,7 @@ pub(crate) fn get(view: &NamespaceView<'_>, target: &AclTarget) -> Result<om::Ac
         }
         AclTarget::Key(address, key, version) => {
             let bucket = find_bucket(view, address)?;
-            let row = find_row(view, &bucket, key, *version)?.ok_or_else(|| key_not_found(key))?;
+            let row = find_row(view, &bucket, key, version.as_ref())?.ok_or_else(|| key_not_found(key))?;
             Ok(acl_info(controls::effective_owner(view, &bucket, &row)?, &row.acl, false))
         }
         AclTarget::Prefix(address, prefix) => {

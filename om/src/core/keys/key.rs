@@ -114,6 +114,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         has_fallback,
         ..KeyRow::default()
     };
+    let row = tx.as_replica(&bucket, &commit.key, commit.conditions.replica.as_deref(), row)?;
     if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
         if row.length != 0 {
             return Err(Error::new(
@@ -304,9 +305,15 @@ impl Tx<'_> {
 pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, CoreError> {
     let DeleteKey { address, key, version, conditions, must_exist, bypass } = delete;
     let bucket = tx.bucket(address)?;
-    if let Some(version) = requested_version(&bucket, *version) {
+    if let Some(write) = &conditions.replica {
+        let deleted = tx.delete_as_replica(&bucket, key, write, version.as_ref())?;
+        tx.enqueue_deleted_event(&bucket, key, &deleted, version.is_some())?;
+        return Ok(Op::KeyDeleted(deleted));
+    }
+    if let Some(version) = requested_version(&bucket, version.clone()) {
         if *conditions != Conditions::default() {
-            let existing = version::find(tx.view, &bucket, key.as_bytes(), version)?.filter(|found| !found.is_marker());
+            let existing =
+                version::find(tx.view, &bucket, key.as_bytes(), &version)?.filter(|found| !found.is_marker());
             conditions.check(key, existing.map(VersionRow::into_row).as_ref())?;
         }
         let bypass = tx.may_bypass(&bucket, *bypass);
@@ -362,7 +369,7 @@ pub(crate) fn delete_many(
             Err(error) => Err(error),
             Ok((key, version)) => {
                 let permission =
-                    RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version), Right::Delete)
+                    RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version.clone()), Right::Delete)
                         .on_path(key.to_shared(), [Operation::Unlink]);
                 let allowed = tx.caller.apply_policies(tx.view, tx.stamp.term, Some(index));
                 match (allowed.and_then(|()| tx.check_access(&permission)), requested_version(&bucket, version)) {
@@ -397,7 +404,7 @@ pub(crate) fn delete_many(
     }
     let bypass = tx.may_bypass(&bucket, bypass);
     for (key, requested) in versions {
-        let ids: Vec<VersionId> = requested.iter().map(|(_, version)| *version).collect();
+        let ids: Vec<VersionId> = requested.iter().map(|(_, version)| version.clone()).collect();
         for ((index, _), deleted) in requested.iter().zip(tx.delete_versions(&bucket, key.as_bytes(), &ids, bypass)?) {
             match deleted {
                 Ok(deleted) => {

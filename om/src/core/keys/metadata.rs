@@ -33,7 +33,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
     let row = match find_object(tx.view, &bucket, key.as_bytes(), None)? {
-        Some(entry) if version.is_none_or(|version| version == VersionId::of(&entry.row)) => {
+        Some(entry) if version.as_ref().is_none_or(|version| *version == VersionId::of(&entry.row)) => {
             conditions.check(key, Some(&entry.row))?;
             let row = tx.supersede(id, &entry.location.name, &entry.row)?;
             let row = updated_row(tx, &bucket, &row, change)?;
@@ -42,7 +42,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
         }
         _ => {
             let Some(version) = version else { return Err(key_not_found(key).into()) };
-            let found = version::find(tx.view, &bucket, key.as_bytes(), *version)?;
+            let found = version::find(tx.view, &bucket, key.as_bytes(), version)?;
             let Some(found) = found.filter(|found| !found.is_marker()) else {
                 let text = format!("version `{version}` of key `{key}` does not exist or is a delete marker");
                 return Err(Error::new(ErrorCode::VersionNotFound, text).into());

@@ -195,6 +195,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         has_fallback: parts.iter().any(|part| part.has_fallback),
         ..KeyRow::default()
     };
+    let row = tx.as_replica(&bucket_row, &complete.key, complete.conditions.replica.as_deref(), row)?;
     let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
     let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
     tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
@@ -230,7 +231,7 @@ fn find_completed(
     for id in
         generation.map(VersionId::Generation).into_iter().chain([VersionId::Assigned(upload.into()), VersionId::Null])
     {
-        if let Some(row) = version::find(view, bucket, name, id)?.map(VersionRow::into_row).filter(is_its_version) {
+        if let Some(row) = version::find(view, bucket, name, &id)?.map(VersionRow::into_row).filter(is_its_version) {
             return Ok(Some(row));
         }
     }

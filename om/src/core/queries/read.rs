@@ -168,7 +168,7 @@ pub(crate) struct FoundKey {
 }
 
 /// Selects the version of a key that a lookup returns.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(crate) struct KeySelector {
     /// The content generation that the key must have, or 0 to accept any.
     pub content: u64,
@@ -195,7 +195,7 @@ pub(crate) fn find_key(
         let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
         CoreError::Rejected(Error::new(ErrorCode::KeyChanged, message))
     };
-    let found = match selector.version {
+    let found = match &selector.version {
         Some(version) => {
             let found = version::find(view, &bucket, name.as_bytes(), version)?;
             if found.is_none() && content == 0 {

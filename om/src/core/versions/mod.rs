@@ -2,6 +2,9 @@
 
 pub(super) mod assigned_id;
 pub(super) mod object_lock;
+pub(super) mod replica;
+#[cfg(test)]
+mod replica_test;
 pub(crate) mod version;
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(crate) fn check_bucket(bucket: &BucketRow) -> Result<(), Error> {
     Err(Error::new(ErrorCode::InvalidBucketState, text))
 }
 
-fn not_enabled() -> Error {
+pub(super) fn not_enabled() -> Error {
     Error::new(ErrorCode::LockNotEnabled, "object lock is not enabled for the bucket")
 }
 
@@ -173,9 +173,9 @@ mod tests {
             self.fixture.run(Command::SetMeta(set)).map(drop)
         }
 
-        fn delete(&mut self, version: VersionId, bypass: bool) -> Result<(), ErrorCode> {
+        fn delete(&mut self, version: &VersionId, bypass: bool) -> Result<(), ErrorCode> {
             let Command::DeleteKey(delete) = delete(self.bucket.clone(), b"k") else { unreachable!() };
-            let delete = DeleteKey { version: Some(version), bypass, ..delete };
+            let delete = DeleteKey { version: Some(version.clone()), bypass, ..delete };
             self.fixture.run(Command::DeleteKey(delete)).map(drop)
         }
     }
@@ -206,7 +206,7 @@ mod tests {
             for (bypass, expected) in [(false, without_bypass), (true, with_bypass)] {
                 let (mut test, version) = setup();
                 let can_delete = mode == 0 || bypass && mode == GOVERNANCE;
-                assert_eq!(test.delete(version, bypass).is_ok(), can_delete, "{current:?} {bypass}");
+                assert_eq!(test.delete(&version, bypass).is_ok(), can_delete, "{current:?} {bypass}");
                 let (mut test, version) = setup();
                 assert_eq!(
                     test.set_lock(Some(requested), None, bypass),
@@ -214,7 +214,7 @@ mod tests {
                     "{current:?} {requested:?} {bypass}"
                 );
                 test.fixture.now_ms = late;
-                assert_eq!(test.delete(version, false), Ok(()), "the retention has expired");
+                assert_eq!(test.delete(&version, false), Ok(()), "the retention has expired");
             }
         }
         let mut test = Test::new(BucketLockRow::default());
@@ -248,11 +248,11 @@ mod tests {
             crate::core::lookup(&test.fixture.view(), &test.bucket, &name(b"k")).is_err()
         };
         assert!(!expires(&mut test));
-        assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.delete(&retained, true), Err(ErrorCode::ObjectLocked));
         assert_eq!(test.set_lock(Some((GOVERNANCE, u64::MAX >> 20)), None, true), Err(ErrorCode::ObjectLocked));
         test.fixture.expiry_ms = u64::MAX;
         assert!(expires(&mut test));
-        assert_eq!(test.delete(retained, false), Ok(()));
+        assert_eq!(test.delete(&retained, false), Ok(()));
     }
 
     #[test]
@@ -269,11 +269,11 @@ mod tests {
         test.fixture.run(Command::PutSetting { address, caller: by.clone(), kind, document }).unwrap();
         test.fixture.now_ms = one_year_later - 1;
         run_due_work(&mut test.fixture);
-        let keys = vec![Ok((name(b"k"), Some(retained)))];
+        let keys = vec![Ok((name(b"k"), Some(retained.clone())))];
         let delete_keys = Command::DeleteKeys { address: test.bucket.clone(), keys, bypass: true };
         let Op::Deleted(reply) = test.fixture.run(delete_keys).unwrap() else { panic!() };
         assert_eq!(reply.errors[0].code, ErrorCode::ObjectLocked as u32);
-        assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.delete(&retained, true), Err(ErrorCode::ObjectLocked));
         let drop_bucket = Command::DeleteBucket { address: test.bucket.clone() };
         assert_eq!(test.fixture.run(drop_bucket).err(), Some(ErrorCode::BucketNotEmpty));
         let change = BucketChange { versioning: Some(Versioning::Suspended), ..BucketChange::default() };
@@ -282,7 +282,7 @@ mod tests {
 
         test.fixture.now_ms = one_year_later + 2 * DAY_MS;
         run_due_work(&mut test.fixture);
-        assert_eq!(test.delete(retained, false), Ok(()), "the version is already expired or can now be deleted");
+        assert_eq!(test.delete(&retained, false), Ok(()), "the version is already expired or can now be deleted");
         assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
     }
 
@@ -313,16 +313,16 @@ mod tests {
         let mut test = Test::new(BucketLockRow::default());
         let version = test.put_version(Some(LockRow { mode: 0, until_ms: 0, legal_hold: Some(true) })).unwrap();
         test.fixture.now_ms += 1000 * DAY_MS;
-        assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.delete(&version, true), Err(ErrorCode::ObjectLocked));
         test.set_lock(None, Some(false), false).unwrap();
-        assert_eq!(test.delete(version, false), Ok(()));
+        assert_eq!(test.delete(&version, false), Ok(()));
     }
 
     #[test]
     fn unknown_or_corrupt_lock_is_not_ignored() {
         let mut test = Test::new(BucketLockRow { mode: COMPLIANCE + 1, days: 1, years: 0 });
         let version = test.put_version(None).unwrap();
-        assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.delete(&version, true), Err(ErrorCode::ObjectLocked));
         assert_eq!(test.set_lock(Some((0, 0)), None, true), Err(ErrorCode::ObjectLocked));
 
         let lock = Some(BucketLockRow { mode: COMPLIANCE, days: 1, years: 0 });

@@ -15,6 +15,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Read, Rows, prefix_end};
 use ozone_proto::om::v1 as om;
 
+use super::replica;
 use super::{assigned_id, object_lock};
 use crate::core::command::Address;
 use crate::core::directories::path::{EntryLocation, find_object};
@@ -51,23 +52,27 @@ pub(crate) fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     name: &[u8],
-    version_id: VersionId,
+    version_id: &VersionId,
 ) -> Result<Option<VersionRow>, CoreError> {
     let id = BucketId(bucket.id);
     let current = find_object(view, bucket, name, None)?.map(|entry| entry.row);
+    if current.as_ref().is_some_and(|row| VersionId::of(row) == *version_id) {
+        return Ok(current.map(VersionRow::current));
+    }
+    if let Some(generation) = replica::generation_of(view, bucket, name, version_id)? {
+        return Ok(version::get(view, id, name, generation)?);
+    }
     let generation = match (version_id, &current) {
-        (_, Some(row)) if VersionId::of(row) == version_id => {
-            return Ok(current.map(VersionRow::current));
-        }
-        (VersionId::Generation(generation), _) => generation,
-        (VersionId::Assigned(assigned), _) => return assigned_id::find_noncurrent(view, id, name, assigned),
+        (VersionId::Foreign(_), _) => return Ok(None),
+        (VersionId::Generation(generation), _) => *generation,
+        (VersionId::Assigned(assigned), _) => return assigned_id::find_noncurrent(view, id, name, *assigned),
         (VersionId::Null, Some(row)) => row.null_version,
         (VersionId::Null, None) => {
             null_generation(version::latest(view, id, name)?.and_then(|latest| latest.row).as_ref())
         }
     };
     let found = version::get(view, id, name, generation)?;
-    Ok(found.filter(|found| found.row.as_ref().is_some_and(|row| VersionId::of(row) == version_id)))
+    Ok(found.filter(|found| found.row.as_ref().is_some_and(|row| VersionId::of(row) == *version_id)))
 }
 
 impl Tx<'_> {
@@ -107,7 +112,10 @@ impl Tx<'_> {
         existing: Option<&KeyRow>,
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
+        let row = match row.foreign_id.is_empty() {
+            true => KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row },
+            false => row,
+        };
         let row = self.prepare_new_version(bucket, location, existing, row)?;
         if let Some(existing) = existing {
             self.unindex_entry(BucketId(bucket.id), existing)?;
@@ -129,26 +137,60 @@ impl Tx<'_> {
         location: &EntryLocation,
         existing: Option<&KeyRow>,
     ) -> Result<om::KeyDeleted, CoreError> {
-        let id = BucketId(bucket.id);
-        if let Some(existing) = existing {
-            self.delete_entry(id, location, existing)?;
-        }
-        let marker = KeyRow {
+        let marker = self.new_marker(bucket);
+        self.put_marker(bucket, location, existing, marker)
+    }
+
+    pub(super) fn new_marker(&self, bucket: &BucketRow) -> KeyRow {
+        KeyRow {
             generation: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
             owner: self.owner_for_new_row(bucket),
             ..KeyRow::default()
-        };
+        }
+    }
+
+    /// Like [`Self::delete_key`], with this row for the marker.
+    pub(super) fn put_marker(
+        &mut self,
+        bucket: &BucketRow,
+        location: &EntryLocation,
+        existing: Option<&KeyRow>,
+        marker: KeyRow,
+    ) -> Result<om::KeyDeleted, CoreError> {
+        let id = BucketId(bucket.id);
+        if let Some(existing) = existing {
+            self.delete_entry(id, location, existing)?;
+        }
         let marker = self.prepare_new_version(bucket, location, existing, marker)?;
         if bucket.versioning() == Versioning::Off {
             return Ok(om::KeyDeleted::default());
         }
         let marker = self.with_enforced_owner(bucket, marker)?;
-        self.usage(id, DirectoryId::ROOT)?.add_version(&marker);
         let version = VersionId::of(&marker).to_string();
-        let key = past::key(id, &location.name, marker.generation);
-        self.batch.put(version::TABLE, key, encode(&VersionRow { row: Some(marker), removed: 0 }));
+        self.add_version_row(id, &location.name, marker, 0)?;
         Ok(om::KeyDeleted { version, delete_marker: true })
+    }
+
+    /// Stores and counts a noncurrent version, or a delete marker if `removed` is 0.
+    fn add_version_row(&mut self, bucket: BucketId, name: &[u8], row: KeyRow, removed: u64) -> Result<(), CoreError> {
+        self.usage(bucket, DirectoryId::ROOT)?.add_version(&row);
+        if let Some(entry) = version::foreign_key_of(bucket, name, &row) {
+            self.batch.put(version::FOREIGN, entry, row.generation.to_be_bytes().to_vec());
+        }
+        let key = past::key(bucket, name, row.generation);
+        self.batch.put(version::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
+        Ok(())
+    }
+
+    /// Undoes [`Self::add_version_row`].
+    fn remove_version_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
+        self.usage(bucket, DirectoryId::ROOT)?.subtract_version(row);
+        if let Some(entry) = version::foreign_key_of(bucket, name, row) {
+            self.batch.delete(version::FOREIGN, entry);
+        }
+        self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
+        Ok(())
     }
 
     /// Prepares for `row` to become the latest version: the existing key becomes noncurrent or is removed. Returns
@@ -174,22 +216,28 @@ impl Tx<'_> {
                 null_generation(version::latest(self.view, id, &location.name)?.and_then(|latest| latest.row).as_ref())
             }
         };
-        let enabled = versioning == Versioning::Enabled;
+        // A replica is stored as it was in its source, whatever the state of this bucket.
+        let foreign_id = VersionId::parse(&row.foreign_id);
+        let enabled = foreign_id.map_or(versioning == Versioning::Enabled, |id| id != VersionId::Null);
         match existing {
             Some(old) if enabled || old.versioned => {
                 self.preserve_noncurrent(id, &location.name, old)?;
                 self.count_entry(id, location, old, Sign::Subtract)?;
-                self.usage(id, DirectoryId::ROOT)?.add_version(old);
                 self.end_lease(id, old.lease)?;
-                let noncurrent =
-                    VersionRow { row: Some(KeyRow { lease: 0, ..old.clone() }), removed: self.stamp.sequence };
-                self.batch.put(version::TABLE, past::key(id, &location.name, old.generation), encode(&noncurrent));
+                self.add_version_row(id, &location.name, KeyRow { lease: 0, ..old.clone() }, self.stamp.sequence)?;
             }
             Some(old) => self.retire_entry(id, location, old)?,
             None => {}
         }
         if enabled {
-            return Ok(KeyRow { versioned: true, null_version: null, ..row });
+            let mut row = KeyRow { versioned: true, null_version: null, ..row };
+            // Another O3 cluster issues IDs of the same form, so a copied version may have this one.
+            let may_collide = bucket.has_foreign_ids && row.foreign_id.is_empty();
+            while may_collide && find(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
+                let random = row.assigned_id.map_or(0, |id| id.random.wrapping_add(1));
+                row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
+            }
+            return Ok(row);
         }
         if let Some(old) = version::get(self.view, id, &location.name, null)? {
             self.drop_version(id, &location.name, old)?;
@@ -200,8 +248,7 @@ impl Tx<'_> {
     /// Permanently deletes a noncurrent version or a delete marker.
     fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), CoreError> {
         let (removed, is_marker, row) = (version.removed, version.is_marker(), version.into_row());
-        self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
-        self.usage(bucket, DirectoryId::ROOT)?.subtract_version(&row);
+        self.remove_version_row(bucket, name, &row)?;
         if is_marker {
             return Ok(());
         }
@@ -226,13 +273,15 @@ impl Tx<'_> {
         let mut deleted_generations = BTreeSet::new();
         let mut deleted = Vec::with_capacity(versions.len());
         for version_id in versions {
+            if let Err(invalid) = replica::check_form(bucket, version_id) {
+                deleted.push(Err(invalid));
+                continue;
+            }
             let mut reply = om::KeyDeleted { version: version_id.to_string(), delete_marker: false };
             let generation = match version_id {
                 VersionId::Null => null_generation(latest.as_ref()),
-                VersionId::Generation(generation) => *generation,
-                VersionId::Assigned(_) => {
-                    find(self.view, bucket, name, *version_id)?.map_or(0, |found| found.into_row().generation)
-                }
+                VersionId::Generation(generation) if !bucket.has_foreign_ids => *generation,
+                _ => find(self.view, bucket, name, version_id)?.map_or(0, |found| found.into_row().generation),
             };
             let is_requested = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *version_id;
             let is_latest = current.as_ref().is_some_and(is_requested);
@@ -262,15 +311,13 @@ impl Tx<'_> {
         }
         let view = self.view;
         for entry in view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
-            let (row_key, value) = entry?;
-            let next: VersionRow = decode(version::TABLE, value)?;
+            let next: VersionRow = decode(version::TABLE, entry?.1)?;
             if next.row.as_ref().is_some_and(|row| deleted_generations.contains(&row.generation)) {
                 continue;
             }
             if !next.is_marker() {
                 let row = next.into_row();
-                self.batch.delete(version::TABLE, row_key);
-                self.usage(id, DirectoryId::ROOT)?.subtract_version(&row);
+                self.remove_version_row(id, name, &row)?;
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
                 self.put_entry(id, &location, &KeyRow { since: self.stamp.sequence, ..row })?;
             }
@@ -373,16 +420,15 @@ pub(crate) fn list(
     let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
     let limit = page_limit(request.limit);
     let mut page = om::VersionList::default();
-    let after = match VersionId::parse(version_marker) {
+    let position = version_marker.strip_prefix(version::POSITION_PREFIX);
+    let after = match VersionId::parse(position.unwrap_or(version_marker)) {
         _ if version_marker.is_empty() => None,
         None => {
             return Err(Error::invalid(format!("invalid version id marker `{}`", version_marker.escape_debug())).into());
         }
+        Some(VersionId::Generation(generation)) if position.is_some() || !bucket.has_foreign_ids => Some(generation),
         // If the version has been deleted since the last page, repeat the key's versions rather than skip them.
-        Some(id @ (VersionId::Null | VersionId::Assigned(_))) => {
-            Some(find(view, &bucket, marker, id)?.map_or(u64::MAX, |found| found.into_row().generation))
-        }
-        Some(VersionId::Generation(generation)) => Some(generation),
+        Some(id) => Some(find(view, &bucket, marker, &id)?.map_or(u64::MAX, |found| found.into_row().generation)),
     };
     let common_prefix_end = common_prefix(marker, prefix, delimiter).map(prefix_end);
     let mut versions = match (&common_prefix_end, after) {
@@ -417,6 +463,9 @@ pub(crate) fn list(
                 // Unlike an assigned id, the generation marks the position even after the version is deleted.
                 let position = if row.versioned { VersionId::Generation(row.generation) } else { VersionId::Null };
                 page.last_version = position.to_string();
+                if row.versioned && bucket.has_foreign_ids {
+                    page.last_version.insert(0, version::POSITION_PREFIX);
+                }
                 page.last_key = name;
                 page.versions
                     .push(om::VersionInfo { info: Some(om::KeyInfo { delete_marker: is_marker, ..info }), latest });

@@ -266,7 +266,7 @@ impl<'a> Evaluator<'a> {
 
     fn find_version(&self, bucket: &BucketRow, name: &[u8], version: &str) -> Result<Option<KeyRow>, CoreError> {
         let Some(version) = convert::version(version)? else { return self.find(bucket, name) };
-        Ok(found(version::find(self.view, bucket, name, version))?.flatten().and_then(|version| version.row))
+        Ok(found(version::find(self.view, bucket, name, &version))?.flatten().and_then(|version| version.row))
     }
 
     /// Decides whether the caller may see a file's metadata, which both a read and a listing return.

@@ -27,6 +27,7 @@ const OM_TABLES: &[Table] = &[
     om::snapshot::MOVES,
     om::snapshot::SCOPES,
     om::snapshot::HELD,
+    om::version::FOREIGN,
     om::snapshot::RETAINED,
     om::deleted::TABLE,
     om::deleted::PARTS,

@@ -1,0 +1,159 @@
+//! Replica writes, which copy a version from another store with its ID, time, ETag and lock.
+//!
+//! Generations still order the versions, so the writer names the version that must precede the new one. A late or
+//! repeated write therefore has no effect. A replica write never destroys data that was written in this cluster.
+
+use ozone_common::id::BucketId;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::{self as om, ReplicaWrite};
+
+use super::{object_lock, version};
+use crate::core::CoreError;
+use crate::core::directories::path::{EntryLocation, find_object};
+use crate::core::transaction::Tx;
+use crate::core::work::require_layout;
+use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::key::{KeyRow, LockRow};
+use crate::tables::split_u64;
+use crate::tables::version::{self as table, VersionId, VersionRow};
+
+/// Returns the generation of the noncurrent version or delete marker that has `id` from another store.
+///
+/// # Errors
+/// `InvalidArgument` if no version of the bucket can have an ID of this form.
+pub(super) fn generation_of(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    name: &[u8],
+    id: &VersionId,
+) -> Result<Option<u64>, CoreError> {
+    check_form(bucket, id)?;
+    if !bucket.has_foreign_ids {
+        return Ok(None);
+    }
+    let value = view.get(table::FOREIGN, &table::foreign_key(BucketId(bucket.id), name, &id.to_string()))?;
+    Ok(value.map(|value| split_u64(table::FOREIGN, &value).map(|(generation, _)| generation)).transpose()?)
+}
+
+/// Checks that a version of the bucket can have an ID of this form.
+pub(super) fn check_form(bucket: &BucketRow, id: &VersionId) -> Result<(), Error> {
+    match id {
+        VersionId::Foreign(text) if !bucket.has_foreign_ids => {
+            Err(Error::invalid(format!("invalid version id `{}`", text.escape_debug())))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn refused(code: ErrorCode, key: &KeyName, reason: &str) -> CoreError {
+    Error::new(code, format!("cannot write a replica of `{key}`: {reason}")).into()
+}
+
+/// Returns whether all of a row's data came from another store.
+fn is_unchanged_replica(row: &KeyRow) -> bool {
+    !row.foreign_id.is_empty() && row.appended == 0 && row.last_lease == 0 && row.lease == 0
+}
+
+impl Tx<'_> {
+    /// Gives the row of a new version the identity of its source, if `write` is set.
+    pub fn as_replica(
+        &mut self,
+        bucket: &BucketRow,
+        key: &KeyName,
+        write: Option<&ReplicaWrite>,
+        mut row: KeyRow,
+    ) -> Result<KeyRow, CoreError> {
+        let Some(write) = write else { return Ok(row) };
+        self.check_predecessor(bucket, key, write)?;
+        match VersionId::parse(&write.version) {
+            Some(VersionId::Null) | None => self.check_replaced(bucket, key, write)?,
+            Some(id) => self.claim_id(bucket, key, &id)?,
+        }
+        if let Some(om::Lock { mode, until_ms, held }) = write.lock {
+            bucket.lock.as_ref().ok_or_else(object_lock::not_enabled)?;
+            row.meta.get_or_insert_default().lock = Some(LockRow { mode, until_ms, legal_hold: held });
+        }
+        if !write.etag_md5.is_empty() {
+            // Readers take the number of stored parts from the ETag.
+            if !row.upload.is_empty() && write.etag_parts != row.etag_parts && self.has_data {
+                return Err(refused(ErrorCode::InvalidArgument, key, "its ETag has another number of parts"));
+            }
+            (row.etag_md5, row.etag_parts) = (write.etag_md5.clone(), write.etag_parts);
+        }
+        Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
+    }
+
+    /// Copies a delete marker, or removes the copied marker `removed`.
+    pub fn delete_as_replica(
+        &mut self,
+        bucket: &BucketRow,
+        key: &KeyName,
+        write: &ReplicaWrite,
+        removed: Option<&VersionId>,
+    ) -> Result<om::KeyDeleted, CoreError> {
+        require_versioning(bucket, key)?;
+        let name = key.as_bytes();
+        let Some(id) = removed else {
+            let marker = self.new_marker(bucket);
+            let marker = self.as_replica(bucket, key, Some(&ReplicaWrite { lock: None, ..write.clone() }), marker)?;
+            let existing = find_object(self.view, bucket, name, None)?.map(|entry| entry.row);
+            let location = EntryLocation { name: name.to_vec(), ancestors: Vec::new() };
+            return self.put_marker(bucket, &location, existing.as_ref(), marker);
+        };
+        self.check_predecessor(bucket, key, write)?;
+        let marker = version::find(self.view, bucket, name, id)?.filter(VersionRow::is_marker);
+        if !marker.is_some_and(|marker| is_unchanged_replica(&marker.into_row())) {
+            return Err(refused(ErrorCode::InvalidBucketState, key, "only a copied delete marker can be removed"));
+        }
+        let mut deleted = self.delete_versions(bucket, name, std::slice::from_ref(id), false)?;
+        Ok(deleted.pop().transpose()?.unwrap_or_default())
+    }
+
+    fn check_predecessor(&self, bucket: &BucketRow, key: &KeyName, write: &ReplicaWrite) -> Result<(), CoreError> {
+        require_layout(self, "copying the ID and the time of a version")?;
+        if !self.caller.gateway_authorized {
+            return Err(refused(ErrorCode::PermissionDenied, key, "only an S3 gateway can authorize that"));
+        }
+        let latest = match find_object(self.view, bucket, key.as_bytes(), None)? {
+            Some(entry) => Some(entry.row).filter(|row| !row.implicit),
+            None if bucket.versioning() == Versioning::Off => None,
+            None => table::latest(self.view, BucketId(bucket.id), key.as_bytes())?.map(VersionRow::into_row),
+        };
+        if latest.as_ref().map(VersionId::of) != VersionId::parse(&write.after_version) {
+            return Err(refused(ErrorCode::PreconditionFailed, key, "its latest version is not the expected one"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a replica may replace the key's `null` version.
+    fn check_replaced(&self, bucket: &BucketRow, key: &KeyName, write: &ReplicaWrite) -> Result<(), CoreError> {
+        let old = version::find(self.view, bucket, key.as_bytes(), &VersionId::Null)?.map(VersionRow::into_row);
+        let reason = match old.filter(|old| !old.is_directory()) {
+            None => return Ok(()),
+            Some(old) if !is_unchanged_replica(&old) => "it would replace an object that was written in this cluster",
+            Some(old) if old.modified_ms > write.modified_ms => "it would replace a newer copy",
+            Some(old) => return Ok(object_lock::check_delete(self, &old, false)?),
+        };
+        Err(refused(ErrorCode::InvalidBucketState, key, reason))
+    }
+
+    fn claim_id(&mut self, bucket: &BucketRow, key: &KeyName, id: &VersionId) -> Result<(), CoreError> {
+        require_versioning(bucket, key)?;
+        if check_form(bucket, id).is_ok() && version::find(self.view, bucket, key.as_bytes(), id)?.is_some() {
+            return Err(refused(ErrorCode::PreconditionFailed, key, "it already has a version with this ID"));
+        }
+        if !bucket.has_foreign_ids {
+            self.put_bucket(&BucketRow { has_foreign_ids: true, ..bucket.clone() })?;
+        }
+        Ok(())
+    }
+}
+
+fn require_versioning(bucket: &BucketRow, key: &KeyName) -> Result<(), CoreError> {
+    match bucket.versioning() {
+        Versioning::Off => Err(refused(ErrorCode::InvalidBucketState, key, "the bucket has no versioning")),
+        _ => Ok(()),
+    }
+}
