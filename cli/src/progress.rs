@@ -58,6 +58,17 @@ impl Progress {
         }
     }
 
+    /// Replaces the text before the bar. Returns false if the bar is hidden.
+    pub fn set_label(&self, label: String) -> bool {
+        self.0.as_ref().map(|bar| bar.set_message(label)).is_some()
+    }
+
+    /// Prints a line on stderr, above the bar.
+    pub fn print(&self, line: &str) {
+        let print = || ozone_common::telemetry::print_stderr(line);
+        self.0.as_ref().map_or_else(print, |bar| bar.suspend(print));
+    }
+
     /// Sets the bar's position to `count`.
     pub fn set(&self, count: u64) {
         if let Some(bar) = &self.0 {

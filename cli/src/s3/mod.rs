@@ -1,6 +1,7 @@
-//! `ozone s3`: manages S3 credentials, identity policies, users and groups.
+//! `ozone s3`: manages S3 credentials, identity policies, users and groups, and imports buckets.
 
 pub mod identity;
+mod import;
 mod policy;
 mod unknown;
 mod user;
@@ -83,6 +84,11 @@ enum Command {
     /// List, suspend and delete users
     #[command(subcommand)]
     User(user::Command),
+    /// Copy buckets from another S3 store, with their versions, tags, locks and settings
+    ///
+    /// Version IDs, times and ETags stay the same. A second run copies only the difference. The keys for O3 come from
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from AWS_PROFILE.
+    Import(import::ImportArgs),
 }
 
 #[derive(Subcommand, Debug)]
@@ -130,6 +136,7 @@ impl S3 {
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
         let result = match self.command {
+            Command::Import(import) => return import.run(output),
             Command::Getsecret { user, export } => self.cluster.run(Manager::Om, None, async |connection| {
                 let user = connection.user_or_own(user).await?;
                 let get = om::GetSecret { user, create: true, another: false };

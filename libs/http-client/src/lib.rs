@@ -3,9 +3,10 @@
 //!
 //! Every request has a timeout and a limit on the size of the response body. The client does not follow redirects, use
 //! proxies or retry, so it contacts only the server in the URL. Each request opens its own connection, which closes
-//! when the request completes, times out or is dropped.
+//! when the request completes, times out or is dropped. A [`Pool`] serves bulk transfers instead.
 
 mod error;
+mod pool;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -26,6 +27,7 @@ use hyper_util::client::legacy::Builder;
 use tokio_util::sync::CancellationToken;
 
 pub use error::Error;
+pub use pool::{Body, Chunks, Pool};
 pub use tls::{ClientIdentity, TlsConfig};
 
 /// The maximum size of a response body in bytes, and how the client handles a longer body.

@@ -1,8 +1,8 @@
-//! Signature Version 4: signing keys and presigned URLs (S3 API Reference, "Authenticating requests: using query
-//! parameters").
+//! Signature Version 4: signing keys, signed headers and presigned URLs (S3 API Reference, "Authenticating requests").
 
+use http::{HeaderMap, Method};
 use ozone_common::time::Utc;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use ring::{digest, hmac};
 
 /// The name of the signature algorithm.
@@ -12,7 +12,8 @@ pub const EXPIRES_MAX: u64 = 604_800;
 
 /// The characters that are percent-encoded in a signed query: all except the unreserved ones of RFC 3986.
 pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+/// The characters that are percent-encoded in a signed path.
+pub const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
 
 /// Derives the signing key for a day, region and service from a secret.
 pub fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hmac::Key {
@@ -29,6 +30,82 @@ pub fn object_path(bucket: &str, key: &str) -> Option<String> {
     let is_dot_segment = |segment: &str| matches!(segment, "." | "..");
     let reserved = if key.split('/').any(is_dot_segment) { RESERVED } else { RESERVED_IN_PATH };
     (!is_dot_segment(key)).then(|| format!("/{bucket}/{}", utf8_percent_encode(key, reserved)))
+}
+
+/// Returns the SHA-256 of `bytes` in the form that a signature contains.
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    hex::encode(digest::digest(&digest::SHA256, bytes))
+}
+
+/// Encodes and sorts the parameters of a query.
+pub fn canonical_query(parameters: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>) -> String {
+    let encode = |bytes: &[u8]| percent_encode(bytes, RESERVED).to_string();
+    let mut pairs: Vec<_> =
+        parameters.into_iter().map(|(name, value)| [encode(name.as_ref()), encode(value.as_ref())]).collect();
+    pairs.sort_unstable();
+    pairs.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&")
+}
+
+/// The key and the time of a signature. It contains a secret, so it does not implement `Debug`.
+pub struct Signer<'a> {
+    /// The region of the server.
+    pub region: &'a str,
+    /// The signer's access key.
+    pub access_key: &'a str,
+    /// The secret of the access key.
+    pub secret: &'a str,
+    /// The signing time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+}
+
+impl Signer<'_> {
+    /// Returns the value of `x-amz-date`.
+    pub fn date(&self) -> String {
+        let Utc { hour, minute, second, .. } = Utc::from_ms(self.now_ms);
+        format!("{}T{hour:02}{minute:02}{second:02}Z", self.day())
+    }
+
+    /// Returns the `Authorization` header that covers all `headers`. The path and the query are in canonical form.
+    pub fn authorization(
+        &self,
+        method: &Method,
+        path: &str,
+        query: &str,
+        headers: &HeaderMap,
+        payload_hash: &str,
+    ) -> String {
+        let mut names: Vec<_> = headers.keys().map(|name| name.as_str()).collect();
+        names.sort_unstable();
+        let mut request = format!("{method}\n{path}\n{query}\n").into_bytes();
+        for name in &names {
+            let values = headers.get_all(*name).iter().map(|value| {
+                let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+                words.collect::<Vec<_>>().join(&b' ')
+            });
+            request.extend([name.as_bytes(), b":", &values.collect::<Vec<_>>().join(&b','), b"\n"].concat());
+        }
+        let names = names.join(";");
+        request.extend(format!("\n{names}\n{payload_hash}").bytes());
+        format!("{ALGORITHM} Credential={},SignedHeaders={names},Signature={}", self.credential(), self.sign(&request))
+    }
+
+    fn day(&self) -> String {
+        let Utc { year, month, day, .. } = Utc::from_ms(self.now_ms);
+        format!("{year:04}{month:02}{day:02}")
+    }
+
+    fn scope(&self) -> String {
+        format!("{}/{}/s3/aws4_request", self.day(), self.region)
+    }
+
+    fn credential(&self) -> String {
+        format!("{}/{}", self.access_key, self.scope())
+    }
+
+    fn sign(&self, canonical_request: &[u8]) -> String {
+        let text = format!("{ALGORITHM}\n{}\n{}\n{}", self.date(), self.scope(), sha256_hex(canonical_request));
+        hex::encode(hmac::sign(&signing_key(self.secret.as_bytes(), &self.day(), self.region, "s3"), text.as_bytes()))
+    }
 }
 
 /// A GET request to sign. It contains a secret, so it does not implement `Debug`.
@@ -54,11 +131,9 @@ pub struct PresignedGet<'a> {
 impl PresignedGet<'_> {
     /// Returns the path and the query of the signed URL.
     pub fn sign(&self) -> String {
-        let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(self.now_ms);
-        let day = format!("{year:04}{month:02}{day:02}");
-        let date = format!("{day}T{hour:02}{minute:02}{second:02}Z");
-        let scope = format!("{day}/{}/s3/aws4_request", self.region);
-        let (credential, expires) = (format!("{}/{scope}", self.access_key), self.expires_seconds.to_string());
+        let Self { host, path, region, access_key, secret, now_ms, .. } = *self;
+        let signer = Signer { region, access_key, secret, now_ms };
+        let (date, credential, expires) = (signer.date(), signer.credential(), self.expires_seconds.to_string());
         let mut parameters = vec![
             ("X-Amz-Algorithm", ALGORITHM),
             ("X-Amz-Credential", credential.as_str()),
@@ -67,15 +142,9 @@ impl PresignedGet<'_> {
             ("X-Amz-SignedHeaders", "host"),
         ];
         parameters.extend_from_slice(self.parameters);
-        parameters.sort_unstable();
-        let encode = |(name, value): (&str, &str)| format!("{name}={}", utf8_percent_encode(value, RESERVED));
-        let query = parameters.into_iter().map(encode).collect::<Vec<_>>().join("&");
-        let path = self.path;
-        let request = format!("GET\n{path}\n{query}\nhost:{}\n\nhost\nUNSIGNED-PAYLOAD", self.host);
-        let hash = hex::encode(digest::digest(&digest::SHA256, request.as_bytes()));
-        let key = signing_key(self.secret.as_bytes(), &day, self.region, "s3");
-        let signature = hmac::sign(&key, format!("{ALGORITHM}\n{date}\n{scope}\n{hash}").as_bytes());
-        format!("{path}?{query}&X-Amz-Signature={}", hex::encode(signature))
+        let query = canonical_query(parameters);
+        let request = format!("GET\n{path}\n{query}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD");
+        format!("{path}?{query}&X-Amz-Signature={}", signer.sign(request.as_bytes()))
     }
 }
 

@@ -139,7 +139,24 @@ impl Sources {
         self.path("OZONE_SESSION_FILE").or_else(|| Some(directory()?.join("ozone/session")))
     }
 
-    fn find_profile(&self, name: &str) -> Result<Option<Loaded>, Error> {
+    /// Returns the access key, the secret and the session token of a profile, as far as it has them. Requests over S3
+    /// need all three. Blocks on disk I/O.
+    ///
+    /// ```no_run
+    /// let [access_key, _secret, _token] = ozone_client::credentials::Sources::of_process().profile_keys("default")?;
+    /// println!("{access_key:?}");
+    /// # Ok::<(), ozone_client::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a file is unreadable, or the profile assumes a role.
+    pub fn profile_keys(&self, name: &str) -> Result<[Option<String>; 3], Error> {
+        let sections = self.profile_sections(name)?.into_iter();
+        let mut keys = sections.map(|(_, mut section)| session_file::KEY_NAMES.map(|name| section.remove(name)));
+        Ok(keys.find(|keys| keys.iter().any(Option::is_some)).unwrap_or_default())
+    }
+
+    fn profile_sections(&self, name: &str) -> Result<Vec<(PathBuf, Section)>, Error> {
         let [credentials_file, config_file] = self.profile_files();
         let sections = profile::find(name, credentials_file.as_deref(), config_file.as_deref())?;
         // AWS's programs would use these keys only to assume the role, which has other permissions.
@@ -149,8 +166,12 @@ impl Sources {
                  `aws configure export-credentials --format env`, or run `ozone login`"
             )));
         }
-        for (path, section) in sections {
-            let source = Source::Profile(name.to_owned(), path.to_owned());
+        Ok(sections.into_iter().map(|(path, section)| (path.to_owned(), section)).collect())
+    }
+
+    fn find_profile(&self, name: &str) -> Result<Option<Loaded>, Error> {
+        for (path, section) in self.profile_sections(name)? {
+            let source = Source::Profile(name.to_owned(), path);
             if let Some(credential) = from_section(section, &source)? {
                 return Ok(Some(Loaded { credential, source }));
             }

@@ -38,6 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
     ("ozone-s3", &["ozone-common", "ozone-md5", "ozone-proto"]),
+    ("ozone-s3-copy", &["ozone-common", "ozone-http-client", "ozone-md5", "ozone-s3"]),
     ("ozone-iam", &["ozone-common", "ozone-proto"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.
@@ -89,6 +90,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "ozone-cli",
         &[
+            "ozone-s3-copy",
             "ozone-backup",
             "ozone-bench",
             "ozone-cluster",

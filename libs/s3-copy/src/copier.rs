@@ -1,0 +1,201 @@
+//! Makes one key equal in two buckets.
+
+use std::sync::Arc;
+
+use http::Method;
+use ozone_common::time::Utc;
+use ozone_s3::replica;
+use quick_xml::escape::escape;
+
+use crate::error::{Error, Result};
+use crate::import::{Import, Mode};
+use crate::listing::{Kind, Listing, VERSIONS_MAX, Version};
+use crate::metadata::{Metadata, Tags};
+use crate::plan::{Step, plan};
+use crate::report::{Finding, Outcome};
+use crate::store::{Bucket, Request};
+
+/// LIMIT: how often a key is listed and planned again because it has changed during its copy.
+const REPLANS_MAX: usize = 5;
+
+/// A pair of buckets.
+pub(crate) struct Copier {
+    pub import: Arc<Import>,
+    pub source: Bucket,
+    pub source_kind: Kind,
+    pub target: Bucket,
+    pub target_kind: Kind,
+}
+
+/// One version in a pair of buckets.
+#[derive(Clone, Copy)]
+pub(crate) struct Item<'a> {
+    pub copier: &'a Copier,
+    pub key: &'a [u8],
+    pub version: &'a Version,
+}
+
+impl Copier {
+    /// Records a finding about the bucket or one of its settings.
+    pub fn record(&self, outcome: Outcome, detail: &str) {
+        self.import.report.add(Finding { outcome, bucket: &self.source.name, key: b"", version: "", detail });
+    }
+
+    pub fn may_write(&self) -> bool {
+        self.import.options.mode == Mode::Copy
+    }
+
+    /// Copies what the target lacks of a key, and records the outcome of each version.
+    ///
+    /// # Errors
+    /// Fails only if a bucket cannot be listed any more, so that other keys would fail too.
+    pub async fn reconcile(&self, key: &[u8], mut source: Vec<Version>, mut target: Vec<Version>) -> Result<()> {
+        for replans in 0.. {
+            let Err((item, error)) = self.run_plan(key, &source, &target, replans != 0).await else { break };
+            // A write whose response was lost also ends here, because its repetition finds another latest version.
+            let has_changed = matches!(error.status(), 404 | 412) && replans < REPLANS_MAX;
+            if !has_changed {
+                let later = source.iter().rev().position(|version| version.id == item.version.id).unwrap_or(0);
+                let rest = if later == 0 { String::new() } else { format!("; {later} later versions wait for it") };
+                item.record(Outcome::Failed, &format!("{error}{rest}"));
+            }
+            if has_changed || error.is_transient() {
+                source = Listing::of_key(&self.source, self.source_kind, key).await?;
+                target = Listing::of_key(&self.target, self.target_kind, key).await?;
+            }
+            if !has_changed {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops at a version that a later attempt may copy, because no version can be inserted below another.
+    async fn run_plan<'a>(
+        &'a self,
+        key: &'a [u8],
+        source: &'a [Version],
+        target: &'a [Version],
+        is_repeated: bool,
+    ) -> Result<(), (Item<'a>, Error)> {
+        let item = |version| Item { copier: self, key, version };
+        if let Some(version) = source.get(VERSIONS_MAX).or(target.get(VERSIONS_MAX)) {
+            return Err((item(version), Error::invalid(format_args!("the key has over {VERSIONS_MAX} versions"))));
+        }
+        let mut latest = target.last().map_or("", |version| &version.id);
+        for step in plan(source, target) {
+            match step {
+                Step::Compare(_) | Step::Keep(_) if is_repeated => {}
+                Step::Compare(version) => match item(version).compare().await {
+                    Err(error) if error.is_transient() => return Err((item(version), error)),
+                    Err(error) => item(version).record(Outcome::Failed, &error.to_string()),
+                    Ok(()) => {}
+                },
+                Step::Keep(version) => item(version).record(Outcome::Kept, "only the target has it"),
+                Step::Conflict(version, reason) => item(version).record(Outcome::Failed, reason),
+                Step::Reveal(marker, hidden) => {
+                    item(marker).remove_marker().await.map_err(|error| (item(marker), error))?;
+                    latest = &hidden.id;
+                }
+                Step::Copy(version) => match item(version).copy(latest).await {
+                    Ok(()) => latest = &version.id,
+                    Err(error @ Error::Unreadable(_)) => item(version).record(Outcome::Failed, &error.to_string()),
+                    Err(error) => return Err((item(version), error)),
+                },
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Item<'a> {
+    pub fn record(self, outcome: Outcome, detail: &str) {
+        let Self { copier, key, version } = self;
+        copier.import.report.add(Finding { outcome, bucket: &copier.source.name, key, version: &version.id, detail });
+    }
+
+    /// Starts a request for the version in the source.
+    pub fn original(self, method: Method) -> Request<'a> {
+        let id = if self.copier.source_kind == Kind::Objects { "" } else { &self.version.id };
+        self.copier.source.object(method, self.key).optional_query("versionId", id)
+    }
+
+    /// Starts a request for the version in the target.
+    pub fn duplicate(self, method: Method) -> Request<'a> {
+        self.copier.target.object(method, self.key).query("versionId", &self.version.id)
+    }
+
+    /// Starts the request that creates the version in the target, directly above the version `after`.
+    pub fn replica_write(self, method: Method, after: &str) -> Result<Request<'a>> {
+        let Self { copier, key, version } = self;
+        (copier.target.object(method, key))
+            .header(replica::VERSION_ID, &version.id)?
+            .header(replica::MODIFIED, &version.modified_ms.to_string())?
+            .header(replica::ETAG, version.storable_etag().map_or("", |_| &version.etag))?
+            .header(replica::AFTER, after)
+    }
+
+    async fn copy(self, after: &str) -> Result<()> {
+        match self.copier.import.options.mode {
+            Mode::Copy if self.version.is_marker => drop(self.replica_write(Method::DELETE, after)?.fetch().await?),
+            Mode::Copy => self.copy_data(after).await?,
+            Mode::DryRun => self.copier.import.report.add_bytes(self.version.size),
+            Mode::Verify => {}
+        }
+        self.record(Outcome::Copied, if self.version.is_marker { "delete marker" } else { "" });
+        Ok(())
+    }
+
+    async fn remove_marker(self) -> Result<()> {
+        if self.copier.may_write() {
+            let id = &self.version.id;
+            self.replica_write(Method::DELETE, id)?.query("versionId", id).fetch().await?;
+        }
+        self.record(Outcome::Updated, "the source no longer has this delete marker");
+        Ok(())
+    }
+
+    /// Compares a version that both sides list, and updates its tags and lock.
+    async fn compare(self) -> Result<()> {
+        let options = &self.copier.import.options;
+        let changes = if self.version.is_marker || options.is_quick { Vec::new() } else { self.changes().await? };
+        if options.mode == Mode::Verify && self.version.size != 0 {
+            self.copier.source.store.retry(|| self.compare_data()).await?;
+        }
+        if self.copier.may_write() {
+            for (resource, document) in &changes {
+                self.duplicate(Method::PUT).query(resource, "").submit(document).await?;
+            }
+        }
+        let names: Vec<_> = changes.iter().map(|(resource, _)| *resource).collect();
+        self.record(if names.is_empty() { Outcome::Equal } else { Outcome::Updated }, &names.join(", "));
+        Ok(())
+    }
+
+    /// Returns the subresources in which the copy differs, each with its new document.
+    async fn changes(self) -> Result<Vec<(&'static str, String)>> {
+        let original = Metadata(self.original(Method::HEAD).fetch().await?.into_parts().0.headers);
+        let copy = Metadata(self.duplicate(Method::HEAD).fetch().await?.into_parts().0.headers);
+        if let Some(name) = original.immutable_difference(&copy)? {
+            return Err(Error::invalid(format_args!("the copy differs in {name}")));
+        }
+        let (tags, mut changes) = (Tags::read(self.original(Method::GET)).await?, Vec::new());
+        if tags != if copy.has_tags() { Tags::read(self.duplicate(Method::GET)).await? } else { Tags::default() } {
+            changes.push(("tagging", tags.to_document()));
+        }
+        if original.is_held() != copy.is_held() {
+            let status = if original.is_held() { "ON" } else { "OFF" };
+            changes.push(("legal-hold", format!("<LegalHold><Status>{status}</Status></LegalHold>")));
+        }
+        // The target refuses to shorten a retention, so this comes last. It also refuses one that has ended.
+        let is_in_force = |(_, until_ms): &(&str, u64)| *until_ms > self.copier.target.store.now_ms();
+        let retention = original.retention()?.filter(is_in_force);
+        if retention != copy.retention()?.filter(is_in_force) {
+            let fields = retention.map(|(mode, until_ms)| {
+                format!("<Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate>", escape(mode), Utc::from_ms(until_ms))
+            });
+            changes.push(("retention", format!("<Retention>{}</Retention>", fields.unwrap_or_default())));
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,182 @@
+//! Imports whole buckets, by merging the listings of both sides.
+
+use std::sync::Arc;
+
+use http::Method;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
+
+use crate::copier::{Copier, Item};
+use crate::error::{Error, Result};
+use crate::listing::{self, History, Kind, Listing, VERSIONS_MAX};
+use crate::pace::Pace;
+use crate::report::{Outcome, Report};
+use crate::store::{Bucket, Store};
+
+/// LIMIT: listed versions of all keys that are being copied.
+const VERSIONS_IN_FLIGHT_MAX: usize = 2 * (VERSIONS_MAX + 1);
+
+/// What an import does with the differences that it finds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// Removes them.
+    Copy,
+    /// Only reports them.
+    DryRun,
+    /// Only reports them, and also compares the data.
+    Verify,
+}
+
+/// The user's choices.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// What is done with the differences.
+    pub mode: Mode,
+    /// The number of keys, and of transfers, in progress. At least 1.
+    pub jobs: usize,
+    /// The bytes per second that are read from the source.
+    pub bandwidth: Option<u64>,
+    /// The start of the keys to copy.
+    pub prefix: Vec<u8>,
+    /// Whether versions that both sides list count as equal, whatever their tags and locks.
+    pub is_quick: bool,
+    /// Whether only versioning and object lock are copied, of all settings.
+    pub skips_settings: bool,
+    /// Whether the source's ETags only look like MD5s.
+    pub has_opaque_etags: bool,
+    /// The key in the target's KMS that replaces all keys of the source's.
+    pub kms_key: Option<String>,
+}
+
+/// An import from one store into O3.
+pub struct Import {
+    source: Arc<Store>,
+    target: Arc<Store>,
+    pub(crate) options: Options,
+    pub(crate) pace: Option<Arc<Pace>>,
+    transfers: Semaphore,
+    /// The results so far.
+    pub report: Report,
+}
+
+impl Import {
+    /// Prepares an import.
+    pub fn new(source: Store, target: Store, options: Options, report: Report) -> Arc<Self> {
+        let (pace, transfers) = (options.bandwidth.map(Pace::new), Semaphore::new(options.jobs));
+        Arc::new(Self { source: source.into(), target: target.into(), options, pace, transfers, report })
+    }
+
+    /// Imports all buckets of the source under their own names.
+    ///
+    /// # Errors
+    /// Fails if the buckets cannot be listed. All other failures go to the report.
+    pub async fn all_buckets(self: &Arc<Self>) -> Result<()> {
+        for name in listing::buckets(&self.source).await? {
+            self.bucket(&name, &name).await;
+        }
+        Ok(())
+    }
+
+    /// Imports one bucket. Failures go to the report.
+    ///
+    /// cancel-safe: each version is committed whole or not at all, but multipart uploads may remain.
+    pub async fn bucket(self: &Arc<Self>, source: &str, target: &str) {
+        let mut copier = Copier {
+            import: self.clone(),
+            source: Bucket { store: self.source.clone(), name: source.to_owned() },
+            source_kind: Kind::Absent,
+            target: Bucket { store: self.target.clone(), name: target.to_owned() },
+            target_kind: Kind::Absent,
+        };
+        let has_lock = match copier.prepare().await {
+            Ok(has_lock) => has_lock,
+            Err(error) => return copier.record(Outcome::Failed, &error.to_string()),
+        };
+        let copier = Arc::new(copier);
+        match copy_keys(&copier, has_lock).await {
+            Ok(()) => copier.finish().await,
+            Err(error) => copier.record(Outcome::Failed, &format!("stopped before the last key: {error}")),
+        }
+    }
+
+    pub(crate) async fn transfer_slot(&self) -> Result<SemaphorePermit<'_>> {
+        self.transfers.acquire().await.map_err(Error::invalid)
+    }
+}
+
+/// Runs the keys' tasks, within the limits on their number and memory.
+struct Tasks {
+    running: JoinSet<Result<usize>>,
+    /// The versions that the running tasks hold.
+    versions: usize,
+    jobs: usize,
+}
+
+impl Tasks {
+    async fn spawn(&mut self, versions: usize, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+        self.versions += versions;
+        while (self.running.len() >= self.jobs || self.versions > VERSIONS_IN_FLIGHT_MAX) && self.join_one().await? {}
+        self.running.spawn(async move { task.await.map(|()| versions) });
+        Ok(())
+    }
+
+    /// Returns false if no task is running.
+    async fn join_one(&mut self) -> Result<bool> {
+        let Some(ended) = self.running.join_next().await else { return Ok(false) };
+        self.versions -= ended.map_err(Error::invalid)??;
+        Ok(true)
+    }
+}
+
+async fn copy_keys(copier: &Arc<Copier>, has_lock: bool) -> Result<()> {
+    let options = &copier.import.options;
+    let mut originals = Listing::new(&copier.source, copier.source_kind, &options.prefix);
+    let mut copies = Listing::new(&copier.target, copier.target_kind, &options.prefix);
+    let mut tasks = Tasks { running: JoinSet::new(), versions: 0, jobs: options.jobs };
+    let (mut next_copy, mut highest, mut is_permitted) = (copies.next().await?, Vec::new(), false);
+    loop {
+        let original = originals.next().await?;
+        while let Some(copy) = next_copy.take_if(|(key, _)| original.as_ref().is_none_or(|(next, _)| *key < *next)) {
+            tasks.spawn(copy.1.len(), report_unless_listed_later(copier.clone(), copy)).await?;
+            next_copy = copies.next().await?;
+        }
+        let Some((key, source)) = original else { break };
+        if let Some(version) = source.iter().find(|version| !is_permitted && !version.is_marker) {
+            check_permissions(Item { copier, key: &key, version }, has_lock).await?;
+            is_permitted = true;
+        }
+        let mut target = Vec::new();
+        if let Some((_, versions)) = next_copy.take_if(|(next, _)| *next == key) {
+            (target, next_copy) = (versions, copies.next().await?);
+        } else if key <= highest {
+            // The source does not list in order, so the target's listing has passed this key.
+            target = Listing::of_key(&copier.target, copier.target_kind, &key).await?;
+        }
+        highest = highest.max(key.clone());
+        let copier = copier.clone();
+        tasks.spawn(source.len() + target.len(), async move { copier.reconcile(&key, source, target).await }).await?;
+    }
+    while tasks.join_one().await? {}
+    Ok(())
+}
+
+/// Reports a key that the source's listing has skipped, unless the source has it after all.
+async fn report_unless_listed_later(copier: Arc<Copier>, (key, versions): History) -> Result<()> {
+    if Listing::of_key(&copier.source, copier.source_kind, &key).await?.is_empty() {
+        copier.reconcile(&key, Vec::new(), versions).await?;
+    }
+    Ok(())
+}
+
+/// Fails if the user may not read tags or locks, because a GET then omits them without an error.
+async fn check_permissions(item: Item<'_>, has_lock: bool) -> Result<()> {
+    for resource in ["tagging", "retention", "legal-hold"].into_iter().take(if has_lock { 3 } else { 1 }) {
+        // Any other refusal means that this version lacks the subresource.
+        if let Err(error) = item.original(Method::GET).query(resource, "").open().await
+            && error.status() == 403
+        {
+            return Err(Error::invalid(format_args!("cannot read the {resource} of objects: {error}")));
+        }
+    }
+    Ok(())
+}

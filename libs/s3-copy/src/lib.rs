@@ -1,0 +1,29 @@
+//! Copies buckets from any S3 store into O3, with their history (docs/internals/import.md).
+//!
+//! Both ends are S3, so the target's gateway does all authorization, validation and encryption. The copier has no
+//! state of its own.
+//!
+//! ```text
+//!   import     walks both `listing`s of a bucket, and copies its `settings`
+//!   copier     makes one key equal on both sides, according to its `plan`
+//!   transfer   moves the data of one version, with its `metadata`, at the `pace` that the user allows
+//!   store      signs, sends and repeats requests
+//! ```
+
+mod copier;
+mod error;
+mod import;
+mod listing;
+mod metadata;
+mod pace;
+mod plan;
+mod report;
+mod settings;
+mod store;
+mod transfer;
+
+pub use error::Error;
+pub use import::{Import, Mode, Options};
+pub use pace::BANDWIDTH_MIN;
+pub use report::{Finding, Outcome, Report};
+pub use store::{Credentials, Store};

@@ -1,0 +1,173 @@
+//! The metadata, tags and lock of a version: how they are read, written and compared.
+
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue};
+use ozone_common::time::Utc;
+use ozone_s3::checksum::Algorithm;
+use ozone_s3::signature::canonical_query;
+use ozone_s3::upload::STORAGE_CLASSES;
+use quick_xml::escape::escape;
+use serde::Deserialize;
+
+use crate::error::Result;
+use crate::store::{Request, parse_time, text, value};
+
+const USER_PREFIX: &str = "x-amz-meta-";
+const STORED_HEADERS: [&str; 7] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+    "x-amz-website-redirect-location",
+];
+const STORAGE_CLASS: &str = "x-amz-storage-class";
+const ENCRYPTION: &str = "x-amz-server-side-encryption";
+const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+const LOCK_MODE: &str = "x-amz-object-lock-mode";
+const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
+
+/// The tags of a version.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Tags(BTreeMap<String, String>);
+
+impl Tags {
+    /// Reads the tags of the version that `get` addresses.
+    pub async fn read(get: Request<'_>) -> Result<Self> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Tagging {
+            #[serde(default)]
+            tag_set: TagSet,
+        }
+        #[derive(Default, Deserialize)]
+        struct TagSet {
+            #[serde(rename = "Tag", default)]
+            tags: Vec<Tag>,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Tag {
+            key: String,
+            #[serde(default)]
+            value: String,
+        }
+        match get.query("tagging", "").fetch_document::<Tagging>().await {
+            Err(error) if error.status() == 501 || error.code() == "NoSuchTagSet" => Ok(Self::default()),
+            found => Ok(Self(found?.tag_set.tags.into_iter().map(|tag| (tag.key, tag.value)).collect())),
+        }
+    }
+
+    pub fn to_document(&self) -> String {
+        let tag = |(key, value)| format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(key), escape(value));
+        format!("<Tagging><TagSet>{}</TagSet></Tagging>", self.0.iter().map(tag).collect::<String>())
+    }
+}
+
+/// The headers of a GET or HEAD.
+pub(crate) struct Metadata(pub HeaderMap);
+
+impl Metadata {
+    pub fn number(&self, name: &str) -> Option<u64> {
+        text(&self.0, name)?.parse().ok()
+    }
+
+    /// Not all stores announce the tags in a HEAD.
+    pub fn has_tags(&self) -> bool {
+        self.number("x-amz-tagging-count").is_some_and(|count| count != 0)
+    }
+
+    /// Returns the kind of encryption, such as `AES256`.
+    pub fn encryption(&self) -> Option<&str> {
+        text(&self.0, ENCRYPTION)
+    }
+
+    /// Returns the checksum with which the version was uploaded.
+    pub fn checksum(&self) -> Option<(Algorithm, &str)> {
+        Algorithm::ALL.into_iter().find_map(|kind| Some((kind, text(&self.0, kind.header().as_str())?)))
+    }
+
+    /// Returns the mode and the end of the retention.
+    pub fn retention(&self) -> Result<Option<(&str, u64)>> {
+        let fields = text(&self.0, LOCK_MODE).filter(|mode| !mode.is_empty()).zip(text(&self.0, LOCK_UNTIL));
+        fields.map(|(mode, until)| Ok((mode, parse_time(until)?))).transpose()
+    }
+
+    pub fn is_held(&self) -> bool {
+        text(&self.0, LEGAL_HOLD) == Some("ON")
+    }
+
+    /// Returns what the source has and a copy cannot get, if anything.
+    pub fn loss(&self) -> Option<String> {
+        if let Some(count) = self.number("x-amz-missing-meta") {
+            return Some(format!("the source withholds {count} entries of its user metadata"));
+        }
+        let class = text(&self.0, STORAGE_CLASS).filter(|class| !STORAGE_CLASSES.contains(class))?;
+        Some(format!("the storage class {class} became STANDARD"))
+    }
+
+    /// Returns the headers that create an equal object, apart from its lock and checksum. `kms_key` replaces the name
+    /// of the source's key.
+    pub fn to_headers(&self, tags: &Tags, kms_key: Option<&str>) -> Result<HeaderMap> {
+        let mut headers = self.stored()?;
+        if let Some(class) = text(&self.0, STORAGE_CLASS).filter(|class| STORAGE_CLASSES.contains(class)) {
+            headers.insert(STORAGE_CLASS, value(class)?);
+        }
+        if !tags.0.is_empty() {
+            headers.insert("x-amz-tagging", value(&canonical_query(&tags.0))?);
+        }
+        // The target refuses the object if it cannot encrypt it.
+        if let Some(kind) = self.encryption() {
+            headers.insert(ENCRYPTION, value(kind.trim_end_matches(":dsse"))?);
+            if let Some(key) = kms_key.or(text(&self.0, KMS_KEY)).filter(|_| kind != "AES256") {
+                headers.insert(KMS_KEY, value(key)?);
+            }
+        }
+        Ok(headers)
+    }
+
+    /// Adds the lock to the request that commits the copy.
+    pub fn lock<'a>(&self, mut request: Request<'a>) -> Result<Request<'a>> {
+        if let Some((mode, until_ms)) = self.retention()? {
+            request = request.header(LOCK_MODE, mode)?.header(LOCK_UNTIL, &Utc::from_ms(until_ms).to_string())?;
+        }
+        request.header(LEGAL_HOLD, text(&self.0, LEGAL_HOLD).unwrap_or_default())
+    }
+
+    /// Returns the name of a header in which `copy` differs, and which S3 cannot change.
+    pub fn immutable_difference(&self, copy: &Self) -> Result<Option<String>> {
+        if self.encryption().is_some() && copy.encryption().is_none() {
+            return Ok(Some(ENCRYPTION.to_owned()));
+        }
+        let (own, other) = (self.stored()?, copy.stored()?);
+        let differing =
+            own.keys().chain(other.keys()).find(|name| shown(&own, name.as_str()) != shown(&other, name.as_str()));
+        Ok(differing.map(ToString::to_string))
+    }
+
+    fn stored(&self) -> Result<HeaderMap> {
+        let is_stored = |name: &str| name.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name);
+        let stored = self.0.iter().filter(|(name, _)| is_stored(name.as_str()));
+        let mut headers: HeaderMap = stored.map(|(name, value)| (name.clone(), value.clone())).collect();
+        // Some stores keep this coding, although it described only the body of the upload.
+        if let Some(codings) = text(&self.0, CONTENT_ENCODING.as_str()).filter(|it| it.contains("aws-chunked")) {
+            let others: Vec<_> = codings.split(',').map(str::trim).filter(|it| *it != "aws-chunked").collect();
+            headers.insert(CONTENT_ENCODING, value(&others.join(","))?);
+        }
+        headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("binary/octet-stream"));
+        Ok(headers)
+    }
+}
+
+/// Returns a header's values as O3 shows user metadata: joined, and encoded by RFC 2047 unless they are ASCII.
+fn shown(headers: &HeaderMap, name: &str) -> String {
+    let bytes = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',');
+    let text =
+        String::from_utf8(bytes).unwrap_or_else(|latin| latin.into_bytes().into_iter().map(char::from).collect());
+    if text.is_ascii() { text } else { format!("=?UTF-8?B?{}?=", BASE64_STANDARD.encode(text)) }
+}

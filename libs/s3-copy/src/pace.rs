@@ -1,0 +1,65 @@
+//! Limits the total rate of all transfers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use ozone_http_client::Chunks;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+/// LIMIT: the lowest rate in bytes per second. A transfer that gets less looks stalled to the stores.
+pub const BANDWIDTH_MIN: u64 = 64 << 10;
+/// The unused time that later chunks may make up for.
+const BURST: Duration = Duration::from_millis(100);
+
+pub(crate) struct Pace {
+    bytes_per_second: u64,
+    /// The time at which all chunks so far are paid for.
+    paid_at: Mutex<Instant>,
+}
+
+impl Pace {
+    pub fn new(bytes_per_second: u64) -> Arc<Self> {
+        Arc::new(Self { bytes_per_second: bytes_per_second.max(BANDWIDTH_MIN), paid_at: Mutex::new(Instant::now()) })
+    }
+
+    /// Delays `chunks`. Splits them too, so that each transfer gets frequent turns.
+    pub fn apply(self: Arc<Self>, chunks: Chunks) -> Chunks {
+        let paced = stream::try_unfold((self, chunks, Bytes::new()), |(pace, mut chunks, mut rest)| async move {
+            while rest.is_empty() {
+                let Some(next) = chunks.try_next().await? else { return Ok(None) };
+                rest = next;
+            }
+            let chunk = rest.split_to(rest.len().min(pace.bytes_per_second as usize / 32));
+            sleep_until(pace.reserve(chunk.len())).await;
+            Ok(Some((chunk, (pace, chunks, rest))))
+        });
+        paced.boxed()
+    }
+
+    fn reserve(&self, length: usize) -> Instant {
+        let cost = Duration::from_secs_f64(length as f64 / self.bytes_per_second as f64);
+        let mut paid_at = self.paid_at.lock();
+        let unused = paid_at.elapsed().saturating_sub(BURST);
+        *paid_at += unused + cost;
+        *paid_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn transfers_share_the_rate_and_idle_time_is_not_saved_up() {
+        let pace = Pace::new(1 << 20);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let (start, data) = (Instant::now(), Bytes::from(vec![1; 5 << 20]));
+        let read = || pace.clone().apply(stream::iter([Ok(data.clone())]).boxed()).try_collect::<Vec<_>>();
+        let (first, second) = tokio::try_join!(read(), read()).unwrap();
+        assert!(first.concat() == data && second.concat() == data);
+        assert_eq!((start.elapsed() + BURST).as_secs(), 10);
+    }
+}

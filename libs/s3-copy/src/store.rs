@@ -1,0 +1,270 @@
+//! Signs, sends and repeats the requests to one S3 store.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::{Bytes, BytesMut};
+use futures::TryStreamExt;
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Uri};
+use ozone_common::backoff::{Backoff, BackoffPolicy};
+use ozone_common::env::Env;
+use ozone_http_client::{Body, Chunks, Pool, TlsConfig};
+use ozone_s3::signature::{self, RESERVED, RESERVED_IN_PATH, Signer};
+use percent_encoding::percent_encode;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::error::{Error, Result};
+
+/// LIMIT: time without progress after which a request fails.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// LIMIT: time after its first failure for which a request is repeated.
+const RETRY_TIME: Duration = Duration::from_secs(60);
+/// LIMIT: bytes in a response that is read into memory. A page of 1,000 encoded keys takes up to 4 MiB.
+const DOCUMENT_MAX: usize = 16 << 20;
+
+/// The keys that sign requests. They contain a secret, so they do not implement `Debug`.
+pub struct Credentials {
+    /// The access key's ID.
+    pub access_key: String,
+    /// The access key's secret.
+    pub secret_key: String,
+    /// The token of a temporary key.
+    pub session_token: Option<String>,
+}
+
+/// An S3 store, whose buckets are addressed by path.
+pub struct Store {
+    /// `SCHEME://HOST`.
+    endpoint: String,
+    host: HeaderValue,
+    region: String,
+    credentials: Credentials,
+    pool: Pool,
+    env: Env,
+    /// Until this is set, a failed connection is taken for a wrong address or certificate, and is not repeated.
+    has_responded: AtomicBool,
+}
+
+/// A bucket in a store.
+pub(crate) struct Bucket {
+    pub store: Arc<Store>,
+    pub name: String,
+}
+
+/// A request without its body.
+#[derive(Clone)]
+pub(crate) struct Request<'a> {
+    store: &'a Store,
+    method: Method,
+    path: String,
+    query: Vec<(&'static str, Vec<u8>)>,
+    headers: HeaderMap,
+}
+
+impl Store {
+    /// Creates the client of a store, without connecting to it.
+    ///
+    /// # Errors
+    /// Fails unless `endpoint` is `http://HOST` or `https://HOST`, with an optional port.
+    pub fn new(endpoint: &str, region: &str, credentials: Credentials, tls: &TlsConfig, env: Env) -> Result<Self> {
+        // The error omits the URL, which may contain a password.
+        let invalid = || Error::invalid("expected http://HOST or https://HOST, with an optional port and no user");
+        let uri: Uri = endpoint.parse().map_err(|_| invalid())?;
+        let (Some(scheme @ ("http" | "https")), Some(host), "/", None) =
+            (uri.scheme_str(), uri.authority(), uri.path(), uri.query())
+        else {
+            return Err(invalid());
+        };
+        if host.as_str().contains('@') || host.port().is_none() && host.as_str() != host.host() {
+            return Err(invalid());
+        }
+        Ok(Self {
+            endpoint: format!("{scheme}://{host}"),
+            host: value(host.as_str())?,
+            region: region.to_owned(),
+            credentials,
+            pool: Pool::new(tls, STALL_TIMEOUT),
+            env,
+            has_responded: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.env.clock.now_ms()
+    }
+
+    /// Starts a request for the store itself.
+    pub(crate) fn request(&self, method: Method) -> Request<'_> {
+        Request { store: self, method, path: "/".to_owned(), query: Vec::new(), headers: HeaderMap::new() }
+    }
+
+    pub(crate) fn connection_error(&self, source: ozone_http_client::Error) -> Error {
+        Error::Connection { endpoint: self.endpoint.clone(), source }
+    }
+
+    /// Reads a body into memory.
+    pub(crate) async fn collect(&self, mut chunks: Chunks) -> Result<Bytes> {
+        let mut all = BytesMut::new();
+        while let Some(chunk) = chunks.try_next().await.map_err(|error| self.connection_error(error))? {
+            if all.len() + chunk.len() > DOCUMENT_MAX {
+                return Err(Error::invalid(format_args!("{}: a response exceeds {DOCUMENT_MAX} bytes", self.endpoint)));
+            }
+            all.extend_from_slice(&chunk);
+        }
+        Ok(all.freeze())
+    }
+
+    /// Repeats `attempt` while its error is transient.
+    pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
+        let policy = BackoffPolicy { initial: Duration::from_millis(100), max: RETRY_TIME / 12, ..Default::default() };
+        let (mut backoff, mut first_failure) = (Backoff::new(policy), None);
+        loop {
+            match attempt().await {
+                Err(error)
+                    if error.is_transient()
+                        && self.has_responded.load(Ordering::Relaxed)
+                        && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME => {}
+                result => return result,
+            }
+            tokio::time::sleep(backoff.next_pause(None, &*self.env.rng)).await;
+        }
+    }
+
+    /// Takes only the code and the message, because AWS repeats the session token in other elements.
+    async fn refusal(&self, response: Response<Chunks>) -> Error {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Document {
+            code: String,
+            #[serde(default)]
+            message: String,
+        }
+        let (head, body) = response.into_parts();
+        // A HEAD has no document, and a proxy sends its own.
+        let Document { code, mut message } =
+            self.collect(body).await.and_then(|body| parse(&body)).unwrap_or(Document {
+                code: head.status.as_str().to_owned(),
+                message: head.status.canonical_reason().unwrap_or_default().to_owned(),
+            });
+        if let Some(region) = text(&head.headers, "x-amz-bucket-region").filter(|region| *region != self.region) {
+            message += &format!(" (the bucket is in the region {region})");
+        }
+        Error::Refused { endpoint: self.endpoint.clone(), status: head.status, code, message }
+    }
+}
+
+impl Bucket {
+    /// Starts a request for the bucket itself.
+    pub fn request(&self, method: Method) -> Request<'_> {
+        Request { path: format!("/{}", percent_encode(self.name.as_bytes(), RESERVED)), ..self.store.request(method) }
+    }
+
+    /// Starts a request for a key.
+    pub fn object(&self, method: Method, key: &[u8]) -> Request<'_> {
+        let request = self.request(method);
+        Request { path: format!("{}/{}", request.path, percent_encode(key, RESERVED_IN_PATH)), ..request }
+    }
+}
+
+impl Request<'_> {
+    pub fn query(mut self, name: &'static str, value: impl AsRef<[u8]>) -> Self {
+        self.query.push((name, value.as_ref().to_vec()));
+        self
+    }
+
+    /// Like [`Self::query`], but omits an empty value.
+    pub fn optional_query(self, name: &'static str, value: impl AsRef<[u8]>) -> Self {
+        if value.as_ref().is_empty() { self } else { self.query(name, value) }
+    }
+
+    pub fn headers(mut self, headers: HeaderMap) -> Self {
+        self.headers.extend(headers);
+        self
+    }
+
+    /// Adds a header, unless its value is empty.
+    pub fn header(mut self, name: &'static str, text: &str) -> Result<Self> {
+        if !text.is_empty() {
+            self.headers.insert(HeaderName::from_static(name), value(text)?);
+        }
+        Ok(self)
+    }
+
+    /// Sends the request once, without a body.
+    pub async fn open(self) -> Result<Response<Chunks>> {
+        self.send(Body::Whole(Bytes::new()), &signature::sha256_hex(b"")).await
+    }
+
+    /// Sends the request once, with `length` bytes of data. Returns the response's headers.
+    pub async fn upload(mut self, length: u64, body: Body) -> Result<HeaderMap> {
+        self.headers.insert(CONTENT_LENGTH, length.into());
+        Ok(self.send(body, "UNSIGNED-PAYLOAD").await?.into_parts().0.headers)
+    }
+
+    /// Sends the request until it has a final response, and reads that.
+    pub async fn fetch(self) -> Result<Response<Bytes>> {
+        self.submit("").await
+    }
+
+    /// Like [`Self::fetch`], and parses the response.
+    pub async fn fetch_document<T: DeserializeOwned>(self) -> Result<T> {
+        parse(self.fetch().await?.body())
+    }
+
+    /// Like [`Self::fetch`], with a document as the body.
+    pub async fn submit(mut self, document: &str) -> Result<Response<Bytes>> {
+        let body = Bytes::copy_from_slice(document.as_bytes());
+        if matches!(self.method, Method::PUT | Method::POST) {
+            self.headers.insert(CONTENT_LENGTH, body.len().into());
+            self = self.header("content-md5", &BASE64_STANDARD.encode(ozone_md5::md5(&body)))?;
+        }
+        let hash = signature::sha256_hex(&body);
+        let attempt = || async {
+            let (head, chunks) = self.clone().send(Body::Whole(body.clone()), &hash).await?.into_parts();
+            Ok(Response::from_parts(head, self.store.collect(chunks).await?))
+        };
+        self.store.retry(attempt).await
+    }
+
+    async fn send(self, body: Body, payload_hash: &str) -> Result<Response<Chunks>> {
+        let Credentials { access_key, secret_key: secret, session_token } = &self.store.credentials;
+        let signer = Signer { region: &self.store.region, access_key, secret, now_ms: self.store.now_ms() };
+        let Self { store, method, path, query, mut headers } = self
+            .header("x-amz-date", &signer.date())?
+            .header("x-amz-content-sha256", payload_hash)?
+            .header("x-amz-security-token", session_token.as_deref().unwrap_or_default())?;
+        headers.insert(HOST, store.host.clone());
+        let query = signature::canonical_query(query);
+        headers.insert(AUTHORIZATION, value(&signer.authorization(&method, &path, &query, &headers, payload_hash))?);
+        let uri = format!("{}{path}{}{query}", store.endpoint, if query.is_empty() { "" } else { "?" });
+        let mut request = http::Request::builder().method(method).uri(uri).body(body).map_err(Error::invalid)?;
+        *request.headers_mut() = headers;
+        let response = store.pool.send(request).await.map_err(|error| store.connection_error(error))?;
+        store.has_responded.store(true, Ordering::Relaxed);
+        if response.status().is_success() { Ok(response) } else { Err(store.refusal(response).await) }
+    }
+}
+
+/// The error omits the text, which may be a secret.
+pub(crate) fn value(text: &str) -> Result<HeaderValue> {
+    HeaderValue::from_str(text).map_err(|_| Error::invalid("a key, token or ID contains a control character"))
+}
+
+pub(crate) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    headers.get(name)?.to_str().ok()
+}
+
+pub(crate) fn parse<T: DeserializeOwned>(document: &[u8]) -> Result<T> {
+    quick_xml::de::from_reader(document).map_err(|error| Error::invalid(format_args!("invalid S3 response: {error}")))
+}
+
+/// Parses a time of RFC 3339 into milliseconds since the Unix epoch.
+pub(crate) fn parse_time(text: &str) -> Result<u64> {
+    let ms = chrono::DateTime::parse_from_rfc3339(text).ok().and_then(|time| time.timestamp_millis().try_into().ok());
+    ms.ok_or_else(|| Error::invalid(format_args!("invalid S3 response: `{text}` is not a time after 1970")))
+}

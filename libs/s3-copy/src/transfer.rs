@@ -1,0 +1,253 @@
+//! Streams the data of one version from the source to the target, and checks it before the commit.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, Method};
+use ozone_common::limits::PUT_LENGTH_MAX;
+use ozone_http_client::{Body, Chunks};
+use ozone_s3::checksum::Algorithm;
+use ozone_s3::etag::ETag;
+use quick_xml::escape::escape;
+use serde::Deserialize;
+
+use crate::copier::Item;
+use crate::error::{Error, Result};
+use crate::metadata::{Metadata, Tags};
+use crate::report::Outcome;
+use crate::store::{Request, text, value};
+
+/// A body up to this size is read first, so that it is sent together with its headers.
+const BUFFERED_MAX: u64 = 64 << 10;
+const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
+
+/// How a version is divided into the parts of its upload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Parts {
+    /// The source serves its own parts.
+    Original(u32),
+    /// The parts are ranges of equal size.
+    Ranges(u32),
+}
+
+/// A part in the target.
+struct Part {
+    /// Its bytes in the source.
+    range: std::ops::Range<u64>,
+    /// The response to its upload.
+    headers: HeaderMap,
+}
+
+fn etag_mismatch() -> Error {
+    Error::invalid(
+        "the data does not match its ETag or checksum; if the source's ETags are no MD5s, use --opaque-etags",
+    )
+}
+
+impl<'a> Item<'a> {
+    /// Creates the version in the target, directly above the version `after`.
+    pub async fn copy_data(self, after: &str) -> Result<()> {
+        let metadata = match self.parts().await? {
+            None => self.copier.source.store.retry(|| self.copy_whole(after)).await?,
+            Some(parts) => Box::pin(self.copy_in_parts(parts, after)).await?,
+        };
+        if let Some(loss) = metadata.loss() {
+            self.record(Outcome::Warning, &loss);
+        }
+        if self.version.storable_etag().is_none() {
+            self.record(
+                Outcome::Warning,
+                &format!("the ETag `{}` was replaced by that of the data", self.version.etag),
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the version is copied with one PUT.
+    async fn parts(self) -> Result<Option<Parts>> {
+        let (size, count) = (self.version.size, self.version.storable_etag().map_or(0, |(_, parts)| parts));
+        if count != 0 && size != 0 {
+            // The last number shows both that the source serves parts, and that their numbers have no gaps.
+            let last = match self.pinned(Method::HEAD)?.query("partNumber", count.to_string()).fetch().await {
+                Err(error) if matches!(error.status(), 400 | 404 | 416 | 501) => HeaderMap::new(),
+                found => found?.into_parts().0.headers,
+            };
+            let ends_object = range_of(&last).is_none_or(|range| range.end == size);
+            if ends_object && Metadata(last).number("x-amz-mp-parts-count") == Some(count.into()) {
+                return Ok(Some(Parts::Original(count)));
+            }
+        }
+        Ok((size > PUT_LENGTH_MAX).then(|| Parts::Ranges(count.max(size.div_ceil(PUT_LENGTH_MAX) as u32))))
+    }
+
+    /// Starts a read that fails if the `null` version was replaced after it was listed.
+    fn pinned(self, method: Method) -> Result<Request<'a>> {
+        let etag = Some(&self.version.etag).filter(|etag| !etag.is_empty());
+        self.original(method).header("if-match", &etag.map(|etag| format!("\"{etag}\"")).unwrap_or_default())
+    }
+
+    /// Sends a GET to the source. Its data is paced and counted.
+    async fn read(self, get: Request<'_>) -> Result<(Metadata, Chunks)> {
+        let unreadable = |error: Error| match error.code() {
+            "InvalidObjectState" | "InvalidRequest" => Error::Unreadable(error.into()),
+            _ => error,
+        };
+        let (head, mut chunks) = get.open().await.map_err(unreadable)?.into_parts();
+        let import = self.copier.import.clone();
+        if let Some(pace) = &import.pace {
+            chunks = pace.clone().apply(chunks);
+        }
+        let counted = chunks.inspect_ok(move |chunk| import.report.add_bytes(chunk.len() as u64));
+        Ok((Metadata(head.headers), counted.boxed()))
+    }
+
+    /// Returns the digest that the data must have, if the ETag of an object with this many parts is one.
+    fn expected_md5(self, metadata: &Metadata, parts: u32) -> Option<[u8; 16]> {
+        let is_digest = metadata.encryption().is_none_or(|kind| kind == "AES256" && parts == 0);
+        let (md5, own_parts) = self.version.storable_etag()?;
+        (is_digest && own_parts == parts && !self.copier.import.options.has_opaque_etags).then_some(md5)
+    }
+
+    async fn copy_whole(self, after: &str) -> Result<Metadata> {
+        let (import, size) = (&self.copier.import, self.version.size);
+        let _slot = import.transfer_slot().await?;
+        let (metadata, chunks) = self.read(self.pinned(Method::GET)?.header(CHECKSUM_MODE, "ENABLED")?).await?;
+        if metadata.number("content-length") != Some(size) {
+            return Err(Error::invalid(format_args!("the source does not send the {size} bytes that it lists")));
+        }
+        let body = match size <= BUFFERED_MAX {
+            true => Body::Whole(self.copier.source.store.collect(chunks).await?),
+            false => Body::Stream(chunks),
+        };
+        let tags = if metadata.has_tags() { Tags::read(self.original(Method::GET)).await? } else { Tags::default() };
+        let mut headers = metadata.to_headers(&tags, import.options.kms_key.as_deref())?;
+        if let Some(md5) = self.expected_md5(&metadata, 0) {
+            headers.insert("content-md5", value(&BASE64_STANDARD.encode(md5))?);
+        }
+        if let Some((algorithm, sum)) = metadata.checksum().filter(|(_, sum)| !sum.contains('-')) {
+            headers.insert(algorithm.header().clone(), value(sum)?);
+        }
+        let put = metadata.lock(self.replica_write(Method::PUT, after)?)?.headers(headers);
+        match put.upload(size, body).await {
+            Err(error) if error.code() == "BadDigest" => Err(etag_mismatch()),
+            stored => stored.map(|_| metadata),
+        }
+    }
+
+    async fn copy_in_parts(self, parts: Parts, after: &str) -> Result<Metadata> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Initiated {
+            upload_id: String,
+        }
+        let head = self.pinned(Method::HEAD)?.header(CHECKSUM_MODE, "ENABLED")?.fetch().await?;
+        let (metadata, tags) = (Metadata(head.into_parts().0.headers), Tags::read(self.original(Method::GET)).await?);
+        let headers = metadata.to_headers(&tags, self.copier.import.options.kms_key.as_deref())?;
+        let mut create = self.copier.target.object(Method::POST, self.key).query("uploads", "").headers(headers);
+        if let Some((algorithm, sum)) = kept_checksum(&metadata, parts) {
+            let kind = if sum.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" };
+            create =
+                create.header("x-amz-checksum-algorithm", algorithm.name())?.header("x-amz-checksum-type", kind)?;
+        }
+        let Initiated { upload_id } = create.fetch_document().await?;
+        let Err(error) = self.upload(&upload_id, parts, &metadata, after).await else { return Ok(metadata) };
+        match self.copier.target.object(Method::DELETE, self.key).query("uploadId", &upload_id).fetch().await {
+            Err(abort) if abort.status() != 404 => {
+                self.record(Outcome::Warning, &format!("an upload remains: {abort}"))
+            }
+            _ => {}
+        }
+        Err(error)
+    }
+
+    async fn upload(self, upload: &str, parts: Parts, metadata: &Metadata, after: &str) -> Result<()> {
+        let (Parts::Original(count) | Parts::Ranges(count), checksum) = (parts, kept_checksum(metadata, parts));
+        let copy = move |number| self.copier.source.store.retry(move || self.copy_part(upload, parts, number));
+        let mut copied = stream::iter(1..=count).map(copy).buffered(self.copier.import.options.jobs).boxed();
+        let (mut list, mut digests, mut end) = (String::new(), Vec::new(), 0);
+        while let Some(Part { range, headers }) = copied.try_next().await? {
+            if range.start != end {
+                return Err(Error::invalid("the source's parts do not follow each other"));
+            }
+            let Some(etag @ ETag::Md5 { md5, .. }) = text(&headers, "etag").and_then(ETag::parse) else {
+                return Err(Error::invalid("the target returned no ETag for a part"));
+            };
+            digests.push(md5);
+            end = range.end;
+            list += &format!("<Part><PartNumber>{}</PartNumber><ETag>{etag}</ETag>", digests.len());
+            if let Some((algorithm, _)) = checksum
+                && let Some(sum) = text(&headers, algorithm.header().as_str())
+            {
+                list += &format!("<{0}>{1}</{0}>", algorithm.element(), escape(sum));
+            }
+            list += "</Part>";
+        }
+        let expected = self.expected_md5(metadata, count).filter(|_| parts == Parts::Original(count));
+        if expected.is_some_and(|md5| md5 != ozone_md5::md5(digests.as_flattened())) {
+            return Err(etag_mismatch());
+        }
+        let mut complete = metadata.lock(self.replica_write(Method::POST, after)?)?.query("uploadId", upload);
+        if let Some((algorithm, sum)) = checksum {
+            complete = complete.headers(HeaderMap::from_iter([(algorithm.header().clone(), value(sum)?)]));
+        }
+        let complete = complete.header("x-amz-mp-object-size", &self.version.size.to_string())?;
+        complete.submit(&format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>")).await.map(drop)
+    }
+
+    async fn copy_part(self, upload: &str, parts: Parts, number: u32) -> Result<Part> {
+        let _slot = self.copier.import.transfer_slot().await?;
+        let (get, size) = (self.pinned(Method::GET)?, self.version.size);
+        let get = match parts {
+            Parts::Original(_) => get.query("partNumber", number.to_string()),
+            Parts::Ranges(count) => {
+                let end_of = |number: u32| u128::from(size) * u128::from(number) / u128::from(count);
+                get.header("range", &format!("bytes={}-{}", end_of(number - 1), end_of(number) - 1))?
+            }
+        };
+        let (metadata, chunks) = self.read(get).await?;
+        // An empty last part has no valid range, and an only part needs none.
+        let range = match (metadata.number("content-length"), range_of(&metadata.0)) {
+            (Some(0), _) => size..size,
+            (Some(length), None) => 0..length,
+            (Some(length), Some(range)) if range.end - range.start == length => range,
+            _ => return Err(Error::invalid(format_args!("the source does not send the length of part {number}"))),
+        };
+        let put = self.copier.target.object(Method::PUT, self.key).query("uploadId", upload);
+        let put = put.query("partNumber", number.to_string());
+        Ok(Part { headers: put.upload(range.end - range.start, Body::Stream(chunks)).await?, range })
+    }
+
+    /// Reads the version from both sides, and fails at the first difference.
+    pub async fn compare_data(self) -> Result<()> {
+        let (_, original) = self.read(self.pinned(Method::GET)?).await?;
+        let copy = self.duplicate(Method::GET).open().await?.into_body();
+        let mut sides = [(&self.copier.source, original, Bytes::new()), (&self.copier.target, copy, Bytes::new())];
+        loop {
+            for (bucket, chunks, rest) in &mut sides {
+                while rest.is_empty()
+                    && let Some(chunk) = chunks.try_next().await.map_err(|it| bucket.store.connection_error(it))?
+                {
+                    *rest = chunk;
+                }
+            }
+            let [(.., original), (.., copy)] = &mut sides;
+            match original.len().min(copy.len()) {
+                0 if original == copy => return Ok(()),
+                length if length != 0 && original.split_to(length) == copy.split_to(length) => {}
+                _ => return Err(Error::invalid("the copy has other data")),
+            }
+        }
+    }
+}
+
+/// Returns the checksum, unless it depends on parts that the copy does not have.
+fn kept_checksum(metadata: &Metadata, parts: Parts) -> Option<(Algorithm, &str)> {
+    let is_original = matches!(parts, Parts::Original(_));
+    metadata.checksum().filter(|(algorithm, sum)| if sum.contains('-') { is_original } else { algorithm.is_crc() })
+}
+
+/// Parses `Content-Range`.
+fn range_of(headers: &HeaderMap) -> Option<std::ops::Range<u64>> {
+    let (first, last) = text(headers, "content-range")?.strip_prefix("bytes ")?.split_once('/')?.0.split_once('-')?;
+    Some(first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?).filter(|range| !range.is_empty())
+}
