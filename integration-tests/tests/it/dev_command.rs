@@ -209,7 +209,8 @@ fn secure_cluster_keeps_files_private_and_requires_admin() {
         command.env("OZONE_SECRET_FILE", cluster.secret_file());
         command
     };
-    assert_eq!(run(&mut ozone(&cluster, "admin datanode list --json")).matches("\"HEALTHY\"").count(), 3);
+    let datanodes = run(&mut ozone(&cluster, "admin datanode list --json"));
+    assert_eq!(datanodes.matches(r#""healthState": "HEALTHY""#).count(), 3);
     for change in ["replicationmanager stop", "replicationmanager start", "safemode exit", "scm finalizeupgrade"] {
         run(&mut ozone(&cluster, &format!("admin {change}")));
         let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("failed to run ozone");
