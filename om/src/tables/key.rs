@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–46 in use.
+/// A key or directory. Tags 1–29, 32 and 40–47 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -139,6 +139,9 @@ pub struct KeyRow {
     /// If the version was copied from another store, its ID there, which is also its ID here.
     #[prost(string, tag = "46")]
     pub foreign_id: String,
+    /// Sequence number of the last command that moved the current key's data to new blocks; 0 = none, or not recorded.
+    #[prost(uint64, tag = "47")]
+    pub rewritten: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.
@@ -514,6 +517,11 @@ impl KeyRow {
     /// Returns the sequence number from which the row has existed in its current form.
     pub const fn since(&self) -> u64 {
         if self.since == 0 { self.generation } else { self.since }
+    }
+
+    /// Returns the lowest sequence number of a snapshot that may show the row's stored data.
+    pub fn data_since(&self) -> u64 {
+        self.generation.min(self.since()).max(self.rewritten)
     }
 
     /// Returns whether the row is a directory, including a bucket's [root](super::bucket::BucketRow::root).

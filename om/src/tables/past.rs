@@ -55,7 +55,7 @@ impl PastRow {
     /// that it owns.
     pub fn needed_from(&self) -> u64 {
         let owns_data = !self.shares_data || self.replaced_slices != 0;
-        self.row.as_ref().map_or(0, |row| if owns_data { row.since().min(row.generation) } else { row.since() })
+        self.row.as_ref().map_or(0, |row| if owns_data { row.data_since() } else { row.since() })
     }
 
     /// Returns a row that describes the data that this row owns, or `None` if newer rows own all of its data.

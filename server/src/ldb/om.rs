@@ -32,7 +32,7 @@ rows! {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices has_fallback child_count target_replication foreign_id
+        spilled_slices has_fallback child_count target_replication foreign_id rewritten
     }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }

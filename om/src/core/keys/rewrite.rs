@@ -131,12 +131,11 @@ fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
 }
 
 fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) -> Result<(), CoreError> {
-    // If only snapshots of other directories exist, the new row must still prove where the file was at their time.
-    let is_elsewhere =
-        tx.last_snapshot(bucket)? >= old.row.since() && tx.holder(bucket, &old.location.name, &old.row, 0)?.is_none();
-    let since = if is_elsewhere { old.row.since } else { tx.stamp.sequence };
+    let since = tx.stamp.sequence;
+    // The old row owns the old data, so earlier snapshots do not need the new blocks.
+    let rewritten = if tx.keeps_work() { since } else { 0 };
     tx.retire_entry(bucket, &old.location, &old.row)?;
-    tx.put_entry(bucket, &old.location, &KeyRow { since, ..row })
+    tx.put_entry(bucket, &old.location, &KeyRow { since, rewritten, ..row })
 }
 
 fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {

@@ -401,6 +401,7 @@ fn normalized(row: &KeyRow) -> KeyRow {
         has_fallback: false,
         target_replication: 0,
         since: 0,
+        rewritten: 0,
         implicit: false,
         lease: 0,
         last_lease: 0,

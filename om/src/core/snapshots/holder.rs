@@ -110,7 +110,7 @@ impl Tx<'_> {
         row: &KeyRow,
         removed: u64,
     ) -> Result<Option<Holder>, CoreError> {
-        let (written, latest) = (row.generation.min(row.since()), self.snapshot_before(bucket, removed)?);
+        let (written, latest) = (row.data_since(), self.snapshot_before(bucket, removed)?);
         if latest == 0 || latest < written {
             return Ok(None);
         }

@@ -81,6 +81,8 @@ fn snapshot_does_not_delay_more_replicas() {
     set(&mut test, "d/e/f", Replicas(3)).unwrap();
     assert_eq!((test.drain(), stored(&test, "d/e/f").0), (1, Replication::THREE));
     assert_eq!(stored(&test, ".snapshot/kept/d/e/f").0, Replication::ONE);
+    set(&mut test, "d/e/f", Replicas(2)).unwrap();
+    assert_eq!(test.drain(), 1, "the snapshot does not retain the new blocks");
 }
 
 #[test]

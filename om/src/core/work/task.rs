@@ -99,7 +99,7 @@ impl Object {
             0 if self.row.due_target().is_some_and(is_safer) => Ok(false),
             0 if state.copies_retained && self.is_converting(bucket, state) => Ok(false),
             0 => {
-                let lifetime = self.row.generation..u64::MAX;
+                let lifetime = self.row.data_since()..u64::MAX;
                 Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
             }
             removed => has_snapshot_between(view, BucketId(bucket.id), self.row.generation, removed),
