@@ -171,18 +171,26 @@ pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetSto
     if !old.is_directory() {
         new.set_target(changed_target(&bucket, &location, &new, *change));
     }
+    if new.target().is_some() {
+        new.meta.get_or_insert_default().replication_chosen = tx.stamp.sequence;
+    }
     if new == old {
         return Ok(empty_response());
     }
-    let growth = new.due_target().map_or(0, |target| target.stored(old.length).saturating_sub(old.replicated_bytes()));
+    let (id, needed) = (BucketId(bucket.id), new.due_target().map_or(0, |target| target.stored(old.length)));
+    let growth = match needed.saturating_sub(old.replicated_bytes()) {
+        1.. if tx.holder(id, &location.name, &old, 0)?.is_some() => needed,
+        growth => growth,
+    };
     if let Some(left) = quota::space_left(tx, &bucket, &location)?.filter(|left| *left < growth) {
         let text =
             format!("`{path}` would use {growth} more bytes after replication, but its quotas allow only {left}");
         return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
     }
-    let (id, KeyRow { attributes, target_replication, .. }) = (BucketId(bucket.id), new);
+    let KeyRow { attributes, meta, target_replication, .. } = new;
     // An implicit directory would be removed with its last key and lose its policies.
-    let row = KeyRow { attributes, target_replication, implicit: false, ..tx.supersede(id, &location.name, &old)? };
+    let row =
+        KeyRow { attributes, meta, target_replication, implicit: false, ..tx.supersede(id, &location.name, &old)? };
     tx.put_row(id, &location.name, &row)?;
     Ok(empty_response())
 }

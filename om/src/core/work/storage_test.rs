@@ -73,6 +73,27 @@ fn conversion_waits_for_the_close_and_for_snapshots_and_follows_a_rename() {
 }
 
 #[test]
+fn conversion_overrides_a_request_that_still_waits() {
+    let mut test = with_file();
+    test.bucket.snapshot("kept");
+    set(&mut test, "d/e/f", Replicas(1)).unwrap();
+    test.drain();
+    test.convert(None, false);
+    test.drain();
+    test.bucket.delete_snapshot("kept");
+    assert_eq!((test.drain(), stored(&test, "d/e/f")), (0, (Replication::THREE, 0)));
+}
+
+#[test]
+fn cancelled_conversion_overrides_nothing() {
+    let mut test = with_file();
+    set(&mut test, "d/e/f", Replicas(2)).unwrap();
+    test.convert(Some(Replication::ONE), false);
+    test.cancel();
+    assert_eq!((test.drain(), stored(&test, "d/e/f").0), (1, Replication::TWO));
+}
+
+#[test]
 fn snapshot_does_not_delay_more_replicas() {
     let mut test = with_file();
     set(&mut test, "d/e/f", Replicas(1)).unwrap();

@@ -88,6 +88,19 @@ impl Object {
         state.is_converting && self.is_unconverted(bucket, state)
     }
 
+    /// Returns the replication that was requested for the object's path. A later conversion overrides it.
+    fn own_target(&self, bucket: &BucketRow, state: &StateRow) -> Option<Replication> {
+        let (target, meta) = (self.row.due_target()?, self.row.meta.as_ref());
+        let requested = meta.map_or(0, |meta| meta.replication_chosen).max(self.row.generation);
+        let is_overridden =
+            requested < state.started && !state.is_cancelled && meta.and_then(MetaRow::storage_class).is_none();
+        Some(match is_overridden {
+            true if self.is_converting(bucket, state) => key::replication_of(bucket.replication),
+            true => self.row.replication(),
+            false => target,
+        })
+    }
+
     /// Returns whether a copy must wait, because a snapshot would keep the old blocks as well.
     pub fn is_retained(&self, view: &dyn Read, bucket: &BucketRow, state: &StateRow) -> Result<bool, CoreError> {
         if bucket.last_snapshot < self.row.generation || !self.has_blocks() {
@@ -96,7 +109,7 @@ impl Object {
         let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.replication);
         match self.removed {
             // With regular snapshots, a file would never get the protection that its user requested.
-            0 if self.row.due_target().is_some_and(is_safer) => Ok(false),
+            0 if self.own_target(bucket, state).is_some_and(is_safer) => Ok(false),
             0 if state.copies_retained && self.is_converting(bucket, state) => Ok(false),
             0 => {
                 let lifetime = self.row.data_since()..u64::MAX;
@@ -168,7 +181,7 @@ impl Task {
             0 => None,
             _ => due_transition(view, bucket, &object.item, &object.stored(row.clone()), now_ms)?,
         };
-        let own_target = row.due_target().filter(|_| transition.is_none());
+        let own_target = object.own_target(bucket, state).filter(|_| transition.is_none());
         let (reason, replication, class) = match (transition, own_target) {
             (Some(due), _) => (WorkReason::Transition, due.replication.parse()?, Some(due.storage_class)),
             (_, Some(target)) => (WorkReason::Conversion, target, None),
