@@ -153,12 +153,19 @@ pub async fn concat(call: &Call, request: ConcatRequest) -> HdfsResult<Void> {
     for source in &srcs {
         sources.push(call.resolve_for_write("concat", source).await?);
     }
-    let result = call.fs.concat(&call.ctx, &target, &sources).await;
-    result.map(|()| Void {}).map_err(|error| {
-        HdfsError::with_path(error, &trg)
-            .replace(Exception::IllegalArgument, Exception::HadoopIllegalArgument)
-            .replace(Exception::AlreadyBeingCreated, Exception::HadoopIllegalArgument)
-    })
+    let Err(error) = call.fs.concat(&call.ctx, &target, &sources).await else { return Ok(Void {}) };
+    let mut subject = &trg;
+    if matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::NotAFile) {
+        for (name, source) in srcs.iter().zip(&sources) {
+            if call.fs.try_status(&call.ctx, source).await?.is_none_or(|status| status.is_directory) {
+                subject = name;
+                break;
+            }
+        }
+    }
+    Err(HdfsError::with_path(error, subject)
+        .replace(Exception::IllegalArgument, Exception::HadoopIllegalArgument)
+        .replace(Exception::AlreadyBeingCreated, Exception::HadoopIllegalArgument))
 }
 
 /// Truncates a file synchronously, so the client never has to wait for block recovery.
