@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
 # Usage: scripts/program.sh NAME
-# Names: cargo-nextest aws registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
-# Names for the benchmark: minio garage weed
+# Names: cargo-nextest aws registry restic nginx krb5kdc prometheus mc minio grpcurl tofu helm kube-apiserver
+#        docker-compose
+# Names for the benchmark: garage weed
 # Names for release builds: llvm-profdata
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
