@@ -11,6 +11,7 @@ use ozone_kvstore::View;
 use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group as GroupReply, GroupCommand};
 
 use crate::core::Core;
+use crate::core::CoreError;
 use crate::core::command::{Command, CommandRequest};
 
 /// The replicated log and the store to which its entries are applied.
@@ -31,6 +32,10 @@ pub trait Log: Send + Sync + 'static {
     fn report_corruption(&self, detail: &str);
     /// Returns this member's view of the group, such as the term and whether it is the leader.
     fn state(&self) -> GroupState;
+    /// Returns the group's layout version.
+    fn layout(&self) -> Result<u32, CoreError> {
+        Ok(crate::tables::LAYOUT)
+    }
     /// Fails with `NotLeader` and the leader's address unless this member leads. A log without a group always does.
     fn require_leader(&self) -> impl Future<Output = Result<(), Error>> + Send {
         std::future::ready(Ok(()))
@@ -75,6 +80,9 @@ impl Log for Group<Core> {
     }
     fn state(&self) -> GroupState {
         Group::state(self)
+    }
+    fn layout(&self) -> Result<u32, CoreError> {
+        Ok(Group::layout(self)?)
     }
     async fn require_leader(&self) -> Result<(), Error> {
         if Group::state(self).leader { Ok(()) } else { self.leader_term().await.map(drop) }

@@ -201,7 +201,7 @@ const fn change_words(mode: Mode) -> (&'static str, &'static str) {
 fn describe(mode: Mode, Finding { outcome, bucket, key, version, detail }: Finding<'_>) -> Option<String> {
     let word = match outcome {
         Outcome::Equal => return None,
-        Outcome::Copied | Outcome::Updated if mode == Mode::Copy => return None,
+        Outcome::Copied if mode == Mode::Copy => return None,
         Outcome::Copied => change_words(mode).0,
         Outcome::Updated => change_words(mode).1,
         Outcome::Kept => "kept",

@@ -197,14 +197,16 @@ def test_settings_arrive_and_expired_retention_is_kept(minio, o3):
 
 @pytest.mark.soak
 def test_a_writer_needs_the_permissions_to_replicate(minio, o3, cluster):
-    bucket, user = versioned(minio, versioned(o3, "guarded")), cluster.create_user("writer")
-    minio.s3.put_object(Bucket=bucket, Key="k")
+    bucket, user = "guarded", cluster.create_user("writer")
+    for store in [minio, o3]:
+        store.s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    upload(minio.s3, bucket, "k", {1: b"x"}, ObjectLockLegalHoldStatus="ON")
     minio.s3.delete_object(Bucket=bucket, Key="k")
     writer = o3.but(keys=key_pair(user.access_key, user.secret_key))
     actions = ["s3:Get*", "s3:List*", "s3:PutObject", "s3:DeleteObject"]
     allow = {"Effect": "Allow", "Principal": {"AWS": "writer"}, "Action": actions}
     allow["Resource"] = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
-    for missing in ["s3:ReplicateObject", "s3:ReplicateDelete", ""]:
+    for missing in ["s3:ReplicateObject", "s3:PutObjectLegalHold", "s3:ReplicateDelete", ""]:
         o3.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
         assert missing in writer.pull(minio, bucket, code=1 if missing else 0)["lines"]
         actions.append(missing)
@@ -230,3 +232,17 @@ def test_all_buckets_arrive_and_mistakes_are_named(minio, o3):
         (o3, minio, ["all-one", "--bandwidth=1KiB"], 2, "at least 64KiB"),
     ]:
         assert cause in target.pull(source, *arguments, code=code)["lines"]
+
+
+@pytest.mark.soak
+def test_a_write_that_is_not_acknowledged_as_a_replica_ends_the_run(minio, o3, cluster):
+    bucket = versioned(minio, "mixed")
+    for key in "abc":
+        minio.s3.put_object(Bucket=bucket, Key=key)
+
+    def as_old_gateway(data):
+        return data.replace(b"x-ozone-replica-writes", b"x-other") if b"etag:" in data.lower() else data
+
+    with relay(o3.but(endpoint=cluster.environment["OZONE_S3_ENDPOINT"]), as_old_gateway) as target:
+        assert "gateway of 0.1" in target.pull(minio, bucket, "--jobs=1", code=1)["lines"]
+    assert len(listing(o3.s3, bucket)[0]) == 1

@@ -23,6 +23,8 @@ pub(crate) struct Copier {
     pub import: Arc<Import>,
     pub source: Bucket,
     pub source_kind: Kind,
+    /// Whether the source has object lock.
+    pub has_lock: bool,
     pub target: Bucket,
     pub target_kind: Kind,
 }
@@ -48,16 +50,20 @@ impl Copier {
     /// Copies what the target lacks of a key, and records the outcome of each version.
     ///
     /// # Errors
-    /// Fails only if a bucket cannot be listed any more, so that other keys would fail too.
+    /// Fails only if a bucket cannot be listed any more or the target is unfit, so that other keys would fail too.
     pub async fn reconcile(&self, key: &[u8], mut source: Vec<Version>, mut target: Vec<Version>) -> Result<()> {
+        let mut has_compared = false;
         for replans in 0.. {
-            let Err((item, error)) = self.run_plan(key, &source, &target, replans != 0).await else { break };
+            let Err((item, error)) = self.run_plan(key, &source, &target, &mut has_compared).await else { break };
             // A write whose response was lost also ends here, because its repetition finds another latest version.
             let has_changed = matches!(error.status(), 404 | 412) && replans < REPLANS_MAX;
             if !has_changed {
                 let later = source.iter().rev().position(|version| version.id == item.version.id).unwrap_or(0);
                 let rest = if later == 0 { String::new() } else { format!("; {later} later versions wait for it") };
                 item.record(Outcome::Failed, &format!("{error}{rest}"));
+            }
+            if matches!(error, Error::Unsupported) {
+                return Err(error);
             }
             if has_changed || error.is_transient() {
                 source = Listing::of_key(&self.source, self.source_kind, key).await?;
@@ -76,7 +82,7 @@ impl Copier {
         key: &'a [u8],
         source: &'a [Version],
         target: &'a [Version],
-        is_repeated: bool,
+        has_compared: &mut bool,
     ) -> Result<(), (Item<'a>, Error)> {
         let item = |version| Item { copier: self, key, version };
         if let Some(version) = source.get(VERSIONS_MAX).or(target.get(VERSIONS_MAX)) {
@@ -84,8 +90,10 @@ impl Copier {
         }
         let mut latest = target.last().map_or("", |version| &version.id);
         for step in plan(source, target) {
+            // Copies follow all comparisons, so the next plan need not repeat those.
+            *has_compared |= matches!(step, Step::Copy(_));
             match step {
-                Step::Compare(_) | Step::Keep(_) if is_repeated => {}
+                Step::Compare(_) | Step::Keep(_) if *has_compared => {}
                 Step::Compare(version) => match item(version).compare().await {
                     Err(error) if error.is_transient() => return Err((item(version), error)),
                     Err(error) => item(version).record(Outcome::Failed, &error.to_string()),
@@ -135,6 +143,24 @@ impl<'a> Item<'a> {
             .header(replica::AFTER, after)
     }
 
+    /// Fails if the user may not read tags or locks, because a GET then omits them without an error. Returns false if
+    /// the version no longer exists.
+    pub async fn check_permissions(self) -> Result<bool> {
+        for resource in
+            ["tagging", "retention", "legal-hold"].into_iter().take(if self.copier.has_lock { 3 } else { 1 })
+        {
+            match self.original(Method::GET).query(resource, "").fetch().await {
+                Err(error) if error.status() == 403 || error.is_transient() => {
+                    return Err(Error::invalid(format_args!("cannot read the {resource} of objects: {error}")));
+                }
+                Err(error) if matches!(error.code(), "NoSuchKey" | "NoSuchVersion") => return Ok(false),
+                // Any other refusal means that this version lacks the subresource.
+                _ => {}
+            }
+        }
+        Ok(true)
+    }
+
     async fn copy(self, after: &str) -> Result<()> {
         match self.copier.import.options.mode {
             Mode::Copy if self.version.is_marker => drop(self.replica_write(Method::DELETE, after)?.fetch().await?),
@@ -161,6 +187,9 @@ impl<'a> Item<'a> {
         let changes = if self.version.is_marker || options.is_quick { Vec::new() } else { self.changes().await? };
         if options.mode == Mode::Verify && self.version.size != 0 {
             self.copier.source.store.retry(|| self.compare_data()).await?;
+        }
+        if options.mode == Mode::Verify && self.copier.has_lock && !self.version.is_marker {
+            self.check_permissions().await?;
         }
         if self.copier.may_write() {
             for (resource, document) in &changes {

@@ -16,10 +16,10 @@ pub enum Error {
         source: ozone_http_client::Error,
     },
     /// A store has responded with an error.
-    #[error("{endpoint}: {code}: {message}")]
+    #[error("{request}: {code}: {message}")]
     Refused {
-        /// The store's URL.
-        endpoint: String,
+        /// The method, the subresource and the store's URL.
+        request: String,
         /// The status of the response.
         status: StatusCode,
         /// S3's error code, or the status if the response has none.
@@ -30,6 +30,9 @@ pub enum Error {
     /// The source has the version, but does not release its data.
     #[error("the data is archived or needs a customer's key: {0}")]
     Unreadable(Box<Error>),
+    /// The target would take, or has taken, a replica write for an ordinary one.
+    #[error("the target is not O3, has a gateway of 0.1, or needs `ozone admin upgrade finalize`")]
+    Unsupported,
     /// An argument or a response is malformed, or the two sides disagree.
     #[error("{0}")]
     Invalid(String),

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use http::Method;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 
@@ -85,15 +84,15 @@ impl Import {
             import: self.clone(),
             source: Bucket { store: self.source.clone(), name: source.to_owned() },
             source_kind: Kind::Absent,
+            has_lock: false,
             target: Bucket { store: self.target.clone(), name: target.to_owned() },
             target_kind: Kind::Absent,
         };
-        let has_lock = match copier.prepare().await {
-            Ok(has_lock) => has_lock,
-            Err(error) => return copier.record(Outcome::Failed, &error.to_string()),
-        };
+        if let Err(error) = copier.prepare().await {
+            return copier.record(Outcome::Failed, &error.to_string());
+        }
         let copier = Arc::new(copier);
-        match copy_keys(&copier, has_lock).await {
+        match copy_keys(&copier).await {
             Ok(()) => copier.finish().await,
             Err(error) => copier.record(Outcome::Failed, &format!("stopped before the last key: {error}")),
         }
@@ -128,7 +127,7 @@ impl Tasks {
     }
 }
 
-async fn copy_keys(copier: &Arc<Copier>, has_lock: bool) -> Result<()> {
+async fn copy_keys(copier: &Arc<Copier>) -> Result<()> {
     let options = &copier.import.options;
     let mut originals = Listing::new(&copier.source, copier.source_kind, &options.prefix);
     let mut copies = Listing::new(&copier.target, copier.target_kind, &options.prefix);
@@ -142,8 +141,7 @@ async fn copy_keys(copier: &Arc<Copier>, has_lock: bool) -> Result<()> {
         }
         let Some((key, source)) = original else { break };
         if let Some(version) = source.iter().find(|version| !is_permitted && !version.is_marker) {
-            check_permissions(Item { copier, key: &key, version }, has_lock).await?;
-            is_permitted = true;
+            is_permitted = Item { copier, key: &key, version }.check_permissions().await?;
         }
         let mut target = Vec::new();
         if let Some((_, versions)) = next_copy.take_if(|(next, _)| *next == key) {
@@ -164,19 +162,6 @@ async fn copy_keys(copier: &Arc<Copier>, has_lock: bool) -> Result<()> {
 async fn report_unless_listed_later(copier: Arc<Copier>, (key, versions): History) -> Result<()> {
     if Listing::of_key(&copier.source, copier.source_kind, &key).await?.is_empty() {
         copier.reconcile(&key, Vec::new(), versions).await?;
-    }
-    Ok(())
-}
-
-/// Fails if the user may not read tags or locks, because a GET then omits them without an error.
-async fn check_permissions(item: Item<'_>, has_lock: bool) -> Result<()> {
-    for resource in ["tagging", "retention", "legal-hold"].into_iter().take(if has_lock { 3 } else { 1 }) {
-        // Any other refusal means that this version lacks the subresource.
-        if let Err(error) = item.original(Method::GET).query(resource, "").open().await
-            && error.status() == 403
-        {
-            return Err(Error::invalid(format_args!("cannot read the {resource} of objects: {error}")));
-        }
     }
     Ok(())
 }

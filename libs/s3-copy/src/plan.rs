@@ -54,7 +54,7 @@ pub(crate) fn plan<'a>(source: &'a [Version], mut target: &'a [Version]) -> Vec<
     if let (Some(latest), Some(current), []) = (diverged, old.last(), new)
         && !(latest.is_marker && current.is_marker)
     {
-        steps.push(Step::Conflict(current, "it is current in the source, but the target has a later version"));
+        steps.push(Step::Conflict(current, "it is current only in the source; check and delete the later, kept ones"));
     }
     steps
 }

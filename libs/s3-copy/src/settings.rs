@@ -26,7 +26,7 @@ enum Precedence {
     Target,
 }
 
-/// These precede the objects, so that no object is stored without their protection.
+/// These precede the objects, so that they apply to them. An encrypted object requests its encryption itself.
 const BEFORE_OBJECTS: [(&str, Precedence); 3] = [
     ("publicAccessBlock", Precedence::Target),
     ("ownershipControls", Precedence::Target),
@@ -122,13 +122,12 @@ fn add_xml(values: &mut BTreeSet<(String, String)>, text: &str) -> Result<()> {
 }
 
 impl Copier {
-    /// Creates the target bucket, and gives it what the source's versions need. Returns whether it has object lock.
-    pub async fn prepare(&mut self) -> Result<bool> {
+    /// Creates the target bucket, and gives it what the source's versions need.
+    pub async fn prepare(&mut self) -> Result<()> {
         let versioning = Document::read(&self.source, "versioning").await?;
         let status = versioning.texts("/Status").next();
         self.source_kind = if status.is_some() { Kind::ForeignVersions } else { Kind::Objects };
         let is_new = self.create_target().await?;
-        let mut has_lock = false;
         if let Some(status) = status {
             // Suspending it would let clients overwrite what the target's admin has chosen to keep.
             let precedence = if status == "Enabled" { Precedence::Source } else { Precedence::Target };
@@ -136,8 +135,10 @@ impl Copier {
                 format!("<VersioningConfiguration><Status>{}</Status></VersioningConfiguration>", escape(status));
             self.write_setting("versioning", &Document::parse(text)?, precedence).await?;
             let lock = Document::read(&self.source, "object-lock").await?;
-            has_lock = !lock.values.is_empty();
-            self.write_setting("object-lock", &lock, Precedence::Target).await?;
+            self.has_lock = !lock.values.is_empty();
+            let has_rule = self.target_setting("object-lock").await?.texts("/Rule").next().is_some();
+            self.write_setting("object-lock", &lock, if has_rule { Precedence::Target } else { Precedence::Source })
+                .await?;
         }
         if self.target_setting("lifecycle").await?.texts("/Status").any(|status| status == "Enabled") {
             self.record(Outcome::Warning, "the target's lifecycle rules count from the times in the source");
@@ -145,7 +146,7 @@ impl Copier {
         // A new bucket has only defaults.
         self.copy_settings(&BEFORE_OBJECTS.map(|(name, own)| (name, if is_new { Precedence::Source } else { own })))
             .await;
-        Ok(has_lock)
+        Ok(())
     }
 
     /// Returns whether the bucket was missing.
@@ -163,7 +164,7 @@ impl Copier {
         }
         if !is_missing || self.may_write() {
             if !self.target.request(Method::HEAD).fetch().await?.headers().contains_key(ozone_s3::replica::SUPPORTED) {
-                return Err(Error::invalid("the target is not O3, or its S3 gateway needs an upgrade"));
+                return Err(Error::Unsupported);
             }
             self.target_kind = Kind::Versions;
         }

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Uri};
 use ozone_common::backoff::{Backoff, BackoffPolicy};
 use ozone_common::env::Env;
 use ozone_http_client::{Body, Chunks, Pool, TlsConfig};
+use ozone_s3::replica;
 use ozone_s3::signature::{self, RESERVED, RESERVED_IN_PATH, Signer};
 use percent_encoding::percent_encode;
 use serde::Deserialize;
@@ -136,7 +137,7 @@ impl Store {
     }
 
     /// Takes only the code and the message, because AWS repeats the session token in other elements.
-    async fn refusal(&self, response: Response<Chunks>) -> Error {
+    async fn refusal(&self, request: String, response: Response<Chunks>) -> Error {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct Document {
@@ -154,7 +155,7 @@ impl Store {
         if let Some(region) = text(&head.headers, "x-amz-bucket-region").filter(|region| *region != self.region) {
             message += &format!(" (the bucket is in the region {region})");
         }
-        Error::Refused { endpoint: self.endpoint.clone(), status: head.status, code, message }
+        Error::Refused { request, status: head.status, code, message }
     }
 }
 
@@ -239,14 +240,23 @@ impl Request<'_> {
             .header("x-amz-content-sha256", payload_hash)?
             .header("x-amz-security-token", session_token.as_deref().unwrap_or_default())?;
         headers.insert(HOST, store.host.clone());
+        let resource = query.iter().find(|(_, value)| value.is_empty()).map(|(name, _)| *name);
         let query = signature::canonical_query(query);
         headers.insert(AUTHORIZATION, value(&signer.authorization(&method, &path, &query, &headers, payload_hash))?);
         let uri = format!("{}{path}{}{query}", store.endpoint, if query.is_empty() { "" } else { "?" });
-        let mut request = http::Request::builder().method(method).uri(uri).body(body).map_err(Error::invalid)?;
+        let mut request = http::Request::builder().method(&method).uri(uri).body(body).map_err(Error::invalid)?;
+        let is_replica_write = headers.contains_key(replica::VERSION_ID);
         *request.headers_mut() = headers;
         let response = store.pool.send(request).await.map_err(|error| store.connection_error(error))?;
         store.has_responded.store(true, Ordering::Relaxed);
-        if response.status().is_success() { Ok(response) } else { Err(store.refusal(response).await) }
+        if !response.status().is_success() {
+            let resource = resource.map(|name| format!(" ?{name}")).unwrap_or_default();
+            return Err(store.refusal(format!("{method}{resource} at {}", store.endpoint), response).await);
+        }
+        if is_replica_write && !response.headers().contains_key(replica::SUPPORTED) {
+            return Err(Error::Unsupported);
+        }
+        Ok(response)
     }
 }
 
@@ -259,8 +269,11 @@ pub(crate) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
+/// The parser's error is omitted, because it may quote an object that a store has sent instead of a document.
 pub(crate) fn parse<T: DeserializeOwned>(document: &[u8]) -> Result<T> {
-    quick_xml::de::from_reader(document).map_err(|error| Error::invalid(format_args!("invalid S3 response: {error}")))
+    let name = std::any::type_name::<T>().rsplit("::").next().unwrap_or_default();
+    quick_xml::de::from_reader(document)
+        .map_err(|_| Error::invalid(format_args!("invalid S3 response: expected {name}")))
 }
 
 /// Parses a time of RFC 3339 into milliseconds since the Unix epoch.

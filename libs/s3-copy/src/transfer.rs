@@ -47,12 +47,16 @@ fn etag_mismatch() -> Error {
 impl<'a> Item<'a> {
     /// Creates the version in the target, directly above the version `after`.
     pub async fn copy_data(self, after: &str) -> Result<()> {
-        let metadata = match self.parts().await? {
+        let parts = self.parts().await?;
+        let metadata = match parts {
             None => self.copier.source.store.retry(|| self.copy_whole(after)).await?,
             Some(parts) => Box::pin(self.copy_in_parts(parts, after)).await?,
         };
         if let Some(loss) = metadata.loss() {
             self.record(Outcome::Warning, &loss);
+        }
+        if metadata.checksum().is_some_and(|(_, sum)| sum.contains('-')) && !matches!(parts, Some(Parts::Original(_))) {
+            self.record(Outcome::Warning, "the composite checksum was replaced, because the source serves no parts");
         }
         if self.version.storable_etag().is_none() {
             self.record(

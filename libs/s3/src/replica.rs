@@ -10,5 +10,5 @@ pub const MODIFIED: &str = "x-amz-ozone-replica-modified";
 pub const ETAG: &str = "x-amz-ozone-replica-etag";
 /// The ID of the key's latest version or delete marker. By default, the key must have none.
 pub const AFTER: &str = "x-amz-ozone-replica-after";
-/// The header of HeadBucket that announces replica writes. Other servers would ignore their headers.
+/// The response header of HeadBucket and of a replica write. A server that omits it ignores the other headers.
 pub const SUPPORTED: &str = "x-ozone-replica-writes";

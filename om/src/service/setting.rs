@@ -192,6 +192,7 @@ impl<L: Log> Om<L> {
             has_lists,
             has_public_native_acl,
             tenant,
+            takes_replicas: self.log.layout()? >= crate::tables::WORK_LAYOUT,
         })))
     }
 }

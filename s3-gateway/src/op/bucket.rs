@@ -201,11 +201,11 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn head_bucket(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
-        Response::ok()
+        let takes_replicas = self.bucket(&request, request.bucket()?.as_str()).await?.takes_replicas;
+        super::replica::announce(Response::ok(), takes_replicas)
             .number(OBJECT_COUNT.clone(), bucket.key_count)
             .number(BYTES_USED.clone(), bucket.used_bytes)
             .header(ACCESS_POINT_ALIAS.clone(), HeaderValue::from_static("false"))
-            .header(HeaderName::from_static(ozone_s3::replica::SUPPORTED), HeaderValue::from_static("true"))
             .text(BUCKET_REGION.clone(), &self.config.region)
     }
 

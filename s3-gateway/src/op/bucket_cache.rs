@@ -46,6 +46,8 @@ pub(crate) struct Bucket {
     pub has_native_acls: bool,
     /// Whether a native ACL opens the bucket to all users.
     pub has_public_native_acl: bool,
+    /// Whether all OMs understand replica writes.
+    pub takes_replicas: bool,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -241,6 +243,7 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         tenant: found.tenant,
         has_native_acls: found.has_lists,
         has_public_native_acl: found.has_public_native_acl,
+        takes_replicas: found.takes_replicas,
         settings,
     })
 }

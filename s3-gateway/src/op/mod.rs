@@ -404,10 +404,11 @@ pub(crate) async fn serve<B: Backend>(
     request: Request,
     form_volume: &mut Option<Arc<str>>,
 ) -> S3Result<Response> {
-    let details = ErrorDetails::of(&request);
+    let (details, is_replica_write) = (ErrorDetails::of(&request), replica::is_requested(&request));
     // The future of all operations is large. Unboxed, each caller would copy it on the stack, which a debug build
     // overflows.
-    Box::pin(dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))
+    let response = Box::pin(dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))?;
+    Ok(replica::announce(response, is_replica_write))
 }
 
 async fn dispatch<B: Backend>(

@@ -1,21 +1,30 @@
 //! Replica writes: PutObject, CompleteMultipartUpload and DeleteObject with the headers of [`ozone_s3::replica`].
 
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderValue, header};
 use ozone_client::proto::om::v1 as om;
 use ozone_iam::Action;
 use ozone_s3::etag::ETag;
-use ozone_s3::replica::{AFTER, ETAG, MODIFIED, VERSION_ID};
+use ozone_s3::replica::{AFTER, ETAG, MODIFIED, SUPPORTED, VERSION_ID};
 
 use super::authorize::{Admission, access_denied};
 use super::object::strict_text;
 use super::{Backend, Request, append};
 use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
-use crate::object_meta::parse_lock;
+use crate::object_meta::{parse_lock, set_lock_headers};
+use crate::response::Response;
 use crate::route::Op;
 
 pub(super) fn is_requested(request: &Request) -> bool {
     request.headers.contains_key(VERSION_ID)
+}
+
+/// Adds the header by which a client knows that replica writes are not taken for ordinary ones.
+pub(super) fn announce(mut response: Response, is_supported: bool) -> Response {
+    if is_supported {
+        response.headers.insert(SUPPORTED, HeaderValue::from_static("true"));
+    }
+    response
 }
 
 impl<B: Backend> Gateway<B> {
@@ -30,11 +39,27 @@ impl<B: Backend> Gateway<B> {
             _ => return Err(S3Error::not_implemented(format_args!("the header {VERSION_ID} on this request"))),
         };
         let (bucket, key) = (self.bucket(request, request.bucket()?.as_str()).await?, request.key()?.clone());
-        self.authorize_also(request, &bucket, action, key.as_bytes())?;
-        if request.admission != Admission::ByS3Rules {
-            return Err(access_denied(request, action));
+        if !bucket.takes_replicas {
+            return Err(S3Error::not_implemented(format_args!("a replica write before the upgrade is finalized")));
         }
-        request.extras.replica = Some(Box::new(parse(&request.headers)?));
+        let write = parse(&request.headers)?;
+        let lock = write.lock.unwrap_or_default();
+        // The lock replaces that of the upload, so the policies must see it and decide again.
+        if let Some(headers) = request.extras.upload_headers.as_mut().filter(|_| write.lock.is_some()) {
+            set_lock_headers(headers, &lock);
+        }
+        let for_lock = [
+            write.lock.map(|_| Action::PutObject),
+            (lock.mode != 0).then_some(Action::PutObjectRetention),
+            lock.held.map(|_| Action::PutObjectLegalHold),
+        ];
+        for action in [action].into_iter().chain(for_lock.into_iter().flatten()) {
+            self.authorize_also(request, &bucket, action, key.as_bytes())?;
+            if request.admission != Admission::ByS3Rules {
+                return Err(access_denied(request, action));
+            }
+        }
+        request.extras.replica = Some(Box::new(write));
         Ok(())
     }
 }
@@ -63,4 +88,20 @@ pub(super) fn add_to(conditions: &mut Option<om::Conditions>, request: &Request)
     let write = request.extras.replica.as_deref()?;
     conditions.get_or_insert_default().replica = Some(write.clone());
     Some(ETag::Md5 { md5: *write.etag_md5.first_chunk()?, parts: write.etag_parts })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_and_etag_must_be_well_formed() {
+        let md5 = "0".repeat(32);
+        for (modified, etag, is_valid) in [("5", "", true), ("5", &md5, true), ("", "", false), ("5", "0-1", false)] {
+            let pairs = [(VERSION_ID, "a"), (MODIFIED, modified), (ETAG, etag)];
+            let headers =
+                HeaderMap::from_iter(pairs.map(|(name, text)| (name.parse().unwrap(), text.parse().unwrap())));
+            assert_eq!(parse(&headers).is_ok(), is_valid, "{modified} {etag}");
+        }
+    }
 }

@@ -55,7 +55,6 @@ use crate::log_store::{LogConfig, LogError};
 use crate::transport::Transport;
 
 use inbox::{ControlRequest, Inbox, Proposal, Shutdown, stalled_error};
-#[cfg(test)]
 use position::Position;
 use shared_state::SharedState;
 use snapshots::GroupDirs;
@@ -437,6 +436,14 @@ impl<E: Executor> Group<E> {
     /// Returns a summary of this member's Raft state.
     pub fn state(&self) -> GroupState {
         self.shared.get()
+    }
+
+    /// Returns the layout version of the entries that this member has applied.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn layout(&self) -> ozone_kvstore::Result<u32> {
+        Ok(Position::read(&*self.store())?.map_or(FIRST_LAYOUT, |position| position.layout))
     }
 
     /// Returns a receiver that is notified when the term or the number of voters in [`Group::state`] changes, and when

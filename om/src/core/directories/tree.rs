@@ -226,6 +226,8 @@ impl Tx<'_> {
         let row = KeyRow {
             since: self.stamp.sequence,
             renamed_by,
+            // Under its new name, the key is not the copy of anything.
+            foreign_id: String::new(),
             ..self.supersede(id, &source.location.name, &source.row)?
         };
         self.batch.delete(key::TABLE, key::key(id, &source.location.name));

@@ -408,6 +408,7 @@ fn normalized(row: &KeyRow) -> KeyRow {
         last_concat: 0,
         snapshot_slice_bound: 0,
         renamed_by: 0,
+        foreign_id: String::new(),
         skip_to: None,
         expiry_day: 0,
         entries_changed_ms: 0,

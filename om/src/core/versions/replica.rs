@@ -105,7 +105,8 @@ impl Tx<'_> {
         self.check_predecessor(bucket, key, write)?;
         let marker = version::find(self.view, bucket, name, id)?.filter(VersionRow::is_marker);
         if !marker.is_some_and(|marker| is_unchanged_replica(&marker.into_row())) {
-            return Err(refused(ErrorCode::InvalidBucketState, key, "only a copied delete marker can be removed"));
+            let reason = "only a copied delete marker can be removed, not a client's delete in this cluster";
+            return Err(refused(ErrorCode::InvalidBucketState, key, reason));
         }
         let mut deleted = self.delete_versions(bucket, name, std::slice::from_ref(id), false)?;
         Ok(deleted.pop().transpose()?.unwrap_or_default())
