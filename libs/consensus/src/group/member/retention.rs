@@ -70,9 +70,12 @@ impl<E: Executor> Member<E> {
     pub(super) fn send(&mut self, envelope: Envelope) {
         let is_too_old =
             matches!(&envelope.message.body, Body::SnapshotOffer { mark } if !mark.members.contains(envelope.to));
-        if !is_too_old || self.parts.reserve.is_low_on_space() {
+        let can_replace = || self.parts.position.members.contains(envelope.to);
+        // The leader may need a voter to commit the entry that added it, so waiting for that entry could never end.
+        let cannot_wait = || !can_replace() && self.parts.raft.members().is_voter(envelope.to);
+        if !is_too_old || self.parts.reserve.is_low_on_space() || cannot_wait() {
             self.parts.transport.send(envelope);
-        } else if !self.snapshot_running && self.parts.position.members.contains(envelope.to) {
+        } else if !self.snapshot_running && can_replace() {
             self.snapshot_requested = true;
         }
     }
