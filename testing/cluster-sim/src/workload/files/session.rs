@@ -186,7 +186,8 @@ impl Session {
                 let used = self.fs.summary(ctx, &at(path)).await?.used;
                 return Ok(Reply::Usage {
                     usage: Usage { files: used.files, directories: used.directories, length: used.length },
-                    replicated_bytes: used.space_consumed,
+                    // The OM's own model test checks which data the snapshots retain.
+                    replicated_bytes: used.space_consumed - used.snapshot_space,
                     quota: Quota { names: used.quota_names, bytes: used.quota_bytes },
                 });
             }
