@@ -145,7 +145,7 @@ impl Sources {
     /// ```no_run
     /// let [access_key, _secret, _token] = ozone_client::credentials::Sources::of_process().profile_keys("default")?;
     /// println!("{access_key:?}");
-    /// # Ok::<(), ozone_client::Error>(())
+    /// # Ok::<(), ozone_common::Error>(())
     /// ```
     ///
     /// # Errors
