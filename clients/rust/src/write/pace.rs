@@ -33,8 +33,10 @@ const PAUSE_FACTOR: u32 = 8;
 const STALL_LAGS: u32 = 5;
 /// LIMIT: load extends the time without progress to at most this many steps.
 const IDLE_STEPS_MAX: u32 = 4;
-/// A shorter request may wait behind another block's chunk, so its time says little about the datanode's link.
-const CRAWL_LENGTH_MIN: usize = 256 << 10;
+/// LIMIT: load extends the wait for a member that crawls to at most this many steps.
+const CRAWL_STEPS_MAX: u32 = 8;
+/// A shorter request may wait behind another block's chunk, so only a long wait says anything about the link.
+const CHUNK_LENGTH_MIN: usize = 256 << 10;
 /// How long a pause counts as recent.
 const PAUSE_TTL: Duration = Duration::from_secs(30);
 /// The members are checked this many times within the shortest limit.
@@ -99,8 +101,8 @@ struct Wait {
     /// The time without progress, and its maximum so far.
     idle: Duration,
     idle_max: Duration,
-    /// The time in which the connection has completed no transfer.
-    fruitless: Duration,
+    /// The longest time in which the connection has completed no transfer.
+    transfer_max: Duration,
     /// The time in which no member has answered a request.
     quiet: Duration,
 }
@@ -108,7 +110,14 @@ struct Wait {
 impl Wait {
     fn new((since, length): (Instant, usize)) -> Self {
         let zero = Duration::ZERO;
-        Self { since, request: Sample { length, time: zero }, idle: zero, idle_max: zero, fruitless: zero, quiet: zero }
+        Self {
+            since,
+            request: Sample { length, time: zero },
+            idle: zero,
+            idle_max: zero,
+            transfer_max: zero,
+            quiet: zero,
+        }
     }
 }
 
@@ -128,26 +137,39 @@ impl Member {
     }
 }
 
-/// Judges one of `members`, of which the failed ones are `None`. `patience` is the stall that the load can explain.
-fn judge(members: &[Option<Member>], index: usize, limits: Limits, patience: Duration) -> Option<Verdict> {
-    let Wait { request, idle, fruitless, quiet, .. } = members[index]?.wait?;
+/// Returns the time that `peers` need for a request of about `length` bytes, if that is known for most of them. It is
+/// the median, because a replica on the writer's own host is always fast.
+fn median_time(peers: &[Member], length: usize) -> Option<Duration> {
+    let mut times: Vec<Duration> = peers.iter().filter_map(|peer| peer.time_for(length)).collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).copied().filter(|_| times.len() > peers.len() / 2)
+}
+
+/// Judges one of `members`, of which the failed ones are `None`. `patience` is the stall that the load can explain,
+/// and `crawl_max` the longest wait for a member that crawls.
+fn judge(
+    members: &[Option<Member>],
+    index: usize,
+    limits: Limits,
+    patience: Duration,
+    crawl_max: Duration,
+) -> Option<Verdict> {
+    let Wait { request, idle, transfer_max, quiet, .. } = members[index]?.wait?;
     let peers: Vec<Member> =
         members.iter().enumerate().filter(|(other, _)| *other != index).filter_map(|(_, peer)| *peer).collect();
-    // The median, because a replica on the writer's own host is always fast.
-    let median_of = |peers: &[Member]| {
-        let mut times: Vec<Duration> = peers.iter().filter_map(|peer| peer.time_for(request.length)).collect();
-        times.sort_unstable();
-        times.get(times.len() / 2).copied().filter(|_| times.len() > peers.len() / 2)
-    };
     let moving: Vec<Member> =
         peers.iter().filter(|peer| peer.wait.is_none_or(|wait| wait.idle <= idle / 2)).copied().collect();
-    let (median, is_expendable) = (median_of(&peers), moving.len() >= limits.needed);
+    let (median, is_expendable) = (median_time(&peers, request.length), moving.len() >= limits.needed);
     let stall_beside = |peer_time: Duration| limits.stall.max(patience) + peer_time * PAUSE_FACTOR;
-    let has_stopped = is_expendable && idle >= stall_beside(median_of(&moving).unwrap_or_default());
-    // A long queue is no reason to give up, because the connection then still completes other requests.
-    let is_crawling = request.length >= CRAWL_LENGTH_MIN
-        && peers.len() >= limits.needed
-        && median.is_some_and(|median| fruitless >= stall_beside(median));
+    let has_stopped = is_expendable && idle >= stall_beside(median_time(&moving, request.length).unwrap_or_default());
+    // A long queue is no reason to give up while it moves. It crawls if a single transfer has taken far longer than the
+    // others needed for a chunk and its queue. An occasional completion then does not restart the wait.
+    let margin = if request.length >= CHUNK_LENGTH_MIN { limits.stall } else { limits.timeout.max(limits.stall) };
+    let crawls_beside = |chunk_time: Duration| {
+        transfer_max >= margin.max(patience) + chunk_time && request.time >= stall_beside(chunk_time).min(crawl_max)
+    };
+    let chunk_time = median_time(&peers, request.length.max(CHUNK_LENGTH_MIN));
+    let is_crawling = peers.len() >= limits.needed && chunk_time.is_some_and(crawls_beside);
     let is_last = peers.iter().all(|peer| peer.wait.is_none());
     let lags_behind = |peer_time: Duration| {
         request.time >= limits.lag + peer_time * LAG_FACTOR || is_last && quiet >= limits.lag + peer_time * TRAIL_FACTOR
@@ -192,12 +214,16 @@ impl Pace {
     /// Records that the oldest request to `member` has succeeded. `next` is the start and length of the following one.
     pub fn succeed(&mut self, member: usize, next: Option<(Instant, usize)>) {
         if let Some(member) = &mut self.members[member]
-            && let Some(Wait { since, request, idle_max, .. }) =
+            && let Some(Wait { since, request, idle_max, transfer_max, .. }) =
                 std::mem::replace(&mut member.wait, next.map(Wait::new))
         {
             let now = Instant::now();
             let sample = Sample { time: now - since, ..request };
             member.last = Some((sample, now));
+            if let Some(next) = &mut member.wait {
+                // It has waited in the same queue.
+                next.transfer_max = transfer_max.min(now - next.since);
+            }
             if member.last_chunk.is_none_or(|chunk| request.length >= chunk.length / 2) {
                 member.last_chunk = Some(sample);
             }
@@ -239,7 +265,7 @@ impl Pace {
             wait.idle = connection.as_ref().map_or(now - since, |connection| connection.idle_time(since));
             wait.idle_max = wait.idle_max.max(wait.idle);
             let completed_at = connection.map_or(since, |connection| connection.last_completion().max(since));
-            wait.fruitless = now.saturating_duration_since(completed_at);
+            wait.transfer_max = wait.transfer_max.max(now.saturating_duration_since(completed_at));
         }
         let step = inner.tuning.step_timeout.duration();
         let mut patience = (inner.pauses.longest() * PAUSE_FACTOR).min(step * IDLE_STEPS_MAX);
@@ -250,7 +276,7 @@ impl Pace {
         let has_spare = self.members.iter().flatten().count() > self.limits.needed;
         let verdict = |index: usize| match self.wait(index) {
             Some(wait) if wait.request.time >= step * REQUEST_STEPS_MAX => Some(Verdict::Stalled),
-            _ => match judge(&self.members, index, self.limits, patience) {
+            _ => match judge(&self.members, index, self.limits, patience, step * CRAWL_STEPS_MAX) {
                 // Another block has already waited in vain for this datanode.
                 Some(Verdict::Lagging) if has_spare && inner.excluded.contains(self.targets[index].datanode) => {
                     Some(Verdict::Stalled)
@@ -300,11 +326,14 @@ mod tests {
         let (sample, now) = (|length, time| Sample { length, time: ms(time) }, Instant::now());
         let done_with = |length, time| Some(Member { last_chunk: Some(sample(length, time)), ..Member::default() });
         let done = |time| done_with(1 << 20, time);
-        let sending = |length, time, idle, fruitless| {
-            let (request, idle, fruitless) = (sample(length, time), ms(idle), ms(fruitless));
-            Some(Member { wait: Some(Wait { request, idle, fruitless, ..Wait::new((now, 0)) }), ..Member::default() })
+        let sending = |length, time, idle, transfer_max| {
+            let (request, idle, transfer_max) = (sample(length, time), ms(idle), ms(transfer_max));
+            Some(Member {
+                wait: Some(Wait { request, idle, transfer_max, ..Wait::new((now, 0)) }),
+                ..Member::default()
+            })
         };
-        let crawling = |time, idle, fruitless| sending(1 << 20, time, idle, fruitless);
+        let crawling = |time, idle, transfer_max| sending(1 << 20, time, idle, transfer_max);
         let trailing = |quiet| {
             let wait = Wait { request: sample(0, 60_000), quiet: ms(quiet), ..Wait::new((now, 0)) };
             Some(Member { wait: Some(wait), ..Member::default() })
@@ -318,8 +347,15 @@ mod tests {
             ("the queue forms at one datanode", [waiting(60_000, 200), done(300), done(1)], 0, Some(Lagging)),
             ("a far slower link", [crawling(10_000, 200, 10_000), done(300), done(1)], 0, Some(Stalled)),
             ("a small share of a full link", [crawling(60_000, 200, 60_000), done(9000), done(1)], 0, None),
+            ("a queue that hardly moves", [crawling(77_000, 200, 14_000), done(9000), done(1)], 0, Some(Stalled)),
+            ("a queue that moves slowly", [crawling(77_000, 200, 13_000), done(9000), done(1)], 0, None),
+            ("the queue of a busy disk", [crawling(99_000, 200, 20_000), done(9000), done(1)], 24_000, None),
             ("the others had less to store", [crawling(60_000, 200, 60_000), done_with(9, 1), done(1)], 0, None),
             ("behind another block's chunk", [sending(0, 9000, 200, 9000), done(50), done(1)], 0, Some(Lagging)),
+            ("behind chunks that crawl", [sending(0, 31_000, 200, 31_000), done(50), done(1)], 0, Some(Stalled)),
+            ("no chunk to compare with", [sending(0, 99_000, 200, 99_000), done_with(9, 9000), done(1)], 0, None),
+            ("a crawl under load", [crawling(240_000, 200, 55_000), done(50_000), done(1)], 0, Some(Stalled)),
+            ("all are as slow", [crawling(500_000, 200, 500_000); 3], 0, None),
             ("the last of a busy round", [trailing(18_000), done(9000), done(1)], 0, None),
             ("the others have long finished", [trailing(19_000), done(9000), done(1)], 0, Some(Lagging)),
             ("a short pause", [waiting(900, 900), done(1), done(1)], 0, None),
@@ -334,7 +370,7 @@ mod tests {
             ("all are very busy", [waiting(30_000, 30_000); 3], 80_000, None),
             ("no request", [done(90_000), done(1), done(1)], 0, None),
         ] {
-            assert_eq!(judge(&members, 0, limits, ms(patience)), expected, "{case}");
+            assert_eq!(judge(&members, 0, limits, ms(patience), ms(240_000)), expected, "{case}");
         }
     }
 
