@@ -420,6 +420,37 @@ async fn an_append_to_an_inline_file_needs_no_permission_on_its_directory() {
 }
 
 #[tokio::test]
+async fn an_append_keeps_tags_and_grants_and_needs_no_permission_to_set_them() {
+    let lake = Lake::new(true).await;
+    let (grantee, permission) = (om::S3Grantee::AllUsers as i32, om::S3Permission::Read as i32);
+    let acl = Some(om::S3Acl { grants: vec![om::S3Grant { grantee, permission, ..Default::default() }] });
+    let tags = [("team".to_owned(), "ops".to_owned())].into();
+    let (public, plain) = (om::ObjectMeta { acl, tags, ..Default::default() }, om::ObjectMeta::default());
+    let block = |block_public_acls| {
+        let block = om::PublicAccessBlock { block_public_acls, ..Default::default() };
+        setting(SettingKind::PublicAccessBlock, block.encode_to_vec())
+    };
+    lake.expect("alice", [block(false), put_with("public", public.clone()), block(true)].map(|op| (op, true))).await;
+    let rules = [("Allow", "PutObject"), ("Deny", "PutObjectTagging"), ("Deny", "PutObjectAcl")];
+    lake.bucket_policy(rules.map(|(effect, action)| statement(effect, action, "lake/*")).into()).await;
+    for append in [true, false] {
+        let extend = |key: &str, meta: &om::ObjectMeta| {
+            let (bucket, key, meta) = (self::lake(), bytes(key), Some(meta.clone()));
+            Op::CommitKey(om::CommitKey { bucket, key, meta, append, extends_inline: !append, ..Default::default() })
+        };
+        for (key, sent, kept) in
+            [("public", &public, &public), ("public", &plain, &public), ("open/a", &public, &plain)]
+        {
+            lake.run("bob", extend(key, sent)).await.unwrap();
+            let Reply::KeyFound(found) = lake.run("alice", get(key)).await.unwrap() else { panic!("not a key") };
+            let meta = found.info.unwrap().meta.unwrap_or_default();
+            assert_eq!((&meta.acl, &meta.tags), (&kept.acl, &kept.tags), "{key}");
+        }
+        assert_eq!(lake.run("bob", extend("new", &public)).await.unwrap_err().code, ErrorCode::KeyNotFound);
+    }
+}
+
+#[tokio::test]
 async fn a_deny_of_some_names_does_not_hide_a_directory_from_its_writer() {
     let lake = Lake::new(true).await;
     let deny = statement("Deny", "PutObject", "lake/*x");

@@ -48,7 +48,7 @@ pub struct ObjectMetadata {
     pub replication: Option<Replication>,
     /// The version ID, if the writer chose it.
     pub assigned_id: Option<AssignedId>,
-    /// Whether the data continues the key's inline value, so that the key keeps its owner, ACL and attributes.
+    /// Whether the data continues the key's inline value, so that the key keeps its owner, ACLs, tags and attributes.
     pub extends_inline: bool,
 }
 

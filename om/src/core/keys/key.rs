@@ -32,7 +32,7 @@ use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, KeyRow, SegmentRow, Slice};
+use crate::tables::key::{self, ChecksumRow, KeyRow, MetaRow, SegmentRow, Slice};
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
 
@@ -84,6 +84,11 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         Some(requested) => requested,
         None => replication::of_commit(tx, &bucket, &commit)?,
     };
+    let meta = match &existing {
+        _ if !commit.metadata.extends_inline => commit.metadata.meta,
+        Some(old) => with_tags_and_grants_of(old, commit.metadata.meta),
+        None => return Err(key_not_found(&commit.key).into()),
+    };
     let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
         tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
     let owner = tx.stored_owner(&bucket, commit.owner);
@@ -102,7 +107,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         etag_parts: commit.metadata.etag_parts,
         slices,
         content_type: commit.metadata.content_type,
-        meta: tx.with_choice(&bucket, commit.metadata.meta, commit.metadata.replication),
+        meta: tx.with_choice(&bucket, meta, commit.metadata.replication),
         attributes,
         checksum: commit.metadata.checksum,
         inline_replicas: inline_copies,
@@ -138,6 +143,13 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     };
     tx.enqueue_created_event(&bucket, commit.event, &commit.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
+}
+
+/// Returns `meta` with the tags and the S3 ACL of `old`. An append is authorized to change neither.
+fn with_tags_and_grants_of(old: &KeyRow, meta: Option<MetaRow>) -> Option<MetaRow> {
+    let MetaRow { tags, s3_acl, .. } = old.meta.clone().unwrap_or_default();
+    let meta = MetaRow { tags, s3_acl, ..meta.unwrap_or_default() };
+    (meta != MetaRow::default()).then_some(meta)
 }
 
 /// Appends data to a key atomically: a reader sees either all of the new data or none of it.

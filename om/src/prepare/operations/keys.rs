@@ -30,7 +30,11 @@ declare! { |r|
     Authorize = "AUTHORIZE", SelfCheckedRead, Data,
         super::wrapped(r).map_or(Cluster, |op| super::classify(&op).1), NO_LIST => rule_only
     CommitKey = "COMMIT_KEY", Change, Data, key(&r.bucket, &r.key), NO_LIST => {
-        s3: needs::bucket(&r.bucket)?.put(&r.key, r.meta.as_ref()),
+        s3: if r.append || r.extends_inline {
+            needs::bucket(&r.bucket)?.append(&r.key, r.meta.as_ref())
+        } else {
+            needs::bucket(&r.bucket)?.put(&r.key, r.meta.as_ref())
+        },
         native: if r.append {
             access::key(&r.bucket, &r.key, Right::Write, Access(WRITE))
         } else {

@@ -139,13 +139,20 @@ impl Needs {
 
     /// Adds the actions that write the object `name` with `meta`.
     pub fn put(self, name: &Bytes, meta: Option<&om::ObjectMeta>) -> Self {
-        let needs = self.grant(Action::PutObject, key(name));
-        let Some(om::ObjectMeta { acl, lock, tags, .. }) = meta else { return needs };
-        let lock = lock.as_ref();
-        Self { tags: tags.clone(), ..needs }
+        let needs = self.append(name, meta);
+        let Some(om::ObjectMeta { acl, tags, .. }) = meta else { return needs };
+        needs
             .veto_if(!tags.is_empty(), Action::PutObjectTagging, || key(name))
             .veto_if(acl.is_some(), Action::PutObjectAcl, || key(name))
             .veto_if(is_public(acl.as_ref()), Action::PutObjectAcl, || Target::PublicAcl)
+    }
+
+    /// Adds the actions that append to the object `name`, which keeps its tags and its S3 ACL whatever `meta` has.
+    pub fn append(self, name: &Bytes, meta: Option<&om::ObjectMeta>) -> Self {
+        let needs = self.grant(Action::PutObject, key(name));
+        let Some(om::ObjectMeta { lock, tags, .. }) = meta else { return needs };
+        let lock = lock.as_ref();
+        Self { tags: tags.clone(), ..needs }
             .grant_if(lock.is_some_and(|lock| lock.mode != 0), Action::PutObjectRetention, || key(name))
             .grant_if(lock.is_some_and(|lock| lock.held.is_some()), Action::PutObjectLegalHold, || key(name))
     }
