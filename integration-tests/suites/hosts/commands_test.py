@@ -173,6 +173,7 @@ def test_one_of_three_hosts_is_lost_and_replaced(servers):
     h3.kill()
     objects.s3 = h1.s3()
     objects.check()
+    wait_for("the OM of h3 counts as down", lambda: "UNREACHABLE" in h1.run("admin om roles"))
     h1.fails(f"admin host replace {h2.address} --yes --force", "a quorum needs 2")
 
 
