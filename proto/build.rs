@@ -19,6 +19,7 @@ const FILES: &[&str] = &[
     "om/v1/identity.proto",
     "om/v1/service.proto",
     "om/v1/setting.proto",
+    "om/v1/site.proto",
     "om/v1/usage.proto",
     "om/v1/work.proto",
     "scm/v1/scm.proto",
@@ -42,6 +43,7 @@ const SECRET_MESSAGES: &[&str] = &[
     ".ozone.scm.v1.AuthoritySeed",
     ".ozone.scm.v1.CreatedJoinToken",
     ".ozone.om.v1.PutAccessKey",
+    ".ozone.om.v1.Remote",
     ".ozone.om.v1.Segment",
     ".ozone.om.v1.VerifyLogin",
     ".ozone.scm.v1.JoinHostRequest",
@@ -68,6 +70,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // `ozone_rpc::typed` serves the typed services from their descriptors, so they need no generated code.
     descriptors.file.retain(|file| !file.name().ends_with("/service.proto"));
-    tonic_prost_build::configure().bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
+    // Unboxed, this rare request would enlarge all others.
+    let builder = tonic_prost_build::configure().boxed(".ozone.om.v1.OmRequest.op.apply_mirror");
+    builder.bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
     Ok(())
 }

@@ -44,6 +44,7 @@ mod runtime;
 mod s3;
 mod service;
 mod sh;
+mod site;
 mod spelling;
 mod tenant;
 mod version;
@@ -161,11 +162,13 @@ enum Command {
     S3(s3::S3),
     /// Manage tenants, whose users keep their S3 buckets in a separate volume
     Tenant(tenant::Tenant),
-    /// Create and update the volumes, buckets, users, groups, access keys and policies that a file declares
+    /// Replicate buckets to a second site, and fail over and back
+    Site(site::Site),
+    /// Create and update the volumes, buckets, users, groups, access keys, policies and remotes that a file declares
     ///
     /// Validates the whole file before it changes anything, and leaves alone what the file does not mention. It never
     /// deletes data, and a second run changes nothing. A bucket can have a policy, lifecycle rules, default encryption,
-    /// CORS rules and object lock. The manual's page `operations/configuration.md` describes the file.
+    /// CORS rules, object lock and site replication. The manual's page `operations/configuration.md` describes the file.
     Apply(apply::Apply),
     /// Run load generators and benchmarks
     Freon(freon::Freon),
@@ -227,6 +230,7 @@ impl Command {
             Self::Restore(args) => restore::run(&args),
             Self::S3(s3) => s3.run(),
             Self::Tenant(tenant) => tenant.run(),
+            Self::Site(site) => site.run(),
             Self::Apply(apply) => apply.run(),
             Self::Freon(freon) => freon.run(),
             Self::Config(config) => config.run(),

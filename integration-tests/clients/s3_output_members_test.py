@@ -22,7 +22,7 @@ NOT_APPLICABLE = {
     "O3 has no billing": ["*.RequestCharged"],
     "only directory buckets have it": ["*.BucketArn", "HeadBucket.BucketLocation*"],
     "O3 does not archive objects": ["*.Restore", "*.RestoreStatus.*", "*.ArchiveStatus"],
-    "bucket replication returns 501": ["GetBucketReplication.*", "*.ReplicationStatus"],
+    "it needs a second store; see suites/s3_import": ["GetBucketReplication.*", "*.ReplicationStatus"],
     "acceleration returns 501": ["GetBucketAccelerateConfiguration.Status"],
     "these algorithms return 501": ["*.ChecksumMD5", "*.ChecksumSHA512", "*.ChecksumXXHASH*"],
     "event holds return 501": ["*EventHold*"],
@@ -87,7 +87,8 @@ def record(http_response: Any, parsed: Any, model: Any, **_: Any) -> None:
     elif http_response.headers.get("x-amz-delete-marker") == "true":
         # Reads report a delete marker only in an error, whose headers botocore does not parse.
         seen.add(f"{model.name}.DeleteMarker")
-    elif parsed["Error"]["Code"] == "ReplicationConfigurationNotFoundError":
+    elif model.name in ("GetBucketReplication", "PutBucketReplication"):
+        # They succeed only with a second store.
         called.add(model.name)
 
 
@@ -190,6 +191,10 @@ def bucket_settings() -> None:
     for read in ["policy_status", "location", "request_payment", "accelerate_configuration"]:
         getattr(s3, f"get_bucket_{read}")(**bucket)
     refused(404, "ReplicationConfigurationNotFoundError", "get_bucket_replication", **bucket)
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::copy"}}
+    undefined = {"Role": "undefined", "Rules": [rule]}
+    refused(400, "InvalidArgument", "put_bucket_replication", **bucket, ReplicationConfiguration=undefined)
+    s3.delete_bucket_replication(**bucket)
     for setting in ["lifecycle", "cors", "encryption", "ownership_controls", "policy", "tagging", "website"]:
         getattr(s3, f"delete_bucket_{setting}")(**bucket)
     s3.delete_public_access_block(**bucket)
@@ -308,9 +313,9 @@ def main() -> None:
 
     model = s3.meta.service_model
     operations = implemented_operations()
-    # Browsers, not SDKs, send PostObject.
-    same(operations - set(model.operation_names), {"PostObject"}, "operations outside the model")
-    operations.remove("PostObject")
+    # Browsers, not SDKs, send PostObject, and only another site sends ApplyMirror.
+    same(operations - set(model.operation_names), {"PostObject", "ApplyMirror"}, "operations outside the model")
+    operations &= set(model.operation_names)
     same(sorted(operations - called), [], "operations that no scenario calls")
     shapes = {name: model.operation_model(name).output_shape for name in operations}
     shapes = {name: shape for name, shape in shapes.items() if shape and shape.members}

@@ -22,6 +22,7 @@ use crate::Config;
 use crate::core::CoreError;
 use crate::core::buckets::quota::bucket_used_bytes;
 use crate::core::identity::access_rules;
+use crate::core::site::Site;
 use crate::core::statistics::space;
 use crate::log::Log;
 use crate::service::Om;
@@ -57,7 +58,9 @@ impl Sample {
 pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let _collector = Collector::register_by_scraper(move |scraper| {
         if om.log.state().leader
-            && let Err(error) = report(&om.log.view(), &om.config, scraper).map_err(Error::from)
+            && let Err(error) = report(&om.log.view(), &om.config, scraper)
+                .and_then(|()| report_sites(&om, scraper))
+                .map_err(Error::from)
         {
             tracing::warn!(%error, "failed to read the usage of buckets for the metrics");
         }
@@ -133,6 +136,27 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
         if sample.quota_names != 0 {
             gauge!("ozone_om_bucket_quota_keys", "volume" => volume.to_owned(), "bucket" => bucket.to_owned())
                 .set(sample.quota_names as f64);
+        }
+    }
+    Ok(())
+}
+
+/// Reports each bucket of site replication. A scraper that may not see names gets its ID, so that the alerts still work.
+fn report_sites<L: Log>(om: &Om<L>, scraper: Scraper) -> Result<(), CoreError> {
+    let (view, describe) = (om.log.view(), om.site_describer());
+    for site in Site::all(&view)? {
+        let status = describe(&view, &site)?;
+        let bucket =
+            if shows_names(&view, &om.config, scraper)? { site.address.to_string() } else { site.id.to_string() };
+        let flag = |is_set: bool| f64::from(u8::from(is_set));
+        gauge!("ozone_om_site_lag_seconds", "bucket" => bucket.clone()).set(status.lag_ms as f64 / 1000.0);
+        gauge!("ozone_om_site_interval_seconds", "bucket" => bucket.clone()).set(status.interval_ms as f64 / 1000.0);
+        gauge!("ozone_om_site_failing", "bucket" => bucket.clone()).set(flag(!status.error.is_empty()));
+        gauge!("ozone_om_site_fenced", "bucket" => bucket.clone()).set(flag(site.role.is_fenced()));
+        for (state, keys) in
+            [("pending", status.pending_keys), ("failed", status.failed_keys), ("kept", status.kept_keys)]
+        {
+            gauge!("ozone_om_site_keys", "bucket" => bucket.clone(), "state" => state).set(keys as f64);
         }
     }
     Ok(())

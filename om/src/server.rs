@@ -258,6 +258,7 @@ pub(crate) async fn serve<L: Log>(
         crate::fsck::DatanodeClient::new(&credentials, &om.env),
         shutdown.clone(),
     ));
+    tasks.spawn(crate::background::site::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
     let limited = om.clone();
     let reload = om.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));

@@ -83,6 +83,27 @@ groups:
         annotations:
           summary: Objects cannot be converted or moved to another storage class.
           runbook_url: docs/operations/troubleshooting.md#a-conversion-fails-or-stalls
+      - alert: OzoneSiteFailing
+        expr: max by (cluster, bucket) (ozone_om_site_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Bucket {{ $labels.bucket }} cannot send some or all of its changes to the other site.
+          runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
+      - alert: OzoneSiteLagging
+        expr: max by (cluster, bucket) (ozone_om_site_lag_seconds - ozone_om_site_interval_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The other site lacks changes of bucket {{ $labels.bucket }} that are over 15 minutes late.
+          runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
+      - alert: OzoneSiteFenced
+        expr: max by (cluster, bucket) (ozone_om_site_fenced) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Bucket {{ $labels.bucket }} refuses writes, because its replica was promoted.
+          runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
       - alert: OzoneBackupOverdue
         expr: max by (cluster) (ozone_scm_backup_overdue) == 1
         for: 15m

@@ -715,3 +715,37 @@ tests:
             exp_annotations:
               summary: The cluster has run 2 versions for six hours.
               runbook_url: docs/operations/troubleshooting.md#versions-differ
+
+  - interval: 1m
+    input_series:
+      - {series: 'ozone_om_site_failing{cluster="a",instance="h1",bucket="/v/b"}', values: 1x15}
+      - {series: 'ozone_om_site_fenced{cluster="a",instance="h1",bucket="/v/b"}', values: 1x15}
+      - {series: 'ozone_om_site_lag_seconds{cluster="a",instance="h1",bucket="/v/b"}', values: 901x15}
+      - {series: 'ozone_om_site_interval_seconds{cluster="a",instance="h1",bucket="/v/b"}', values: 0x15}
+      - {series: 'ozone_om_site_lag_seconds{cluster="a",instance="h1",bucket="/v/hourly"}', values: 4000x15}
+      - {series: 'ozone_om_site_interval_seconds{cluster="a",instance="h1",bucket="/v/hourly"}', values: 3600x15}
+    alert_rule_test:
+      - {alertname: OzoneSiteFailing, eval_time: 14m, exp_alerts: []}
+      - alertname: OzoneSiteFailing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, bucket: /v/b}
+            exp_annotations:
+              summary: Bucket /v/b cannot send some or all of its changes to the other site.
+              runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
+      - {alertname: OzoneSiteLagging, eval_time: 4m, exp_alerts: []}
+      - alertname: OzoneSiteLagging
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, bucket: /v/b}
+            exp_annotations:
+              summary: The other site lacks changes of bucket /v/b that are over 15 minutes late.
+              runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
+      - {alertname: OzoneSiteFenced, eval_time: 0m, exp_alerts: []}
+      - alertname: OzoneSiteFenced
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, bucket: /v/b}
+            exp_annotations:
+              summary: Bucket /v/b refuses writes, because its replica was promoted.
+              runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags

@@ -9,6 +9,7 @@ pub mod convert;
 mod envelope;
 pub mod inode;
 pub mod lifecycle;
+mod site;
 
 /// The encoded `FileDescriptorSet` of all `.proto` files, with their comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -55,7 +56,7 @@ pub mod consensus {
 pub mod om {
     pub mod v1 {
         tonic::include_proto!("ozone.om.v1");
-        redacted_debug!(PutAccessKey, Segment, VerifyLogin);
+        redacted_debug!(PutAccessKey, Remote, Segment, VerifyLogin);
     }
 }
 

@@ -402,7 +402,7 @@ async fn errors_contain_code_resource_and_request_id() {
     assert_eq!((head.status, client.buffer.len()), (404, 0), "a response to HEAD must have no body");
 
     client.round_trip(&call("GET", "/?torrent").bytes()).await.assert_error(501, "NotImplemented");
-    client.round_trip(&call("DELETE", "/bucket?replication").bytes()).await.assert_error(501, "NotImplemented");
+    client.round_trip(&call("DELETE", "/bucket?inventory").bytes()).await.assert_error(501, "NotImplemented");
     client.round_trip(&call("GET", "/Bad_Bucket").bytes()).await.assert_error(400, "InvalidBucketName");
     client.round_trip(b"GET /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.assert_error(403, "AccessDenied");
     client.round_trip(b"OPTIONS /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.assert_error(400, "BadRequest");

@@ -409,7 +409,7 @@ fn strip_aws_chunked(headers: &mut HeaderMap) {
 }
 
 /// Logs an error and converts it to a response. A response to a HEAD request has no body.
-fn error_response(error: S3Error, resource: &str, id: &str, is_head: bool) -> Response {
+pub(crate) fn error_response(error: S3Error, resource: &str, id: &str, is_head: bool) -> Response {
     error.log(id);
     let mut response = Response::for_error(&error).header(header::CONTENT_TYPE, XML);
     if !is_head {

@@ -33,6 +33,7 @@ mod proxy;
 mod response;
 mod route;
 mod server;
+mod site;
 mod sts;
 #[cfg(test)]
 mod test_server;

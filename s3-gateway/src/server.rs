@@ -137,6 +137,7 @@ async fn start_services(
     let (updates, initial) = (gateway.config.updates.clone(), gateway.config.limits.rewrite_bandwidth);
     let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
     tasks.spawn(ozone_client::worker::run(gateway.client.clone(), bandwidth, shutdown.clone()));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(crate::site::run(gateway.clone())));
     if let Some(plain) = plain {
         drain.servers.spawn(connection::accept(plain, None, gateway.clone(), drain.closing.clone()));
     }

@@ -97,6 +97,10 @@ fn describe(status: &Status) -> String {
         rows.push(("Spreading", format!("{left} of {peak} left, in {}", count(spread.containers_left, "container"))));
     }
     rows.extend(status.conversions.iter().map(|conversion| ("Conversion", describe_conversion(conversion))));
+    if let Some(lag) = status.sites.iter().map(|site| site.lag_seconds).max() {
+        let buckets = count(status.sites.len() as u64, "replicated bucket");
+        rows.push(("Sites", format!("{buckets}, lag up to {}; see `ozone site status`", duration(lag))));
+    }
     let unknown = || "unknown".to_owned();
     rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
     rows.extend(status.space.as_ref().and_then(describe_space).map(|text| ("Used for", text)));

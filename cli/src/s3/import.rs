@@ -20,7 +20,7 @@ use crate::render::{self, Output};
 use crate::{address, connect};
 
 /// LIMIT: bytes in a file of CA certificates.
-const CA_FILE_MAX: u64 = 1 << 20;
+pub const CA_FILE_MAX: u64 = 1 << 20;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// Without a terminal, progress is printed as a line after this many refreshes.
 const REFRESHES_PER_LINE: u64 = 120;
@@ -151,6 +151,7 @@ impl ImportArgs {
             is_quick: self.quick,
             skips_settings: self.skip_settings,
             has_opaque_etags: self.opaque_etags,
+            storage_class: None,
             kms_key: self.kms_key.clone(),
         })
     }
@@ -167,7 +168,7 @@ fn own_credentials() -> Result<Credentials> {
 }
 
 /// Returns the keys of `profile`, or else those in the variables that start with `prefix`.
-fn credentials(prefix: &str, profile: Option<&str>, option: &str) -> Result<Credentials> {
+pub fn credentials(prefix: &str, profile: Option<&str>, option: &str) -> Result<Credentials> {
     let names = ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"].map(|name| format!("{prefix}_{name}"));
     let keys = match profile {
         Some(profile) => Sources::of_process().profile_keys(profile)?,

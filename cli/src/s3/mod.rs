@@ -1,7 +1,7 @@
 //! `ozone s3`: manages S3 credentials, identity policies, users and groups, and imports buckets.
 
 pub mod identity;
-mod import;
+pub mod import;
 mod policy;
 mod unknown;
 mod user;

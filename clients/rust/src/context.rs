@@ -25,6 +25,8 @@ const REAL_USER: char = 'r';
 const GROUP: char = 'g';
 const SESSION: char = 's';
 const DELEGATION_TOKEN: char = 't';
+const OTHER_SITE: char = 'o';
+const SITE_WORKER: char = 'k';
 
 /// The request id, user and deadline of an operation.
 ///
@@ -138,6 +140,16 @@ impl CallContext {
         self.with_fields([(DELEGATION_TOKEN, "")])
     }
 
+    /// Records that an S3 gateway's client copies another site's changes, so that a replica takes its writes.
+    pub fn with_other_site(self) -> Self {
+        self.with_fields([(OTHER_SITE, "")])
+    }
+
+    /// Records that an S3 gateway itself reads a bucket for site replication, which no permission restricts.
+    pub fn with_site_worker(self) -> Self {
+        self.authorized().with_fields([(SITE_WORKER, "")])
+    }
+
     /// Makes the operation a part of `span`, by replacing its request ID. Does nothing unless the span is sampled.
     ///
     /// # Examples
@@ -179,6 +191,8 @@ impl CallContext {
                 GROUP => origin.groups.push(value.to_owned()),
                 SESSION => (origin.session, origin.session_policy) = (true, value.to_owned()),
                 DELEGATION_TOKEN => origin.delegation_token = true,
+                OTHER_SITE => origin.other_site = true,
+                SITE_WORKER => origin.site_worker = true,
                 _ => break,
             }
             rest = next;
@@ -244,6 +258,7 @@ mod tests {
             session_policy: "{}".into(),
             session: true,
             delegation_token: false,
+            ..CallOrigin::default()
         };
         assert_eq!(ctx.origin(), Some(expected));
         assert_eq!(&*ctx.options().request_id, "x t0: r4:root");

@@ -185,7 +185,7 @@ macro_rules! operations {
                 /// The OM's error for the operation, or `Unavailable` or `DeadlineExceeded` if the OM cannot be reached
                 /// in time.
                 pub async fn $method(&self, ctx: &CallContext, request: om::$request) -> Result<$response, Error> {
-                    match self.om(ctx, om_request::Op::$request(request)).await? {
+                    match self.om(ctx, om_request::Op::$request(request.into())).await? {
                         om_response::Op::$variant(response) => Ok(response),
                         _ => Err(unexpected_response(stringify!($request))),
                     }
@@ -319,6 +319,24 @@ operations! {
     /// Returns that progress for all buckets, and the buckets with data below their replication. For admins and
     /// consoles only.
     get_work_summary: GetWorkSummary => WorkSummary(om::WorkSummary);
+    /// Creates or replaces a remote for site replication. For admins only.
+    put_remote: PutRemote => RemoteChange(om::RemoteChange);
+    /// Deletes a remote that no rule names. For admins only.
+    delete_remote: DeleteRemote => Empty(om::Empty);
+    /// Returns the remotes without their secrets. For admins only.
+    list_remotes: ListRemotes => Remotes(om::RemoteList);
+    /// Promotes or demotes a bucket, or has it compared with its destination again. For admins only.
+    change_site: ChangeSite => Empty(om::Empty);
+    /// Returns the role, the lag and the failures of replicated buckets. For admins and consoles only.
+    get_site_status: GetSiteStatus => SiteStatus(om::SiteStatus);
+    /// Leases buckets that have changes for another site. Only S3 gateways may call this.
+    lease_sites: LeaseSites => SitesLeased(om::SitesLeased);
+    /// Reports the results for a leased bucket, and returns its next keys. Only S3 gateways may call this.
+    pull_site_work: PullSiteWork => SiteWork(om::SiteWork);
+    /// Returns a page of the round that a bucket is sending. Only S3 gateways may call this.
+    read_mirror: ReadMirror => MirrorPage(om::MirrorPage);
+    /// Runs a step of the round that a mirror is receiving. Only S3 gateways may call this.
+    apply_mirror: ApplyMirror => MirrorReply(om::MirrorReply);
     /// Leases objects to rewrite. Only gateways may call this.
     lease_work: LeaseWork => WorkLeased(om::WorkLeased);
     /// Returns the blocks of a leased object. Only gateways may call this.

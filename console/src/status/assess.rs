@@ -14,7 +14,7 @@ use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level
 use super::problem::{Problem, ProblemCode as Code, Severity};
 use super::storage::{self, report};
 use super::text::count;
-use super::{hosts, setup, space, survival, work};
+use super::{hosts, setup, sites, space, survival, work};
 use crate::time::Time;
 
 /// A gateway's requests count as failing from this share of server errors, if there is at least one per second.
@@ -41,7 +41,8 @@ pub fn assess(evidence: &Evidence) -> Status {
         check_om(reply, problems);
     }
     let conversions = evidence.work.as_ref().map(|summary| work::assess(summary, problems)).unwrap_or_default();
-    if let (Ok(_), Err(error)) = (&evidence.om, &evidence.work)
+    let sites = evidence.sites.as_ref().map(|status| sites::assess(status, problems)).unwrap_or_default();
+    if let (Ok(_), Err(error)) = (&evidence.om, evidence.work.as_ref().and(evidence.sites.as_ref()))
         && error.code != ErrorCode::NotSupported
     {
         problems.push(Code::OmUnknown.with(format!("The OM did not report the state of its buckets: {error}.")));
@@ -80,6 +81,7 @@ pub fn assess(evidence: &Evidence) -> Status {
         drains,
         spreading: current.and_then(storage::spreading),
         conversions,
+        sites,
         capacity,
         space,
         hosts,

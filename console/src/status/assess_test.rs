@@ -3,7 +3,8 @@
 use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::consensus::v1::{Group, Member, Time};
 use ozone_client::proto::om::v1::{
-    BucketAddress, BucketWork, PinSpace, RestoreInfo, Space, StatusReply, WorkAmount, WorkProgress, WorkSummary,
+    BucketAddress, BucketSite, BucketWork, PinSpace, RestoreInfo, SiteStatus, Space, StatusReply, WorkAmount,
+    WorkProgress, WorkSummary,
 };
 use ozone_client::proto::scm::v1::{
     ActiveRole, Activity, BackupSchedule, CapacitySample, DifferenceKind, DiskVolumeReport, ExpiringCertificate,
@@ -71,6 +72,7 @@ pub(super) fn healthy() -> Evidence {
         scm_views: views(),
         om: Ok(StatusReply::default()),
         space: Ok(Space::default()),
+        sites: Ok(SiteStatus { buckets: vec![BucketSite { interval_ms: 60_000, ..BucketSite::default() }] }),
         work: Ok(WorkSummary { has_workers: true, ..WorkSummary::default() }),
         scm: Ok(overview),
     }
@@ -194,6 +196,10 @@ pub(super) fn work(evidence: &mut Evidence) -> &mut BucketWork {
     &mut buckets[0]
 }
 
+fn site(evidence: &mut Evidence) -> &mut BucketSite {
+    &mut evidence.sites.as_mut().unwrap().buckets[0]
+}
+
 fn progress(evidence: &mut Evidence) -> &mut WorkProgress {
     work(evidence).progress.get_or_insert_default()
 }
@@ -305,6 +311,11 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| progress(e).failed = SOME_KEYS, Safe, "CONVERSION_FAILING"),
     (|e| progress(e).left = SOME_KEYS, Safe, ""),
     (lose_workers, Safe, "CONVERSION_STALLED"),
+    (|e| site(e).error = "refused".into(), Safe, "SITE_FAILING"),
+    (|e| site(e).lag_ms = 960_000, Safe, ""),
+    (|e| site(e).lag_ms = 961_000, Safe, "SITE_LAGGING"),
+    (|e| site(e).role.get_or_insert_default().peer_epoch = 1, Safe, "SITE_FENCED"),
+    (|e| site(e).kept_keys = 1, Safe, "SITE_CHANGES_KEPT"),
 ];
 
 pub(super) fn changed(change: Change) -> Evidence {

@@ -30,8 +30,9 @@ pub struct Evidence {
     pub(super) om: Result<om::StatusReply>,
     /// An OM of release 0.1.1 does not provide this.
     pub(super) space: Result<om::Space>,
-    /// Nor does it provide this.
+    /// Nor does it provide these two.
     pub(super) work: Result<om::WorkSummary>,
+    pub(super) sites: Result<om::SiteStatus>,
     /// A success proves that the SCM has a quorum.
     pub(super) scm: Result<scm::Overview>,
 }
@@ -59,11 +60,13 @@ impl Gatherer {
         };
         let space = client.get_space(&leader, om::GetSpace {});
         let work = client.get_work_summary(&leader, om::GetWorkSummary {});
+        let sites = client.get_site_status(&leader, om::GetSiteStatus::default());
         let scm = async { client.scm()?.get_overview(&leader, scm::GetOverview {}).await };
         let om_views = query_members(client, Manager::Om, &mut self.oms, ctx);
         let scm_views = query_members(client, Manager::Scm, &mut self.scms, ctx);
-        let (om, space, work, scm, om_views, scm_views) = tokio::join!(om, space, work, scm, om_views, scm_views);
-        Evidence { time_ms, om_views, scm_views, om, space, work, scm }
+        let (om, space, work, sites, scm, om_views, scm_views) =
+            tokio::join!(om, space, work, sites, scm, om_views, scm_views);
+        Evidence { time_ms, om_views, scm_views, om, space, work, sites, scm }
     }
 }
 

@@ -19,6 +19,7 @@ mod monitor;
 mod problem;
 pub(crate) mod series;
 mod setup;
+mod sites;
 mod space;
 mod storage;
 mod survival;
@@ -34,4 +35,5 @@ pub use model::{
 };
 pub(crate) use monitor::Monitor;
 pub use problem::{Problem, ProblemCode, Severity};
+pub use sites::{KeptSnapshot, SiteStatus};
 pub use text::{count, duration, percent_full};

@@ -33,6 +33,8 @@ pub struct Status {
     pub spreading: Option<SpreadStatus>,
     /// The buckets that are being converted to another replication, at most 100.
     pub conversions: Vec<ConversionStatus>,
+    /// The buckets that are replicated to or from another site.
+    pub sites: Vec<super::SiteStatus>,
     /// The space of the datanodes.
     #[schema(required = true)]
     pub capacity: Option<CapacityStatus>,

@@ -113,6 +113,9 @@ codes! {
     DataBelowReplication "DATA_BELOW_REPLICATION" Warning ACT "ozone admin status --json";
     ConversionFailing "CONVERSION_FAILING" Warning ACT "ozone admin status --json";
     ConversionStalled "CONVERSION_STALLED" Warning ACT "ozone admin status --json";
+    SiteFailing "SITE_FAILING" Warning ACT "ozone site status";
+    SiteLagging "SITE_LAGGING" Warning WAIT "ozone site status";
+    SiteFenced "SITE_FENCED" Warning ACT "ozone site status";
     ReplicationUnwritable "REPLICATION_UNWRITABLE" Warning ACT "ozone admin datanode list";
     SettingsDiffer "SETTINGS_DIFFER" Warning ACT "ozone admin config list";
     ContainersUnderReplicated "CONTAINERS_UNDER_REPLICATED" Warning WAIT "ozone admin container report";
@@ -151,6 +154,7 @@ codes! {
     NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show";
 
     NoRedundancy "NO_REDUNDANCY" Info WAIT "ozone admin host list";
+    SiteChangesKept "SITE_CHANGES_KEPT" Info ACT "ozone site status";
     RestartNeeded "RESTART_NEEDED" Info ACT "ozone admin config list";
     DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
     CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";

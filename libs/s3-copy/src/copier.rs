@@ -8,19 +8,34 @@ use ozone_s3::replica;
 use quick_xml::escape::escape;
 
 use crate::error::{Error, Result};
-use crate::import::{Import, Mode};
+use crate::import::{Mode, Options};
 use crate::listing::{Kind, Listing, VERSIONS_MAX, Version};
 use crate::metadata::{Metadata, Tags};
+use crate::pace::Limits;
 use crate::plan::{Step, plan};
-use crate::report::{Finding, Outcome};
+use crate::report::{Finding, Outcome, Report};
 use crate::store::{Bucket, Request};
 
 /// LIMIT: how often a key is listed and planned again because it has changed during its copy.
-const REPLANS_MAX: usize = 5;
+pub(crate) const REPLANS_MAX: usize = 5;
+
+/// How the target takes the versions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Destination {
+    /// With replica writes.
+    Import,
+    /// With replica writes, as another site of O3.
+    Site,
+    /// With ordinary writes, which add another version if they are repeated.
+    Foreign,
+}
 
 /// A pair of buckets.
 pub(crate) struct Copier {
-    pub import: Arc<Import>,
+    pub options: Options,
+    pub limits: Arc<Limits>,
+    pub report: Arc<Report>,
+    pub destination: Destination,
     pub source: Bucket,
     pub source_kind: Kind,
     /// Whether the source has object lock.
@@ -40,11 +55,11 @@ pub(crate) struct Item<'a> {
 impl Copier {
     /// Records a finding about the bucket or one of its settings.
     pub fn record(&self, outcome: Outcome, detail: &str) {
-        self.import.report.add(Finding { outcome, bucket: &self.source.name, key: b"", version: "", detail });
+        self.report.add(Finding { outcome, bucket: &self.source.name, key: b"", version: "", detail });
     }
 
     pub fn may_write(&self) -> bool {
-        self.import.options.mode == Mode::Copy
+        self.options.mode == Mode::Copy
     }
 
     /// Copies what the target lacks of a key, and records the outcome of each version.
@@ -100,7 +115,7 @@ impl Copier {
                     Ok(()) => {}
                 },
                 Step::Keep(version) => item(version).record(Outcome::Kept, "only the target has it"),
-                Step::Conflict(version, reason) => item(version).record(Outcome::Failed, reason),
+                Step::Conflict(version, cause) => item(version).record(Outcome::Failed, cause.reason()),
                 Step::Reveal(marker, hidden) => {
                     item(marker).remove_marker().await.map_err(|error| (item(marker), error))?;
                     latest = &hidden.id;
@@ -119,7 +134,7 @@ impl Copier {
 impl<'a> Item<'a> {
     pub fn record(self, outcome: Outcome, detail: &str) {
         let Self { copier, key, version } = self;
-        copier.import.report.add(Finding { outcome, bucket: &copier.source.name, key, version: &version.id, detail });
+        copier.report.add(Finding { outcome, bucket: &copier.source.name, key, version: &version.id, detail });
     }
 
     /// Starts a request for the version in the source.
@@ -130,12 +145,22 @@ impl<'a> Item<'a> {
 
     /// Starts a request for the version in the target.
     pub fn duplicate(self, method: Method) -> Request<'a> {
-        self.copier.target.object(method, self.key).query("versionId", &self.version.id)
+        self.copier
+            .target
+            .object(method, self.key)
+            .query("versionId", self.version.copy_id.as_ref().unwrap_or(&self.version.id))
+    }
+
+    pub fn is_foreign(self) -> bool {
+        self.copier.destination == Destination::Foreign
     }
 
     /// Starts the request that creates the version in the target, directly above the version `after`.
     pub fn replica_write(self, method: Method, after: &str) -> Result<Request<'a>> {
         let Self { copier, key, version } = self;
+        if self.is_foreign() {
+            return Ok(copier.target.object(method, key));
+        }
         (copier.target.object(method, key))
             .header(replica::VERSION_ID, &version.id)?
             .header(replica::MODIFIED, &version.modified_ms.to_string())?
@@ -161,20 +186,23 @@ impl<'a> Item<'a> {
         Ok(true)
     }
 
-    async fn copy(self, after: &str) -> Result<()> {
-        match self.copier.import.options.mode {
+    pub async fn copy(self, after: &str) -> Result<()> {
+        match self.copier.options.mode {
+            Mode::Copy if self.version.is_marker && self.is_foreign() => {
+                drop(self.replica_write(Method::DELETE, after)?.open().await?)
+            }
             Mode::Copy if self.version.is_marker => drop(self.replica_write(Method::DELETE, after)?.fetch().await?),
             Mode::Copy => self.copy_data(after).await?,
-            Mode::DryRun => self.copier.import.report.add_bytes(self.version.size),
+            Mode::DryRun => self.copier.report.add_bytes(self.version.size),
             Mode::Verify => {}
         }
         self.record(Outcome::Copied, if self.version.is_marker { "delete marker" } else { "" });
         Ok(())
     }
 
-    async fn remove_marker(self) -> Result<()> {
+    pub async fn remove_marker(self) -> Result<()> {
         if self.copier.may_write() {
-            let id = &self.version.id;
+            let id = self.version.copy_id.as_ref().unwrap_or(&self.version.id);
             self.replica_write(Method::DELETE, id)?.query("versionId", id).fetch().await?;
         }
         self.record(Outcome::Updated, "the source no longer has this delete marker");
@@ -182,8 +210,8 @@ impl<'a> Item<'a> {
     }
 
     /// Compares a version that both sides list, and updates its tags and lock.
-    async fn compare(self) -> Result<()> {
-        let options = &self.copier.import.options;
+    pub async fn compare(self) -> Result<()> {
+        let options = &self.copier.options;
         let changes = if self.version.is_marker || options.is_quick { Vec::new() } else { self.changes().await? };
         if options.mode == Mode::Verify && self.version.size != 0 {
             self.copier.source.store.retry(|| self.compare_data()).await?;
@@ -193,7 +221,15 @@ impl<'a> Item<'a> {
         }
         if self.copier.may_write() {
             for (resource, document) in &changes {
-                self.duplicate(Method::PUT).query(resource, "").submit(document).await?;
+                let put = self.duplicate(Method::PUT).query(resource, "");
+                let follows_bypass = *resource == "retention" && self.copier.destination != Destination::Import;
+                match put.clone().submit(document).await {
+                    // The primary has shortened the retention. The permissions of the remote's key decide on the copy's.
+                    Err(error) if follows_bypass && matches!(error.status(), 400 | 403) => {
+                        put.header("x-amz-bypass-governance-retention", "true")?.submit(document).await?
+                    }
+                    done => done?,
+                };
             }
         }
         let names: Vec<_> = changes.iter().map(|(resource, _)| *resource).collect();
@@ -205,11 +241,12 @@ impl<'a> Item<'a> {
     async fn changes(self) -> Result<Vec<(&'static str, String)>> {
         let original = Metadata(self.original(Method::HEAD).fetch().await?.into_parts().0.headers);
         let copy = Metadata(self.duplicate(Method::HEAD).fetch().await?.into_parts().0.headers);
-        if let Some(name) = original.immutable_difference(&copy)? {
+        if let Some(name) = original.immutable_difference(&copy, self.is_foreign())? {
             return Err(Error::invalid(format_args!("the copy differs in {name}")));
         }
         let (tags, mut changes) = (Tags::read(self.original(Method::GET)).await?, Vec::new());
-        if tags != if copy.has_tags() { Tags::read(self.duplicate(Method::GET)).await? } else { Tags::default() } {
+        let may_have_tags = copy.has_tags() || self.is_foreign();
+        if tags != if may_have_tags { Tags::read(self.duplicate(Method::GET)).await? } else { Tags::default() } {
             changes.push(("tagging", tags.to_document()));
         }
         if original.is_held() != copy.is_held() {
@@ -219,7 +256,10 @@ impl<'a> Item<'a> {
         // The target refuses to shorten a retention, so this comes last. It also refuses one that has ended.
         let is_in_force = |(_, until_ms): &(&str, u64)| *until_ms > self.copier.target.store.now_ms();
         let retention = original.retention()?.filter(is_in_force);
-        if retention != copy.retention()?.filter(is_in_force) {
+        // Another store rounds the time, and may have applied its own default retention.
+        let stored = copy.retention()?.filter(is_in_force);
+        let is_close = |(mode, ms): (&str, u64)| stored.is_some_and(|it| it.0 == mode && it.1.abs_diff(ms) < 1000);
+        if retention != stored && !(self.is_foreign() && retention.is_none_or(is_close)) {
             let fields = retention.map(|(mode, until_ms)| {
                 format!("<Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate>", escape(mode), Utc::from_ms(until_ms))
             });

@@ -48,12 +48,13 @@ impl Error {
         if let Self::Refused { status, .. } = self { status.as_u16() } else { 0 }
     }
 
-    pub(crate) fn code(&self) -> &str {
+    /// Returns S3's error code, or nothing if there is no response.
+    pub fn code(&self) -> &str {
         if let Self::Refused { code, .. } = self { code } else { "" }
     }
 
     /// Returns whether the same request may succeed later.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Connection { .. })
             || matches!(self.status(), 408 | 429 | 500 | 502..=504)
             || matches!(self.code(), "RequestTimeout" | "IncompleteBody")

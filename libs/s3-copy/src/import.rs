@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 
-use crate::copier::{Copier, Item};
+use crate::copier::{Copier, Destination, Item};
 use crate::error::{Error, Result};
 use crate::listing::{self, History, Kind, Listing, VERSIONS_MAX};
-use crate::pace::Pace;
+use crate::pace::Limits;
 use crate::report::{Outcome, Report};
 use crate::store::{Bucket, Store};
 
@@ -16,9 +15,10 @@ use crate::store::{Bucket, Store};
 const VERSIONS_IN_FLIGHT_MAX: usize = 2 * (VERSIONS_MAX + 1);
 
 /// What an import does with the differences that it finds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Mode {
     /// Removes them.
+    #[default]
     Copy,
     /// Only reports them.
     DryRun,
@@ -27,7 +27,7 @@ pub enum Mode {
 }
 
 /// The user's choices.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// What is done with the differences.
     pub mode: Mode,
@@ -45,31 +45,32 @@ pub struct Options {
     pub has_opaque_etags: bool,
     /// The key in the target's KMS that replaces all keys of the source's.
     pub kms_key: Option<String>,
+    /// The storage class that replaces the source's.
+    pub storage_class: Option<String>,
 }
 
 /// An import from one store into O3.
 pub struct Import {
     source: Arc<Store>,
     target: Arc<Store>,
-    pub(crate) options: Options,
-    pub(crate) pace: Option<Arc<Pace>>,
-    transfers: Semaphore,
+    options: Options,
+    limits: Arc<Limits>,
     /// The results so far.
-    pub report: Report,
+    pub report: Arc<Report>,
 }
 
 impl Import {
     /// Prepares an import.
     pub fn new(source: Store, target: Store, options: Options, report: Report) -> Arc<Self> {
-        let (pace, transfers) = (options.bandwidth.map(Pace::new), Semaphore::new(options.jobs));
-        Arc::new(Self { source: source.into(), target: target.into(), options, pace, transfers, report })
+        let limits = Limits::new(options.jobs, options.bandwidth);
+        Arc::new(Self { source: source.into(), target: target.into(), options, limits, report: report.into() })
     }
 
     /// Imports all buckets of the source under their own names.
     ///
     /// # Errors
     /// Fails if the buckets cannot be listed. All other failures go to the report.
-    pub async fn all_buckets(self: &Arc<Self>) -> Result<()> {
+    pub async fn all_buckets(&self) -> Result<()> {
         for name in listing::buckets(&self.source).await? {
             self.bucket(&name, &name).await;
         }
@@ -79,13 +80,16 @@ impl Import {
     /// Imports one bucket. Failures go to the report.
     ///
     /// cancel-safe: each version is committed whole or not at all, but multipart uploads may remain.
-    pub async fn bucket(self: &Arc<Self>, source: &str, target: &str) {
+    pub async fn bucket(&self, source: &str, target: &str) {
         let mut copier = Copier {
-            import: self.clone(),
-            source: Bucket { store: self.source.clone(), name: source.to_owned() },
+            options: self.options.clone(),
+            limits: self.limits.clone(),
+            report: self.report.clone(),
+            destination: Destination::Import,
+            source: Bucket::new(&self.source, source),
             source_kind: Kind::Absent,
             has_lock: false,
-            target: Bucket { store: self.target.clone(), name: target.to_owned() },
+            target: Bucket::new(&self.target, target),
             target_kind: Kind::Absent,
         };
         if let Err(error) = copier.prepare().await {
@@ -96,10 +100,6 @@ impl Import {
             Ok(()) => copier.finish().await,
             Err(error) => copier.record(Outcome::Failed, &format!("stopped before the last key: {error}")),
         }
-    }
-
-    pub(crate) async fn transfer_slot(&self) -> Result<SemaphorePermit<'_>> {
-        self.transfers.acquire().await.map_err(Error::invalid)
     }
 }
 
@@ -128,7 +128,7 @@ impl Tasks {
 }
 
 async fn copy_keys(copier: &Arc<Copier>) -> Result<()> {
-    let options = &copier.import.options;
+    let options = &copier.options;
     let mut originals = Listing::new(&copier.source, copier.source_kind, &options.prefix);
     let mut copies = Listing::new(&copier.target, copier.target_kind, &options.prefix);
     let mut tasks = Tasks { running: JoinSet::new(), versions: 0, jobs: options.jobs };

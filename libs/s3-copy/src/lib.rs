@@ -1,10 +1,12 @@
-//! Copies buckets from any S3 store into O3, with their history (docs/internals/import.md).
+//! Copies buckets with their history: from any S3 store into O3 (docs/internals/import.md), and from O3 to another site
+//! (docs/internals/site-replication.md).
 //!
 //! Both ends are S3, so the target's gateway does all authorization, validation and encryption. The copier has no
 //! state of its own.
 //!
 //! ```text
 //!   import     walks both `listing`s of a bucket, and copies its `settings`
+//!   replicate  sends the changes of one key to a `remote`, which may be `foreign`
 //!   copier     makes one key equal on both sides, according to its `plan`
 //!   transfer   moves the data of one version, with its `metadata`, at the `pace` that the user allows
 //!   store      signs, sends and repeats requests
@@ -12,11 +14,14 @@
 
 mod copier;
 mod error;
+mod foreign;
 mod import;
 mod listing;
 mod metadata;
 mod pace;
 mod plan;
+mod remote;
+mod replicate;
 mod report;
 mod settings;
 mod store;
@@ -25,5 +30,7 @@ mod transfer;
 pub use error::Error;
 pub use import::{Import, Mode, Options};
 pub use pace::BANDWIDTH_MIN;
+pub use remote::{Remote, mirror_address};
+pub use replicate::Kept;
 pub use report::{Finding, Outcome, Report};
-pub use store::{Credentials, Store};
+pub use store::{Credentials, Handler, Store};

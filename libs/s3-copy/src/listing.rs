@@ -14,6 +14,8 @@ use crate::store::{Bucket, Store, parse_time};
 
 /// LIMIT: versions of one key. A listing keeps one more, to show that the key has too many.
 pub(crate) const VERSIONS_MAX: usize = 100_000;
+/// The most entries that S3 returns in a page.
+const PAGE_MAX: usize = 1000;
 /// The ID of a version that was written without versioning.
 pub(crate) const NULL: &str = "null";
 
@@ -27,6 +29,8 @@ pub(crate) struct Version {
     pub etag: String,
     pub is_marker: bool,
     pub is_latest: bool,
+    /// The ID of the copy, in a target that assigns its own.
+    pub copy_id: Option<String>,
 }
 
 impl Version {
@@ -40,7 +44,7 @@ impl Version {
     pub fn matches(&self, copy: &Self) -> bool {
         (&self.id, self.modified_ms, self.size, self.is_marker)
             == (&copy.id, copy.modified_ms, copy.size, copy.is_marker)
-            && self.storable_etag().is_none_or(|etag| Some(etag) == copy.storable_etag())
+            && self.storable_etag().zip(copy.storable_etag()).is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -119,31 +123,50 @@ impl<'a> Listing<'a> {
 
     /// Returns the versions of one key.
     pub async fn of_key(bucket: &'a Bucket, kind: Kind, key: &'a [u8]) -> Result<Vec<Version>> {
+        Ok(Self::newest(bucket, kind, key, usize::MAX).await?.0)
+    }
+
+    /// Returns at least the `count` newest versions of one key, and whether it has no others.
+    pub async fn newest(bucket: &'a Bucket, kind: Kind, key: &'a [u8], count: usize) -> Result<(Vec<Version>, bool)> {
         // A key sorts before all others that start with it.
-        let first = Self::new(bucket, kind, key).next().await?;
-        Ok(first.filter(|(name, _)| name == key).unwrap_or_default().1)
+        let mut listing = Self::new(bucket, kind, key);
+        while listing.pages.ready.is_empty() && !listing.pages.is_complete {
+            match listing.pages.unfinished.take_if(|(name, versions)| name != key || versions.len() >= count) {
+                Some((name, versions)) if name == key => return Ok((listing.oldest_first(versions), false)),
+                Some(_) => break,
+                None => listing.read_page(count.min(PAGE_MAX)).await?,
+            }
+        }
+        let versions = listing.pages.ready.remove(key).unwrap_or_default();
+        Ok((listing.oldest_first(versions), true))
     }
 
     pub async fn next(&mut self) -> Result<Option<History>> {
         while self.pages.ready.is_empty() && !self.pages.is_complete {
-            let (request, (key, position)) = (self.bucket.request(Method::GET), &self.pages.next);
-            let request = match self.kind {
-                Kind::Objects => request.query("list-type", "2").optional_query("continuation-token", position),
-                _ => request
-                    .query("versions", "")
-                    .optional_query("key-marker", key)
-                    .optional_query("version-id-marker", position),
-            };
-            let request = request.query("encoding-type", "url").optional_query("prefix", self.prefix);
-            self.pages.add(request.fetch_document().await?)?;
+            self.read_page(PAGE_MAX).await?;
         }
-        Ok(self.pages.ready.pop_first().map(|(key, mut versions)| {
-            if self.kind == Kind::ForeignVersions {
-                interleave(&mut versions);
-            }
-            versions.reverse();
-            (key, versions)
-        }))
+        Ok(self.pages.ready.pop_first().map(|(key, versions)| (key, self.oldest_first(versions))))
+    }
+
+    async fn read_page(&mut self, entries: usize) -> Result<()> {
+        let (request, (key, position)) = (self.bucket.request(Method::GET), &self.pages.next);
+        let request = match self.kind {
+            Kind::Objects => request.query("list-type", "2").optional_query("continuation-token", position),
+            _ => request
+                .query("versions", "")
+                .optional_query("key-marker", key)
+                .optional_query("version-id-marker", position),
+        };
+        let request = request.query("encoding-type", "url").optional_query("prefix", self.prefix);
+        self.pages.add(request.query("max-keys", entries.to_string()).fetch_document().await?)
+    }
+
+    fn oldest_first(&self, mut versions: Vec<Version>) -> Vec<Version> {
+        if self.kind == Kind::ForeignVersions {
+            interleave(&mut versions);
+        }
+        versions.reverse();
+        versions
     }
 }
 
@@ -198,6 +221,7 @@ impl Entry {
             etag: self.e_tag.filter(|_| !is_marker).unwrap_or_default().trim_matches('"').to_owned(),
             is_marker,
             is_latest: self.is_latest.unwrap_or(true),
+            copy_id: None,
         })
     }
 }

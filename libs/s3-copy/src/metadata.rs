@@ -13,6 +13,7 @@ use quick_xml::escape::escape;
 use serde::Deserialize;
 
 use crate::error::Result;
+use crate::import::Options;
 use crate::store::{Request, parse_time, text, value};
 
 const USER_PREFIX: &str = "x-amz-meta-";
@@ -111,11 +112,11 @@ impl Metadata {
         Some(format!("the storage class {class} became STANDARD"))
     }
 
-    /// Returns the headers that create an equal object, apart from its lock and checksum. `kms_key` replaces the name
-    /// of the source's key.
-    pub fn to_headers(&self, tags: &Tags, kms_key: Option<&str>) -> Result<HeaderMap> {
-        let mut headers = self.stored()?;
-        if let Some(class) = text(&self.0, STORAGE_CLASS).filter(|class| STORAGE_CLASSES.contains(class)) {
+    /// Returns the headers that create an equal object, apart from its lock and checksum.
+    pub fn to_headers(&self, tags: &Tags, options: &Options) -> Result<HeaderMap> {
+        let (mut headers, kms_key) = (self.stored()?, options.kms_key.as_deref());
+        let class = options.storage_class.as_deref().or(text(&self.0, STORAGE_CLASS));
+        if let Some(class) = class.filter(|class| STORAGE_CLASSES.contains(class)) {
             headers.insert(STORAGE_CLASS, value(class)?);
         }
         if !tags.0.is_empty() {
@@ -131,23 +132,24 @@ impl Metadata {
         Ok(headers)
     }
 
-    /// Adds the lock to the request that commits the copy.
-    pub fn lock<'a>(&self, mut request: Request<'a>) -> Result<Request<'a>> {
-        if let Some((mode, until_ms)) = self.retention()? {
+    /// Adds the lock to the request that creates the copy, without a retention that has ended by `since_ms`.
+    pub fn lock<'a>(&self, mut request: Request<'a>, since_ms: u64) -> Result<Request<'a>> {
+        if let Some((mode, until_ms)) = self.retention()?.filter(|(_, until_ms)| *until_ms >= since_ms) {
             request = request.header(LOCK_MODE, mode)?.header(LOCK_UNTIL, &Utc::from_ms(until_ms).to_string())?;
         }
         request.header(LEGAL_HOLD, text(&self.0, LEGAL_HOLD).unwrap_or_default())
     }
 
-    /// Returns the name of a header in which `copy` differs, and which S3 cannot change.
-    pub fn immutable_difference(&self, copy: &Self) -> Result<Option<String>> {
+    /// Returns the name of a header in which `copy` differs, and which S3 cannot change. Another store may reformat
+    /// the metadata, so only its encryption counts.
+    pub fn immutable_difference(&self, copy: &Self, is_foreign: bool) -> Result<Option<String>> {
         if self.encryption().is_some() && copy.encryption().is_none() {
             return Ok(Some(ENCRYPTION.to_owned()));
         }
         let (own, other) = (self.stored()?, copy.stored()?);
         let differing =
             own.keys().chain(other.keys()).find(|name| shown(&own, name.as_str()) != shown(&other, name.as_str()));
-        Ok(differing.map(ToString::to_string))
+        Ok(differing.filter(|_| !is_foreign).map(ToString::to_string))
     }
 
     fn stored(&self) -> Result<HeaderMap> {

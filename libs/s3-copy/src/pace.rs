@@ -1,4 +1,4 @@
-//! Limits the total rate of all transfers.
+//! Limits the number and the total rate of transfers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +7,40 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ozone_http_client::Chunks;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
+
+use crate::error::{Error, Result};
 
 /// LIMIT: the lowest rate in bytes per second. A transfer that gets less looks stalled to the stores.
 pub const BANDWIDTH_MIN: u64 = 64 << 10;
 /// The unused time that later chunks may make up for.
 const BURST: Duration = Duration::from_millis(100);
 
-pub(crate) struct Pace {
+/// The limits that the transfers of an import, or those to one remote, share.
+pub(crate) struct Limits {
+    transfers: Semaphore,
+    pace: Option<Arc<Pace>>,
+}
+
+impl Limits {
+    pub fn new(transfers: usize, bytes_per_second: Option<u64>) -> Arc<Self> {
+        Arc::new(Self { transfers: Semaphore::new(transfers), pace: bytes_per_second.map(Pace::new) })
+    }
+
+    pub async fn transfer_slot(&self) -> Result<SemaphorePermit<'_>> {
+        self.transfers.acquire().await.map_err(Error::invalid)
+    }
+
+    pub fn pace(&self, chunks: Chunks) -> Chunks {
+        match &self.pace {
+            Some(pace) => pace.clone().apply(chunks),
+            None => chunks,
+        }
+    }
+}
+
+struct Pace {
     bytes_per_second: u64,
     /// The time at which all chunks so far are paid for.
     paid_at: Mutex<Instant>,

@@ -16,7 +16,26 @@ pub(crate) enum Step<'a> {
     /// Only the target has the version.
     Keep(&'a Version),
     /// The difference must remain, for this reason.
-    Conflict(&'a Version, &'static str),
+    Conflict(&'a Version, Conflict),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Conflict {
+    Buried,
+    SameId,
+    Older,
+    Hidden,
+}
+
+impl Conflict {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::Buried => "the target already has later versions of the key",
+            Self::SameId => "the target has another version with this ID",
+            Self::Older => "the target has a newer version that the source lacks",
+            Self::Hidden => "it is current only in the source; check and delete the later, kept ones",
+        }
+    }
 }
 
 /// Returns the steps in order. Both histories start with the oldest version.
@@ -37,16 +56,16 @@ pub(crate) fn plan<'a>(source: &'a [Version], mut target: &'a [Version]) -> Vec<
     }
     steps.extend(target.iter().filter(|copy| !originals.contains_key(&*copy.id)).map(Step::Keep));
     steps.extend(old.iter().map(|version| match is_copied(version) {
-        true => Step::Compare(version),
-        false => Step::Conflict(version, "the target already has later versions of the key"),
+        true => Step::Compare(copies.get(&*version.id).filter(|copy| copy.copy_id.is_some()).unwrap_or(&version)),
+        false => Step::Conflict(version, Conflict::Buried),
     }));
     // The target's latest version, unless the source's history continues from it.
     let diverged = target.last().filter(|latest| old.last().is_none_or(|common| common.id != latest.id));
     steps.extend(new.iter().map(|version| {
         if version.id != NULL && copies.contains_key(&*version.id) {
-            Step::Conflict(version, "the target has another version with this ID")
+            Step::Conflict(version, Conflict::SameId)
         } else if diverged.is_some_and(|latest| latest.modified_ms > version.modified_ms) {
-            Step::Conflict(version, "the target has a newer version that the source lacks")
+            Step::Conflict(version, Conflict::Older)
         } else {
             Step::Copy(version)
         }
@@ -54,17 +73,17 @@ pub(crate) fn plan<'a>(source: &'a [Version], mut target: &'a [Version]) -> Vec<
     if let (Some(latest), Some(current), []) = (diverged, old.last(), new)
         && !(latest.is_marker && current.is_marker)
     {
-        steps.push(Step::Conflict(current, "it is current only in the source; check and delete the later, kept ones"));
+        steps.push(Step::Conflict(current, Conflict::Hidden));
     }
     steps
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Parses versions such as `a1`: an ID and a time. An uppercase ID is a marker's, and `n` is `null`.
-    fn history(text: &str) -> Vec<Version> {
+    pub fn history(text: &str) -> Vec<Version> {
         let version = |word: &str| Version {
             id: word[..1].replace('n', NULL),
             modified_ms: word[1..].parse().unwrap(),

@@ -45,7 +45,7 @@ const NOT_PORTABLE: [&str; 3] = ["notification", "replication", "logging"];
 
 /// A setting in XML or JSON.
 #[derive(Default)]
-struct Document {
+pub(crate) struct Document {
     text: String,
     /// The path and the text of each value. Stores differ in order, spacing and empty elements.
     values: BTreeSet<(String, String)>,
@@ -65,7 +65,7 @@ impl Document {
     }
 
     /// Returns an empty document if the bucket lacks the setting, or its store the feature.
-    async fn read(bucket: &Bucket, resource: &'static str) -> Result<Self> {
+    pub async fn read(bucket: &Bucket, resource: &'static str) -> Result<Self> {
         let body = match bucket.request(Method::GET).query(resource, "").fetch().await {
             Err(error) if matches!(error.status(), 404 | 405 | 501) && error.code() != "NoSuchBucket" => {
                 return Ok(Self::default());
@@ -78,7 +78,7 @@ impl Document {
     }
 
     /// Returns the texts of the elements whose paths end with `suffix`.
-    fn texts<'a>(&'a self, suffix: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn texts<'a>(&'a self, suffix: &'a str) -> impl Iterator<Item = &'a str> {
         self.values.iter().filter(move |(path, _)| path.ends_with(suffix)).map(|(_, text)| text.as_str())
     }
 }
@@ -174,7 +174,7 @@ impl Copier {
     /// Copies the remaining settings, and reports those that cannot be copied.
     pub async fn finish(&self) {
         self.copy_settings(&AFTER_OBJECTS).await;
-        if self.import.options.skips_settings {
+        if self.options.skips_settings {
             return;
         }
         for resource in NOT_PORTABLE.into_iter().chain(["acl"]) {
@@ -193,7 +193,7 @@ impl Copier {
     }
 
     async fn copy_settings(&self, settings: &[(&'static str, Precedence)]) {
-        if self.import.options.skips_settings {
+        if self.options.skips_settings {
             return;
         }
         for &(resource, precedence) in settings {
@@ -209,7 +209,7 @@ impl Copier {
 
     fn adapt(&self, resource: &str, document: Document) -> Result<Document> {
         let mut text = document.text.clone();
-        match (resource, &self.import.options.kms_key, document.texts("/KMSMasterKeyID").next()) {
+        match (resource, &self.options.kms_key, document.texts("/KMSMasterKeyID").next()) {
             // The copies have their old times, so a rule could delete them before anyone has checked it.
             ("lifecycle", ..) => text = text.replace("<Status>Enabled</Status>", "<Status>Disabled</Status>"),
             ("encryption", Some(new), Some(old)) => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Uri};
 use ozone_common::backoff::{Backoff, BackoffPolicy};
@@ -38,23 +39,34 @@ pub struct Credentials {
     pub session_token: Option<String>,
 }
 
+/// Responds to a request without a body, in this process.
+pub type Handler = Box<dyn Fn(http::request::Parts) -> BoxFuture<'static, Response<Chunks>> + Send + Sync>;
+
+enum Transport {
+    Network { pool: Box<Pool>, host: HeaderValue, credentials: Credentials },
+    Local(Handler),
+}
+
 /// An S3 store, whose buckets are addressed by path.
 pub struct Store {
     /// `SCHEME://HOST`.
-    endpoint: String,
-    host: HeaderValue,
+    pub(crate) endpoint: String,
+    pub(crate) retry_time: Duration,
     region: String,
-    credentials: Credentials,
-    pool: Pool,
+    transport: Transport,
     env: Env,
     /// Until this is set, a failed connection is taken for a wrong address or certificate, and is not repeated.
     has_responded: AtomicBool,
+    /// Whether the store has shown that it follows the headers for encryption.
+    pub(crate) encrypts: AtomicBool,
 }
 
 /// A bucket in a store.
 pub(crate) struct Bucket {
     pub store: Arc<Store>,
     pub name: String,
+    /// Whether writes are marked as those of site replication.
+    pub is_site: bool,
 }
 
 /// A request without its body.
@@ -84,15 +96,27 @@ impl Store {
         if host.as_str().contains('@') || host.port().is_none() && host.as_str() != host.host() {
             return Err(invalid());
         }
-        Ok(Self {
-            endpoint: format!("{scheme}://{host}"),
-            host: value(host.as_str())?,
-            region: region.to_owned(),
-            credentials,
-            pool: Pool::new(tls, STALL_TIMEOUT),
+        let pool = Box::new(Pool::new(tls, STALL_TIMEOUT));
+        let transport = Transport::Network { pool, host: value(host.as_str())?, credentials };
+        Ok(Self::with(format!("{scheme}://{host}"), region, transport, env))
+    }
+
+    /// Creates the client with which a gateway reads from itself. The gateway already repeats its calls.
+    pub fn local(handler: Handler, env: Env) -> Self {
+        Self { retry_time: Duration::ZERO, ..Self::with("this site".to_owned(), "", Transport::Local(handler), env) }
+    }
+
+    fn with(endpoint: String, region: &str, transport: Transport, env: Env) -> Self {
+        let (region, has_responded) = (region.to_owned(), AtomicBool::new(false));
+        Self {
+            endpoint,
+            retry_time: RETRY_TIME,
+            region,
+            transport,
             env,
-            has_responded: AtomicBool::new(false),
-        })
+            has_responded,
+            encrypts: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -129,7 +153,7 @@ impl Store {
                 Err(error)
                     if error.is_transient()
                         && self.has_responded.load(Ordering::Relaxed)
-                        && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME => {}
+                        && first_failure.get_or_insert_with(Instant::now).elapsed() < self.retry_time => {}
                 result => return result,
             }
             tokio::time::sleep(backoff.next_pause(None, &*self.env.rng)).await;
@@ -160,6 +184,10 @@ impl Store {
 }
 
 impl Bucket {
+    pub fn new(store: &Arc<Store>, name: &str) -> Self {
+        Self { store: store.clone(), name: name.to_owned(), is_site: false }
+    }
+
     /// Starts a request for the bucket itself.
     pub fn request(&self, method: Method) -> Request<'_> {
         Request { path: format!("/{}", percent_encode(self.name.as_bytes(), RESERVED)), ..self.store.request(method) }
@@ -167,7 +195,10 @@ impl Bucket {
 
     /// Starts a request for a key.
     pub fn object(&self, method: Method, key: &[u8]) -> Request<'_> {
-        let request = self.request(method);
+        let mut request = self.request(method);
+        if self.is_site && !request.method.is_safe() {
+            request.headers.insert(replica::OTHER_SITE, HeaderValue::from_static("true"));
+        }
         Request { path: format!("{}/{}", request.path, percent_encode(key, RESERVED_IN_PATH)), ..request }
     }
 }
@@ -201,10 +232,10 @@ impl Request<'_> {
         self.send(Body::Whole(Bytes::new()), &signature::sha256_hex(b"")).await
     }
 
-    /// Sends the request once, with `length` bytes of data. Returns the response's headers.
-    pub async fn upload(mut self, length: u64, body: Body) -> Result<HeaderMap> {
+    /// Sends the request once, with `length` bytes of data.
+    pub async fn upload(mut self, length: u64, body: Body) -> Result<Response<Chunks>> {
         self.headers.insert(CONTENT_LENGTH, length.into());
-        Ok(self.send(body, "UNSIGNED-PAYLOAD").await?.into_parts().0.headers)
+        self.send(body, "UNSIGNED-PAYLOAD").await
     }
 
     /// Sends the request until it has a final response, and reads that.
@@ -233,21 +264,30 @@ impl Request<'_> {
     }
 
     async fn send(self, body: Body, payload_hash: &str) -> Result<Response<Chunks>> {
-        let Credentials { access_key, secret_key: secret, session_token } = &self.store.credentials;
-        let signer = Signer { region: &self.store.region, access_key, secret, now_ms: self.store.now_ms() };
-        let Self { store, method, path, query, mut headers } = self
-            .header("x-amz-date", &signer.date())?
-            .header("x-amz-content-sha256", payload_hash)?
-            .header("x-amz-security-token", session_token.as_deref().unwrap_or_default())?;
-        headers.insert(HOST, store.host.clone());
+        let Self { store, method, path, query, mut headers } = self;
         let resource = query.iter().find(|(_, value)| value.is_empty()).map(|(name, _)| *name);
-        let query = signature::canonical_query(query);
-        headers.insert(AUTHORIZATION, value(&signer.authorization(&method, &path, &query, &headers, payload_hash))?);
-        let uri = format!("{}{path}{}{query}", store.endpoint, if query.is_empty() { "" } else { "?" });
-        let mut request = http::Request::builder().method(&method).uri(uri).body(body).map_err(Error::invalid)?;
-        let is_replica_write = headers.contains_key(replica::VERSION_ID);
-        *request.headers_mut() = headers;
-        let response = store.pool.send(request).await.map_err(|error| store.connection_error(error))?;
+        let (query, is_replica_write) = (signature::canonical_query(query), headers.contains_key(replica::VERSION_ID));
+        let build = |endpoint: &str, headers| {
+            let uri = format!("{endpoint}{path}{}{query}", if query.is_empty() { "" } else { "?" });
+            let mut request = http::Request::builder().method(&method).uri(uri).body(body).map_err(Error::invalid)?;
+            *request.headers_mut() = headers;
+            Ok::<_, Error>(request)
+        };
+        let response = match &store.transport {
+            Transport::Local(handler) => handler(build("", headers)?.into_parts().0).await,
+            Transport::Network { pool, host, credentials: Credentials { access_key, secret_key, session_token } } => {
+                let signer = Signer { region: &store.region, access_key, secret: secret_key, now_ms: store.now_ms() };
+                headers.insert(HOST, host.clone());
+                headers.insert("x-amz-date", value(&signer.date())?);
+                headers.insert("x-amz-content-sha256", value(payload_hash)?);
+                if let Some(token) = session_token.as_ref().filter(|token| !token.is_empty()) {
+                    headers.insert("x-amz-security-token", value(token)?);
+                }
+                let authorization = signer.authorization(&method, &path, &query, &headers, payload_hash);
+                headers.insert(AUTHORIZATION, value(&authorization)?);
+                pool.send(build(&store.endpoint, headers)?).await.map_err(|error| store.connection_error(error))?
+            }
+        };
         store.has_responded.store(true, Ordering::Relaxed);
         if !response.status().is_success() {
             let resource = resource.map(|name| format!(" ?{name}")).unwrap_or_default();

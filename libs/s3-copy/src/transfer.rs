@@ -1,5 +1,7 @@
 //! Streams the data of one version from the source to the target, and checks it before the commit.
 
+use std::sync::atomic::Ordering;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -13,9 +15,10 @@ use serde::Deserialize;
 
 use crate::copier::Item;
 use crate::error::{Error, Result};
+use crate::foreign::{LABEL, label};
 use crate::metadata::{Metadata, Tags};
 use crate::report::Outcome;
-use crate::store::{Request, text, value};
+use crate::store::{Request, parse, text, value};
 
 /// A body up to this size is read first, so that it is sent together with its headers.
 const BUFFERED_MAX: u64 = 64 << 10;
@@ -38,6 +41,12 @@ struct Part {
     headers: HeaderMap,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Initiated {
+    upload_id: String,
+}
+
 fn etag_mismatch() -> Error {
     Error::invalid(
         "the data does not match its ETag or checksum; if the source's ETags are no MD5s, use --opaque-etags",
@@ -49,7 +58,8 @@ impl<'a> Item<'a> {
     pub async fn copy_data(self, after: &str) -> Result<()> {
         let parts = self.parts().await?;
         let metadata = match parts {
-            None => self.copier.source.store.retry(|| self.copy_whole(after)).await?,
+            None if self.is_foreign() => self.copy_whole(after).await?,
+            None => self.copier.target.store.retry(|| self.copy_whole(after)).await?,
             Some(parts) => Box::pin(self.copy_in_parts(parts, after)).await?,
         };
         if let Some(loss) = metadata.loss() {
@@ -96,12 +106,8 @@ impl<'a> Item<'a> {
             "InvalidObjectState" | "InvalidRequest" => Error::Unreadable(error.into()),
             _ => error,
         };
-        let (head, mut chunks) = get.open().await.map_err(unreadable)?.into_parts();
-        let import = self.copier.import.clone();
-        if let Some(pace) = &import.pace {
-            chunks = pace.clone().apply(chunks);
-        }
-        let counted = chunks.inspect_ok(move |chunk| import.report.add_bytes(chunk.len() as u64));
+        let ((head, chunks), report) = (get.open().await.map_err(unreadable)?.into_parts(), self.copier.report.clone());
+        let counted = self.copier.limits.pace(chunks).inspect_ok(move |chunk| report.add_bytes(chunk.len() as u64));
         Ok((Metadata(head.headers), counted.boxed()))
     }
 
@@ -109,29 +115,64 @@ impl<'a> Item<'a> {
     fn expected_md5(self, metadata: &Metadata, parts: u32) -> Option<[u8; 16]> {
         let is_digest = metadata.encryption().is_none_or(|kind| kind == "AES256" && parts == 0);
         let (md5, own_parts) = self.version.storable_etag()?;
-        (is_digest && own_parts == parts && !self.copier.import.options.has_opaque_etags).then_some(md5)
+        (is_digest && own_parts == parts && !self.copier.options.has_opaque_etags).then_some(md5)
+    }
+
+    fn headers(self, metadata: &Metadata, tags: &Tags) -> Result<HeaderMap> {
+        let mut headers = metadata.to_headers(tags, &self.copier.options)?;
+        if self.is_foreign() {
+            headers.insert(LABEL, value(&label(self.version))?);
+        }
+        Ok(headers)
+    }
+
+    /// Adds the lock to a request. Only a replica write takes a retention that has ended.
+    fn locked(self, metadata: &Metadata, request: Request<'a>) -> Result<Request<'a>> {
+        metadata.lock(request, if self.is_foreign() { self.copier.target.store.now_ms() } else { 0 })
+    }
+
+    /// Fails unless another store confirms that it encrypts as requested, because some ignore the headers. The test
+    /// uploads an empty part, so that no data arrives before the result is known.
+    async fn check_encryption(self, metadata: &Metadata) -> Result<()> {
+        let store = &self.copier.target.store;
+        if !self.is_foreign() || metadata.encryption().is_none() || store.encrypts.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let create = self.copier.target.object(Method::POST, self.key).query("uploads", "");
+        let created = create.headers(self.headers(metadata, &Tags::default())?).fetch().await?;
+        let Initiated { upload_id } = parse(created.body())?;
+        let upload = |method| self.copier.target.object(method, self.key).query("uploadId", &upload_id);
+        let part = upload(Method::PUT).query("partNumber", "1").fetch().await;
+        upload(Method::DELETE).fetch().await?;
+        if [created, part?].into_iter().all(|response| Metadata(response.into_parts().0.headers).encryption().is_none())
+        {
+            return Err(Error::invalid("the object is encrypted, but the destination ignores requests for encryption"));
+        }
+        store.encrypts.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn copy_whole(self, after: &str) -> Result<Metadata> {
-        let (import, size) = (&self.copier.import, self.version.size);
-        let _slot = import.transfer_slot().await?;
+        let size = self.version.size;
+        let _slot = self.copier.limits.transfer_slot().await?;
         let (metadata, chunks) = self.read(self.pinned(Method::GET)?.header(CHECKSUM_MODE, "ENABLED")?).await?;
         if metadata.number("content-length") != Some(size) {
             return Err(Error::invalid(format_args!("the source does not send the {size} bytes that it lists")));
         }
+        Box::pin(self.check_encryption(&metadata)).await?;
         let body = match size <= BUFFERED_MAX {
             true => Body::Whole(self.copier.source.store.collect(chunks).await?),
             false => Body::Stream(chunks),
         };
         let tags = if metadata.has_tags() { Tags::read(self.original(Method::GET)).await? } else { Tags::default() };
-        let mut headers = metadata.to_headers(&tags, import.options.kms_key.as_deref())?;
+        let mut headers = self.headers(&metadata, &tags)?;
         if let Some(md5) = self.expected_md5(&metadata, 0) {
             headers.insert("content-md5", value(&BASE64_STANDARD.encode(md5))?);
         }
         if let Some((algorithm, sum)) = metadata.checksum().filter(|(_, sum)| !sum.contains('-')) {
             headers.insert(algorithm.header().clone(), value(sum)?);
         }
-        let put = metadata.lock(self.replica_write(Method::PUT, after)?)?.headers(headers);
+        let put = self.locked(&metadata, self.replica_write(Method::PUT, after)?)?.headers(headers);
         match put.upload(size, body).await {
             Err(error) if error.code() == "BadDigest" => Err(etag_mismatch()),
             stored => stored.map(|_| metadata),
@@ -139,19 +180,18 @@ impl<'a> Item<'a> {
     }
 
     async fn copy_in_parts(self, parts: Parts, after: &str) -> Result<Metadata> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct Initiated {
-            upload_id: String,
-        }
         let head = self.pinned(Method::HEAD)?.header(CHECKSUM_MODE, "ENABLED")?.fetch().await?;
         let (metadata, tags) = (Metadata(head.into_parts().0.headers), Tags::read(self.original(Method::GET)).await?);
-        let headers = metadata.to_headers(&tags, self.copier.import.options.kms_key.as_deref())?;
+        self.check_encryption(&metadata).await?;
+        let headers = self.headers(&metadata, &tags)?;
         let mut create = self.copier.target.object(Method::POST, self.key).query("uploads", "").headers(headers);
-        if let Some((algorithm, sum)) = kept_checksum(&metadata, parts) {
+        if let Some((algorithm, sum)) = self.kept_checksum(&metadata, parts) {
             let kind = if sum.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" };
             create =
                 create.header("x-amz-checksum-algorithm", algorithm.name())?.header("x-amz-checksum-type", kind)?;
+        }
+        if self.is_foreign() {
+            create = self.locked(&metadata, create)?;
         }
         let Initiated { upload_id } = create.fetch_document().await?;
         let Err(error) = self.upload(&upload_id, parts, &metadata, after).await else { return Ok(metadata) };
@@ -165,20 +205,24 @@ impl<'a> Item<'a> {
     }
 
     async fn upload(self, upload: &str, parts: Parts, metadata: &Metadata, after: &str) -> Result<()> {
-        let (Parts::Original(count) | Parts::Ranges(count), checksum) = (parts, kept_checksum(metadata, parts));
-        let copy = move |number| self.copier.source.store.retry(move || self.copy_part(upload, parts, number));
-        let mut copied = stream::iter(1..=count).map(copy).buffered(self.copier.import.options.jobs).boxed();
+        let (Parts::Original(count) | Parts::Ranges(count), checksum) = (parts, self.kept_checksum(metadata, parts));
+        let copy = move |number| self.copier.target.store.retry(move || self.copy_part(upload, parts, number));
+        let mut copied = stream::iter(1..=count).map(copy).buffered(self.copier.options.jobs).boxed();
         let (mut list, mut digests, mut end) = (String::new(), Vec::new(), 0);
         while let Some(Part { range, headers }) = copied.try_next().await? {
             if range.start != end {
                 return Err(Error::invalid("the source's parts do not follow each other"));
             }
-            let Some(etag @ ETag::Md5 { md5, .. }) = text(&headers, "etag").and_then(ETag::parse) else {
-                return Err(Error::invalid("the target returned no ETag for a part"));
-            };
-            digests.push(md5);
+            let etag =
+                text(&headers, "etag").ok_or_else(|| Error::invalid("the target returned no ETag for a part"))?;
+            // In another store, the ETag of an encrypted part is no MD5.
+            let is_opaque = self.is_foreign() && Metadata(headers.clone()).encryption().is_some();
+            digests.push(match ETag::parse(etag) {
+                Some(ETag::Md5 { md5, .. }) if !is_opaque => Some(md5),
+                _ => None,
+            });
             end = range.end;
-            list += &format!("<Part><PartNumber>{}</PartNumber><ETag>{etag}</ETag>", digests.len());
+            list += &format!("<Part><PartNumber>{}</PartNumber><ETag>{}</ETag>", digests.len(), escape(etag));
             if let Some((algorithm, _)) = checksum
                 && let Some(sum) = text(&headers, algorithm.header().as_str())
             {
@@ -187,10 +231,14 @@ impl<'a> Item<'a> {
             list += "</Part>";
         }
         let expected = self.expected_md5(metadata, count).filter(|_| parts == Parts::Original(count));
-        if expected.is_some_and(|md5| md5 != ozone_md5::md5(digests.as_flattened())) {
+        let digests: Option<Vec<_>> = digests.into_iter().collect();
+        if expected.zip(digests).is_some_and(|(md5, digests)| md5 != ozone_md5::md5(digests.as_flattened())) {
             return Err(etag_mismatch());
         }
-        let mut complete = metadata.lock(self.replica_write(Method::POST, after)?)?.query("uploadId", upload);
+        let mut complete = self.replica_write(Method::POST, after)?.query("uploadId", upload);
+        if !self.is_foreign() {
+            complete = self.locked(metadata, complete)?;
+        }
         if let Some((algorithm, sum)) = checksum {
             complete = complete.headers(HeaderMap::from_iter([(algorithm.header().clone(), value(sum)?)]));
         }
@@ -199,7 +247,7 @@ impl<'a> Item<'a> {
     }
 
     async fn copy_part(self, upload: &str, parts: Parts, number: u32) -> Result<Part> {
-        let _slot = self.copier.import.transfer_slot().await?;
+        let _slot = self.copier.limits.transfer_slot().await?;
         let (get, size) = (self.pinned(Method::GET)?, self.version.size);
         let get = match parts {
             Parts::Original(_) => get.query("partNumber", number.to_string()),
@@ -208,7 +256,8 @@ impl<'a> Item<'a> {
                 get.header("range", &format!("bytes={}-{}", end_of(number - 1), end_of(number) - 1))?
             }
         };
-        let (metadata, chunks) = self.read(get).await?;
+        let (metadata, chunks) =
+            self.read(get.header(CHECKSUM_MODE, if self.is_foreign() { "ENABLED" } else { "" })?).await?;
         // An empty last part has no valid range, and an only part needs none.
         let range = match (metadata.number("content-length"), range_of(&metadata.0)) {
             (Some(0), _) => size..size,
@@ -217,8 +266,14 @@ impl<'a> Item<'a> {
             _ => return Err(Error::invalid(format_args!("the source does not send the length of part {number}"))),
         };
         let put = self.copier.target.object(Method::PUT, self.key).query("uploadId", upload);
-        let put = put.query("partNumber", number.to_string());
-        Ok(Part { headers: put.upload(range.end - range.start, Body::Stream(chunks)).await?, range })
+        let mut put = put.query("partNumber", number.to_string());
+        if let Some((algorithm, sum)) = metadata.checksum().filter(|_| self.is_foreign()) {
+            put = put.headers(HeaderMap::from_iter([(algorithm.header().clone(), value(sum)?)]));
+        }
+        Ok(Part {
+            headers: put.upload(range.end - range.start, Body::Stream(chunks)).await?.into_parts().0.headers,
+            range,
+        })
     }
 
     /// Reads the version from both sides, and fails at the first difference.
@@ -242,12 +297,13 @@ impl<'a> Item<'a> {
             }
         }
     }
-}
 
-/// Returns the checksum, unless it depends on parts that the copy does not have.
-fn kept_checksum(metadata: &Metadata, parts: Parts) -> Option<(Algorithm, &str)> {
-    let is_original = matches!(parts, Parts::Original(_));
-    metadata.checksum().filter(|(algorithm, sum)| if sum.contains('-') { is_original } else { algorithm.is_crc() })
+    /// Returns the checksum, unless it depends on parts that the copy does not have. Only O3 computes those of parts.
+    fn kept_checksum(self, metadata: &Metadata, parts: Parts) -> Option<(Algorithm, &str)> {
+        let is_original = matches!(parts, Parts::Original(_));
+        let checksum = metadata.checksum().filter(|_| is_original || !self.is_foreign());
+        checksum.filter(|(algorithm, sum)| if sum.contains('-') { is_original } else { algorithm.is_crc() })
+    }
 }
 
 /// Parses `Content-Range`.

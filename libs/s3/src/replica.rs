@@ -1,6 +1,10 @@
-//! The headers of a replica write, O3's extension that copies a version with its ID, time and ETag.
+//! O3's extensions for imports and site replication. A *replica write* copies a version with its ID, time and ETag.
 //!
-//! The names start with `x-amz-`, because a signature must cover all such headers.
+//! The names of request headers start with `x-amz-`, because a signature must cover all such headers.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use ozone_proto::om::v1::SitePeer;
+use prost::Message;
 
 /// The source's version ID, or `null`. It makes the request a replica write.
 pub const VERSION_ID: &str = "x-amz-ozone-replica-version-id";
@@ -12,3 +16,28 @@ pub const ETAG: &str = "x-amz-ozone-replica-etag";
 pub const AFTER: &str = "x-amz-ozone-replica-after";
 /// The response header of HeadBucket and of a replica write. A server that omits it ignores the other headers.
 pub const SUPPORTED: &str = "x-ozone-replica-writes";
+/// Marks any write of site replication. A replica takes only such writes, and a primary none.
+pub const OTHER_SITE: &str = "x-amz-ozone-replica-site";
+/// The response header of HeadBucket that describes the bucket to its source.
+pub const PEER: &str = "x-ozone-site";
+/// The response header of HeadBucket that every release of O3 sends.
+pub const OBJECT_COUNT: &str = "x-ozone-object-count";
+/// The subresource to which the steps of a mirror are posted.
+pub const MIRROR_RESOURCE: &str = "ozone-mirror";
+/// Describes the message with which the body of such a request starts.
+pub const MIRROR_STEP: &str = "x-amz-ozone-replica-step";
+
+/// Returns the value of [`MIRROR_STEP`]: the message's length and its SHA-256.
+pub fn describe_step(message: &[u8]) -> String {
+    format!("{}-{}", message.len(), crate::signature::sha256_hex(message))
+}
+
+/// Returns the value of [`PEER`].
+pub fn describe_peer(peer: SitePeer) -> String {
+    BASE64_STANDARD.encode(peer.encode_to_vec())
+}
+
+/// Reverses [`describe_peer`].
+pub fn parse_peer(text: &str) -> Option<SitePeer> {
+    SitePeer::decode(&BASE64_STANDARD.decode(text).ok()?[..]).ok()
+}

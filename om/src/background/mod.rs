@@ -14,6 +14,7 @@ pub mod lifecycle;
 pub mod notify;
 pub mod reclaim;
 pub mod reencrypt;
+pub mod site;
 pub mod time;
 pub mod work;
 

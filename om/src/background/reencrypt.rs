@@ -1,6 +1,6 @@
 //! Encrypts the secrets and token passwords that are stored in plaintext or under an earlier key.
 //!
-//! The leader scans both tables once per term and after each key rotation, as soon as the upgrade is finalized.
+//! The leader scans their tables once per term and after each key rotation, as soon as the upgrade is finalized.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,8 +20,11 @@ use crate::secret_cipher::{SecretCipher, key_id};
 use crate::service::Om;
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::secret::{self, SecretRow};
+use crate::tables::site::{self, RemoteRow};
 use crate::tables::{decode, encode};
 
+/// The tables that contain secrets, in the order of the scan.
+const TABLES: [Table; 3] = [secret::TABLE, delegation::TABLE, site::REMOTES];
 /// LIMIT: maximum number of rows that one step reads and rewrites.
 const ROWS_MAX: usize = 256;
 /// Interval at which a member checks for a new term, key or layout version, in milliseconds.
@@ -68,7 +71,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, scan: &Mutex<Option<Scan>>) -> Resu
             }
             match last {
                 Some(key) => Some((table, key)),
-                None => (table == secret::TABLE).then(|| (delegation::TABLE, Bytes::new())),
+                None => TABLES.into_iter().skip_while(|done| *done != table).nth(1).map(|next| (next, Bytes::new())),
             }
         }
     };
@@ -109,6 +112,14 @@ fn reencrypt(cipher: &SecretCipher, current: u32, table: Table, value: Bytes) ->
         }
         let encrypted = cipher.encrypt(&cipher.reveal(row.secret_key.clone().into(), &row.encrypted)?)?;
         return Ok(Some(encode(&SecretRow { secret_key: String::new(), encrypted, ..row })));
+    }
+    if table == site::REMOTES {
+        let row: RemoteRow = decode(table, value)?;
+        if key_id(&row.encrypted) == Some(current) {
+            return Ok(None);
+        }
+        let encrypted = cipher.encrypt(&cipher.reveal(Bytes::new(), &row.encrypted)?)?;
+        return Ok(Some(encode(&RemoteRow { encrypted, ..row })));
     }
     let row: TokenRow = decode(table, value)?;
     if key_id(&row.encrypted) == Some(current) {

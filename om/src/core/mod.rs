@@ -26,6 +26,7 @@ pub(crate) mod maintenance;
 mod multipart;
 pub(crate) mod permissions;
 pub(crate) mod queries;
+pub(crate) mod site;
 pub(crate) mod snapshots;
 pub(crate) mod statistics;
 mod transaction;
@@ -236,6 +237,7 @@ fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Co
 
 fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
     replication::require_layout(tx, &command)?;
+    tx.writer = site::roles::Writer::of(&command, &tx.caller);
     if command.manages_credentials() {
         identity::user_state::require_caller_keeps_access(tx, "")?;
     }
@@ -266,6 +268,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::CommitKey(commit) => key::commit(tx, commit),
         Command::RewriteKey(request) => rewrite::rewrite(tx, request),
         Command::Work(command) => work::run(tx, command),
+        Command::Site(command) => site::run(tx, command),
         Command::DeleteKey(delete) => key::delete(tx, &delete),
         Command::DeleteKeys { address, keys, bypass } => key::delete_many(tx, &address, keys, bypass),
         Command::InitiateUpload(initiate) => upload::initiate(tx, initiate),

@@ -14,7 +14,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::{Effects, Stamp};
 use ozone_kvstore::{Batch, Read};
-use ozone_proto::om::v1::{OmResponse, om_response::Op};
+use ozone_proto::om::v1::{OmResponse, SiteRole, om_response::Op};
 
 use super::buckets::link;
 use super::buckets::quota::{self, BucketQuota};
@@ -25,6 +25,7 @@ use super::freed::Freed;
 use super::grants::per_user::UserCounts;
 use super::identity::access_rules;
 use super::lifecycle::index::Updates;
+use super::site::roles::Writer;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
 use super::work::ledger::Ledger;
@@ -49,6 +50,7 @@ pub(crate) struct Tx<'a> {
     /// confirmed.
     pub expiry_ms: u64,
     pub caller: Caller,
+    pub(super) writer: Writer,
     pub batch: Batch,
     pub hints: Vec<Hint>,
     pub(super) freed: Freed,
@@ -102,6 +104,7 @@ struct BucketState {
     has_expiry_index: bool,
     has_work: bool,
     replication: u32,
+    site: Option<SiteRole>,
 }
 
 impl From<&BucketRow> for BucketState {
@@ -114,6 +117,7 @@ impl From<&BucketRow> for BucketState {
             has_expiry_index: row.lifecycle_revision != 0,
             has_work: row.has_work,
             replication: row.replication,
+            site: row.site,
         }
     }
 }
@@ -160,6 +164,7 @@ impl<'a> Tx<'a> {
             stamp,
             expiry_ms: stamp.now_ms,
             caller,
+            writer: Writer::default(),
             batch: Batch::new(),
             hints: Vec::new(),
             freed: Freed::new(stamp.now_ms.saturating_add(settings.read_token_ttl_ms)),
@@ -196,12 +201,14 @@ impl<'a> Tx<'a> {
     /// Returns the row of a bucket, following links, and records the bucket's quotas and latest snapshot.
     ///
     /// # Errors
-    /// `VolumeNotFound`, `BucketNotFound` or `LinkLoop` if the address does not resolve to a bucket.
+    /// `VolumeNotFound`, `BucketNotFound` or `LinkLoop` if the address does not resolve to a bucket, or
+    /// `InvalidBucketState` if its role in site replication forbids the command.
     pub fn bucket(&mut self, address: &Address) -> Result<BucketRow, CoreError> {
         let (target, row) = link::follow(self.view, address)?;
         let volume = &target.as_ref().unwrap_or(address).volume;
         self.buckets.insert(BucketId(row.id), BucketState::from(&row));
         self.limits.entry(BucketId(row.id)).or_insert_with(|| BucketQuota::new(volume.as_str(), &row));
+        row.site.map_or(Ok(()), |role| self.check_role(BucketId(row.id), role))?;
         Ok(row)
     }
 
@@ -260,6 +267,11 @@ impl<'a> Tx<'a> {
     /// Returns whether a bucket exists and has rows or counters in the work table.
     pub fn has_work(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.has_work)
+    }
+
+    /// Returns a bucket's role in site replication, if it has one.
+    pub fn site_role(&mut self, bucket: BucketId) -> Result<Option<SiteRole>, CoreError> {
+        Ok(self.bucket_state(bucket)?.site)
     }
 
     /// Returns the stored number of a bucket's replication.
@@ -474,6 +486,9 @@ impl<'a> Tx<'a> {
         ancestors: &[Arc<Directory>],
         policy: EmptyDirectoryPolicy,
     ) -> Result<(), CoreError> {
+        if self.writer == Writer::Mirror {
+            return Ok(());
+        }
         for (depth, directory) in ancestors.iter().enumerate().rev() {
             let is_removed = self.deleted_usage.contains(&(bucket, directory.id));
             if is_removed || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
@@ -491,6 +506,7 @@ impl<'a> Tx<'a> {
     /// Writes the accumulated rows, checks quotas and returns the command's effects.
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         self.preserve_touched_directories()?;
+        self.update_sites()?;
         self.update_work()?;
         self.update_expiry_index()?;
         self.write_freed()?;

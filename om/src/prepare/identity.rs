@@ -78,6 +78,10 @@ pub struct Identity {
     pub is_admin_user: bool,
     /// Whether an S3 gateway has found that S3's access rules allow this call.
     pub gateway_authorized: bool,
+    /// Whether an S3 gateway's client copies another site's changes.
+    pub is_other_site: bool,
+    /// Whether an S3 gateway itself reads for site replication. Only the KMS then checks the user.
+    pub is_site_worker: bool,
     /// The kind of the user's credential.
     pub credential: CredentialKind,
     /// The groups that an identity provider asserted.
@@ -123,6 +127,8 @@ impl Identity {
             admin: is_admin_user && client.session_policy.is_empty(),
             is_admin_user,
             gateway_authorized: gateway_authorized && serves_s3,
+            is_other_site: client.other_site && serves_s3,
+            is_site_worker: client.site_worker && serves_s3,
             credential: match (client.delegation_token, client.session) {
                 (true, _) if matches!(&peer.credential, PeerCredential::User(user) if user.is_login) => {
                     CredentialKind::Login

@@ -9,4 +9,5 @@ pub mod operations;
 pub mod os_groups;
 pub mod policy;
 pub mod principal;
+pub mod site;
 pub mod tenancy;

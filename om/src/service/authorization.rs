@@ -104,6 +104,9 @@ impl<L: Log> Om<L> {
             gateway_authorized,
             policies,
         };
+        if identity.is_site_worker && matches!(action, Action::LookupKey | Action::ListVersions) {
+            return Ok(Context { required_access: Vec::new(), ..context });
+        }
         // Only a gateway may set a write stream, but it does so with the writer's permissions.
         let needs_permissions =
             matches!(action.rule(), Rule::Data | Rule::User | Rule::Unrestricted) || action == Action::SetWriteStream;

@@ -101,6 +101,9 @@ pub(super) fn all_operations() -> Vec<Op> {
     let work = Some(Default::default());
     operations.push(Op::RewriteKey(ozone_proto::om::v1::RewriteKey { work, ..Default::default() }));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
+    operations.push(Op::PutRemote(ozone_proto::om::v1::PutRemote { dry_run: true, ..Default::default() }));
+    let step = Some(ozone_proto::om::v1::apply_mirror::Step::Finish(Default::default()));
+    operations.push(Op::ApplyMirror(ozone_proto::om::v1::ApplyMirror { step, ..Default::default() }));
     operations.push(Op::Group(GroupCommand::DESCRIBE));
     operations
 }
@@ -153,7 +156,7 @@ const ALLOWED: &[(&str, &str)] = &[
          CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
-    ("rcstKJWwX", "GetSpace GetWorkSummary"),
+    ("rcstKJWwX", "GetSpace GetWorkSummary GetSiteStatus"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
     ("uorcistFKWw", "ChangeVolumeAcl"),
     ("uorcisFK", "RenewToken"),
@@ -161,11 +164,14 @@ const ALLOWED: &[(&str, &str)] = &[
     ("uorciKWw", "ChangeTenantUser"),
     ("rcKW", "PutAccessKey CheckAccessKey ChangeUser"),
     ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens CreateExpiringKey SetKeyExpiry"),
-    ("rcsKW", "PutPolicy ListPolicies ListUsers ChangeIdentity"),
+    (
+        "rcsKW",
+        "PutPolicy ListPolicies ListUsers ChangeIdentity PutRemote CheckRemote DeleteRemote ListRemotes ChangeSite",
+    ),
     ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks NarrowPin UnpinBlocks ListDeleteHolds"),
     ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys GetStrictAccess EnableStrictAccess"),
-    ("SAKJ", "LookupSecret"),
+    ("SAKJ", "LookupSecret LeaseSites PullSiteWork ReadMirror ApplyMirror DescribeMirror"),
     ("WwXKJ", "VerifyLogin"),
     ("FNKJ", "LookupToken SetWriteStream GetWriteStream"),
     ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork"),

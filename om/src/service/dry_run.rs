@@ -32,7 +32,7 @@ impl<L: Log> Om<L> {
                 let meta = meta.map(|meta| om::ObjectMeta { encryption: None, ..meta });
                 let commit =
                     om::CommitKey { bucket, bucket_id, key, length, meta, append, attributes, ..Default::default() };
-                self.check_commit(context, self.key_commit(context, commit)?).await?;
+                self.check_commit(context, Command::CommitKey(self.key_commit(context, commit)?)).await?;
             }
             Op::CommitPart(om::CommitPart { bucket, key, upload, part, length, .. }) => {
                 let commit = om::CommitPart { bucket, key, upload, part, length, ..Default::default() };
@@ -50,7 +50,7 @@ impl<L: Log> Om<L> {
     }
 
     /// Executes a commit against the applied rows, and discards its effects.
-    async fn check_commit(&self, context: &Context<'_>, command: Command) -> Result<(), Error> {
+    pub(super) async fn check_commit(&self, context: &Context<'_>, command: Command) -> Result<(), Error> {
         let request = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
         let (view, settings, stamp) = (self.log.view(), self.config.settings(), dry_run_stamp(self.now_ms()));
         let run = move || check_commit(&settings, &NamespaceView::uncached(&view), stamp, request);

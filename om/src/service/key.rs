@@ -67,11 +67,11 @@ impl Lookup {
 impl<L: Log> Om<L> {
     pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
-        self.propose_change(context, self.key_commit(context, request)?).await
+        self.propose_change(context, Command::CommitKey(self.key_commit(context, request)?)).await
     }
 
-    /// Validates a `CommitKey`, and returns its command.
-    pub(super) fn key_commit(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Command, Error> {
+    /// Validates a `CommitKey`, and returns its command's arguments.
+    pub(super) fn key_commit(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<CommitKey, Error> {
         context.clear_owner_override(&mut request.meta);
         let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;
@@ -103,7 +103,7 @@ impl<L: Log> Om<L> {
         };
         let meta = &mut commit.metadata.meta;
         self.apply_segments(context, meta, request.segments, request.length, request.is_plaintext)?;
-        Ok(Command::CommitKey(commit))
+        Ok(commit)
     }
 
     pub(super) async fn rewrite_key(&self, context: &Context<'_>, mut request: om::RewriteKey) -> Result<Bytes, Error> {

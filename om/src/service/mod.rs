@@ -37,6 +37,7 @@ mod key;
 #[cfg(test)]
 mod linearizability_test;
 mod login;
+mod mirror;
 mod multipart;
 #[cfg(test)]
 mod notification_test;
@@ -59,6 +60,8 @@ mod secret;
 mod service_test;
 mod session_order;
 mod setting;
+pub(crate) mod site;
+mod site_work;
 mod snapshot;
 mod status;
 #[cfg(test)]
@@ -109,7 +112,7 @@ use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenIssuer;
 use crate::config::Config;
-use crate::core::command::{Caller, Command, CommandRequest, Member, Policies, RequiredAccess};
+use crate::core::command::{Caller, Command, CommandRequest, Member, Policies, RequiredAccess, SiteCommand};
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
@@ -152,6 +155,7 @@ pub(crate) struct Om<L> {
     capacity: status::CapacityCache,
     space: usage::SpaceCache,
     pub workers: work::Workers,
+    sites: parking_lot::Mutex<site_work::Sites>,
 }
 
 /// A call and the identity of its caller.
@@ -198,6 +202,7 @@ impl Context<'_> {
             direct: self.direct_user().is_some(),
             uses_access_key: self.uses_access_key(),
             always_checks_acls: self.identity.always_checks_acls(),
+            is_other_site: self.identity.is_other_site,
             origin: self.identity.origin.clone(),
         }
     }
@@ -273,6 +278,7 @@ impl<L: Log> Om<L> {
             capacity: status::CapacityCache::default(),
             space: usage::SpaceCache::default(),
             workers: work::Workers::default(),
+            sites: parking_lot::Mutex::default(),
             config,
         }
     }
@@ -433,6 +439,17 @@ impl<L: Log> Om<L> {
             Op::LeaseWork(request) => Box::pin(self.lease_work(context, request)).await,
             Op::LookupWork(request) => Box::pin(self.lookup_work(context, request)).await,
             Op::ReportWork(request) => Box::pin(self.report_work(context, request)).await,
+            Op::PutRemote(request) => Box::pin(self.put_remote(context, request)).await,
+            Op::DeleteRemote(request) => {
+                self.propose_change(context, Command::Site(SiteCommand::DeleteRemote(request.name))).await
+            }
+            Op::ListRemotes(_) => self.list_remotes().await,
+            Op::ChangeSite(request) => Box::pin(self.change_site(context, request)).await,
+            Op::GetSiteStatus(request) => Box::pin(self.get_site_status(request)).await,
+            Op::LeaseSites(_) => Box::pin(self.lease_sites(context)).await,
+            Op::PullSiteWork(request) => Box::pin(self.pull_site_work(context, request)).await,
+            Op::ReadMirror(request) => Box::pin(self.read_mirror(request)).await,
+            Op::ApplyMirror(request) => Box::pin(self.apply_mirror(context, *request)).await,
             Op::DeleteBucket(request) => self.delete_bucket(context, request).await,
             Op::PutSetting(request) => self.put_setting(context, request).await,
             Op::GetSetting(request) => self.get_setting(request).await,

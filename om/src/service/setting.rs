@@ -41,6 +41,7 @@ fn check_document(config: &Config, address: &Address, kind: SettingKind, documen
     }
     match kind {
         SettingKind::Notification => notify::validate(config, address.volume.as_str(), document.clone()),
+        SettingKind::SiteRules => Err(Error::invalid("replication rules can be set only on an existing bucket")),
         SettingKind::Lifecycle => check_lifecycle(document.clone()),
         SettingKind::Policy => check_policy(address.bucket.as_str(), document),
         SettingKind::Cors => decode::<om::Cors>(kind, document).map(drop),
@@ -141,6 +142,9 @@ pub(super) fn initial_setting(
 impl<L: Log> Om<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
         let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
+        if kind == SettingKind::SiteRules {
+            return Box::pin(self.set_site_rules(context, address, request.document)).await;
+        }
         if let Some(document) = &request.document {
             // A policy names the source of a link. It must pass here, so that the error says to update that bucket.
             let source = match link::follow(&self.log.view(), &address) {

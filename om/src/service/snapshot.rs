@@ -15,7 +15,7 @@ use crate::prepare::convert;
 
 /// Rejects a snapshot name that is not a valid path component. A name with `:` would prevent Hadoop clients from
 /// listing `.snapshot`.
-fn check_name(name: &str) -> Result<(), Error> {
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
     let is_reserved = matches!(name, "" | "." | ".." | ".snapshot");
     let has_invalid_char = name.chars().any(|character| matches!(character, '/' | ':') || character.is_control());
     if is_reserved || has_invalid_char || name.len() > PATH_PART_LENGTH_MAX {

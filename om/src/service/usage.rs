@@ -32,7 +32,7 @@ impl Authorizer for CallerRights {
         prefix: &[u8],
         read: WithPermissions<'_>,
     ) -> Result<(), CoreError> {
-        let bucket = om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() };
+        let bucket = address.to_wire();
         // A listing without a delimiter covers all keys below the prefix, as the figures do.
         let listing = om::ListKeys { bucket: Some(bucket), prefix: prefix.to_vec().into(), ..Default::default() };
         let mut check = self.check_for(view, &om_request::Op::ListKeys(listing))?;

@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–42 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–43 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -184,9 +184,17 @@ pub struct BucketRow {
     /// Whether a version ever had another store's ID. Other buckets never read [`super::version::FOREIGN`].
     #[prost(bool, tag = "42")]
     pub has_foreign_ids: bool,
+    /// The bucket's role, if it has a row in the table [`site`](super::site).
+    #[prost(message, optional, tag = "43")]
+    pub site: Option<ozone_proto::om::v1::SiteRole>,
 }
 
 impl BucketRow {
+    /// Returns whether only another site may change the bucket's current keys.
+    pub fn is_read_only(&self) -> bool {
+        self.site.is_some_and(|role| role.is_read_only())
+    }
+
     /// Returns whether the bucket may have keys that were not examined for the work table.
     pub const fn needs_survey(&self) -> bool {
         self.link.is_none() && !self.is_surveyed

@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–47 in use.
+/// A key or directory. Tags 1–29, 32 and 40–49 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -142,6 +142,12 @@ pub struct KeyRow {
     /// Sequence number of the last command that moved the current key's data to new blocks; 0 = none, or not recorded.
     #[prost(uint64, tag = "47")]
     pub rewritten: u64,
+    /// Whether site replication wrote the version.
+    #[prost(bool, tag = "48")]
+    pub is_replica: bool,
+    /// If a mirror's round wrote the file, the identity of its data in the source. An interrupted round resumes by it.
+    #[prost(fixed64, tag = "49")]
+    pub mirrored: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.
@@ -277,6 +283,11 @@ pub struct MetaRow {
 }
 
 impl MetaRow {
+    /// Returns the metadata as a row stores it, which is not at all if it has only defaults.
+    pub fn unless_empty(self) -> Option<Self> {
+        (self != Self::default()).then_some(self)
+    }
+
     /// Returns the object's storage class, unless it is `STANDARD`.
     pub fn storage_class(&self) -> Option<&str> {
         self.headers.iter().find(|header| header.name == STORAGE_CLASS_HEADER).map(|header| &*header.value)
@@ -431,7 +442,7 @@ pub fn pack_meta(meta: om::ObjectMeta) -> (u32, Option<MetaRow>) {
         lock,
         replication_chosen: 0,
     };
-    (content_type, (row != MetaRow::default()).then_some(row))
+    (content_type, row.unless_empty())
 }
 
 /// Reverses [`pack_meta`]. Unless `full` is set, returns only the headers, as needed for listings.

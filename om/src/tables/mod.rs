@@ -27,6 +27,7 @@ pub mod pinned;
 pub mod restore;
 pub mod secret;
 pub mod setting;
+pub mod site;
 pub mod snapshot;
 pub mod statistics;
 pub mod upload;
@@ -98,6 +99,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (work::TABLE, TableOptions::Queue),
     (work::QUEUE, TableOptions::Queue),
     (work::STATES, TableOptions::Resident),
+    (site::TABLE, TableOptions::Resident),
+    (site::REMOTES, TableOptions::Resident),
     (event::TABLE, TableOptions::Queue),
     (event::QUEUES, TableOptions::Queue),
     (event::DELIVERIES, TableOptions::Queue),

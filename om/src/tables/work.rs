@@ -24,8 +24,14 @@ pub const STATES: Table = Table("work_state");
 
 /// The kind of work that gives an object new blocks, another replication or another storage class.
 pub const REWRITE: u8 = b'r';
+/// The kind of work that sends a key to another [site](super::site).
+pub const SEND: u8 = b's';
 /// The length of a bucket ID and a kind.
 const PREFIX_LENGTH: usize = 9;
+/// The offset of the subject in a key of [`QUEUE`].
+pub const QUEUED_SUBJECT: usize = PREFIX_LENGTH + 9;
+/// The longest delay before a retry. One that is over twice as far away was scheduled by a wrong clock, and is due.
+pub const RETRY_MAX_MS: u64 = 15 * 60_000;
 
 /// The part of the queue that a row is in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,17 +41,17 @@ pub enum Lane {
     Failed = b'f',
     /// The row can be leased. Ordered by age.
     Ready = b'r',
-    /// The row waits for the deletion of a snapshot, or for a file to be closed. Ordered by age.
+    /// The row waits for the deletion of a snapshot or version, or for a file to be closed. Ordered by age.
     Skipped = b's',
 }
 
-/// The work on one subject. Tags 1–8 in use.
+/// The work on one subject. Tags 1–10 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct WorkRow {
     /// Sequence number of the command that last wrote the row. An acknowledgment for another one has no effect.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The generation that needs the work.
+    /// The generation that needs the work. For [`SEND`], all later ones need it too.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
     /// The object's stored length when it was queued.
@@ -66,6 +72,12 @@ pub struct WorkRow {
     /// After a failure, the time of the next attempt.
     #[prost(uint64, tag = "8")]
     pub retry_ms: u64,
+    /// For [`SEND`], the last command that changed an existing version.
+    #[prost(uint64, tag = "9")]
+    pub old_version_changed: u64,
+    /// For [`SEND`], the IDs of the first versions that the destination can never get.
+    #[prost(string, repeated, tag = "10")]
+    pub kept_versions: Vec<String>,
 }
 
 /// An error. Tags 1–2 in use.
@@ -89,10 +101,14 @@ impl WorkRow {
         }
     }
 
-    /// Returns the row's key in [`QUEUE`].
-    pub fn queue_key(&self, item: &Item) -> Vec<u8> {
+    /// Returns whether the next attempt need not wait.
+    pub const fn is_due(&self, now_ms: u64) -> bool {
+        self.retry_ms <= now_ms || self.retry_ms - now_ms >= 2 * RETRY_MAX_MS
+    }
+
+    /// Returns the row's key in [`QUEUE`], given that in [`TABLE`].
+    pub fn queue_key(&self, key: &[u8]) -> Vec<u8> {
         let time_ms = if self.lane() == Lane::Failed { self.retry_ms } else { self.queued_ms };
-        let key = key(item);
         let (prefix, subject) = key.split_at(PREFIX_LENGTH);
         [prefix, &[self.lane() as u8], &time_ms.to_be_bytes(), subject].concat()
     }
@@ -275,9 +291,10 @@ pub fn state(view: &dyn Read, bucket: &BucketRow) -> Result<StateRow> {
 }
 
 /// Deletes the work of a bucket.
-pub fn delete_all(view: &dyn Read, batch: &mut Batch, bucket: BucketId) -> Result<()> {
-    if view.get(STATES, &prefix(bucket))?.is_some() {
-        for table in [TABLE, QUEUE, STATES] {
+pub fn delete_all(view: &dyn Read, batch: &mut Batch, row: &BucketRow) -> Result<()> {
+    let bucket = BucketId(row.id);
+    if row.site.is_some() || view.get(STATES, &prefix(bucket))?.is_some() {
+        for table in [TABLE, QUEUE, STATES, super::site::TABLE] {
             batch.delete_range(table, bucket.get().to_be_bytes().to_vec(), (bucket.get() + 1).to_be_bytes().to_vec());
         }
     }
@@ -306,7 +323,7 @@ mod tests {
             prop_assert_eq!(parse(&key(&item)), Some((bucket, item.clone())));
             prop_assert_eq!(item_of(bucket, &subject(&item)), Some(item.clone()));
             let row = WorkRow { queued_ms: 3, ..WorkRow::default() };
-            prop_assert_eq!(split_queue(&row.queue_key(&item)).unwrap(), (3, item));
+            prop_assert_eq!(split_queue(&row.queue_key(&key(&item))).unwrap(), (3, item));
             prop_assert!(parse(&rest).is_none_or(|(_, item)| key(&item) == rest));
             prop_assert!(split_queue(&rest).is_err() || rest.len() > 18);
         }

@@ -44,6 +44,8 @@ pub(crate) fn action(op: Op, has_version_id: bool) -> Action {
         Op::GetBucketPolicyStatus => A::GetBucketPolicyStatus,
         Op::GetPublicAccessBlock => A::GetBucketPublicAccessBlock,
         Op::PutPublicAccessBlock | Op::DeletePublicAccessBlock => A::PutBucketPublicAccessBlock,
+        Op::PutBucketReplication | Op::DeleteBucketReplication => A::PutReplicationConfiguration,
+        Op::ApplyMirror => A::ReplicateObject,
         Op::GetBucketReplication => A::GetReplicationConfiguration,
         Op::GetBucketTagging => A::GetBucketTagging,
         Op::PutBucketTagging | Op::DeleteBucketTagging => A::PutBucketTagging,

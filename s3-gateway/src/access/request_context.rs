@@ -26,6 +26,10 @@ pub(crate) struct Extras {
     pub entry_etag: Option<String>,
     /// Whether the request is for a page of a website.
     pub is_website: bool,
+    /// Whether the request is an authorized write of another site.
+    pub is_other_site: bool,
+    /// Whether the gateway itself reads a leased bucket, which no policy or rate limit restricts.
+    pub is_site_worker: bool,
     /// The request's replica write, once it is authorized.
     pub replica: Option<Box<ozone_client::proto::om::v1::ReplicaWrite>>,
 }

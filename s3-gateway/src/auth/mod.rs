@@ -108,7 +108,7 @@ impl KeyOwner {
 }
 
 /// A user whose signature was verified, or the anonymous user for an unsigned request. The fields are private to
-/// `auth`, so only the [`Authenticator`] can create one.
+/// `auth`, so only the [`Authenticator`] can create one for a client.
 #[derive(Clone, Debug)]
 pub(crate) struct VerifiedIdentity {
     account: Arc<Account>,
@@ -129,6 +129,13 @@ impl VerifiedIdentity {
             auth_method: AuthMethod::Anonymous,
             signed_ms: None,
         }
+    }
+
+    /// Returns the identity with which the gateway reads a bucket that the OM has leased to it. The KMS sees the owner.
+    pub fn of_lease(lease: &ozone_client::proto::om::v1::SiteLease) -> Self {
+        let mut account = Account::new(&lease.owner, false);
+        account.volume = lease.bucket.as_ref().map_or("", |address| &address.volume).into();
+        Self { account: Arc::new(account), ..Self::anonymous() }
     }
 
     /// Returns the user's name in the OM, or an empty string for the anonymous user.

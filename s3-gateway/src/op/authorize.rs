@@ -127,6 +127,9 @@ fn is_missing(error: &Error) -> bool {
 impl<B: Backend> Gateway<B> {
     /// Evaluates `action` on `subject`. `bucket` is `None` if the action does not concern an existing bucket.
     fn evaluate(&self, request: &Request, bucket: Option<&Bucket>, action: Action, subject: Subject<'_>) -> Verdict {
+        if request.extras.is_site_worker {
+            return Verdict::Allowed;
+        }
         let Subject { key, object, initiator, prefix, version } = subject;
         let meta = object.and_then(|info| info.meta.as_ref());
         let query = Query {
@@ -182,6 +185,24 @@ impl<B: Backend> Gateway<B> {
     ) -> S3Result<()> {
         request.admission = request.admission.and(self.authorize_key(request, bucket, action, (key, ""))?);
         Ok(())
+    }
+
+    /// Lets a replica take the request, if the S3 rules allow its user to replicate the key. The flag never lets a
+    /// request add a version other than by a replica write, or delete one with data.
+    ///
+    /// # Errors
+    /// `AccessDenied` if they do not.
+    pub(super) async fn authorize_other_site(&self, request: &mut Request) -> S3Result<()> {
+        let is_upload = matches!(request.op, Op::CreateMultipartUpload | Op::UploadPart | Op::AbortMultipartUpload);
+        let is_update = matches!(request.op, Op::PutObjectTagging | Op::PutObjectRetention | Op::PutObjectLegalHold);
+        let mut is_allowed = request.extras.replica.is_some();
+        if is_upload || is_update {
+            let (bucket, key) = (self.bucket(request, request.bucket()?.as_str()).await?, request.key()?.as_bytes());
+            is_allowed =
+                self.authorize_key(request, &bucket, Action::ReplicateObject, (key, ""))? == Admission::ByS3Rules;
+        }
+        request.extras.is_other_site = is_allowed;
+        if is_allowed { Ok(()) } else { Err(access_denied(request, Action::ReplicateObject)) }
     }
 
     /// Returns the admission with which one entry of DeleteObjects is deleted. The request itself has none.
@@ -344,8 +365,8 @@ impl<B: Backend> Gateway<B> {
             request.admission = Admission::ByNativeAcls;
             return Ok(());
         }
-        if request.op == Op::PostObject {
-            // The form identifies the user, and therefore the tenant to which the bucket name refers.
+        if matches!(request.op, Op::PostObject | Op::ApplyMirror) {
+            // The body determines the volume to which the bucket name refers.
             return Ok(());
         }
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;

@@ -109,6 +109,15 @@ pub(super) fn sample_request(op: Op, upload: &str) -> (Call, &'static str) {
             (call("PUT", "/bucket/k?legal-hold").body(hold), "PutObjectLegalHold")
         }
         Op::GetObjectLockConfiguration => (call("GET", "/bucket?object-lock"), "GetBucketObjectLockConfiguration"),
+        Op::PutBucketReplication => {
+            let rules = "<ReplicationConfiguration><Role>remote</Role></ReplicationConfiguration>";
+            (call("PUT", "/bucket?replication").body(rules), "PutReplicationConfiguration")
+        }
+        Op::DeleteBucketReplication => (call("DELETE", "/bucket?replication"), "PutReplicationConfiguration"),
+        Op::ApplyMirror => {
+            let step = ozone_s3::replica::describe_step(b"");
+            (call("POST", "/bucket?ozone-mirror").header(ozone_s3::replica::MIRROR_STEP, &step), "ReplicateObject")
+        }
         Op::GetBucketReplication => (call("GET", "/bucket?replication"), "GetReplicationConfiguration"),
         Op::GetBucketTagging => (call("GET", "/bucket?tagging"), "GetBucketTagging"),
         Op::PutBucketTagging => (call("PUT", "/bucket?tagging").body(tags), "PutBucketTagging"),
@@ -230,8 +239,8 @@ async fn every_operation_needs_its_own_action() {
         let (fixture, upload) = fixture_with_acls().await;
         let (_, action) = sample_request(*op, &upload);
         assert_eq!(access::action(*op, false).name(), action, "{}", op.name());
-        // RenameObject also needs permissions on its source.
-        if matches!(op, Op::ListBuckets | Op::CreateBucket | Op::RenameObject) {
+        // RenameObject also needs permissions on its source, and only the OM allows ApplyMirror.
+        if matches!(op, Op::ListBuckets | Op::CreateBucket | Op::RenameObject | Op::ApplyMirror) {
             continue;
         }
         fixture.send(call("PUT", "/own").user("bob")).await.ok();
@@ -251,8 +260,8 @@ async fn every_operation_needs_its_own_action() {
 #[tokio::test]
 async fn every_operation_needs_its_own_action_in_identity_policies() {
     for op in Op::ALL {
-        // RenameObject needs more permissions, and PostObject authenticates through its form fields.
-        if matches!(op, Op::RenameObject | Op::PostObject) {
+        // The first two need more permissions, and PostObject authenticates through its form fields.
+        if matches!(op, Op::RenameObject | Op::ApplyMirror | Op::PostObject) {
             continue;
         }
         let (fixture, upload) = fixture_with_acls().await;

@@ -12,6 +12,7 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::tag::BUCKET_TAGS_MAX;
 use ozone_iam::{Action, Ownership};
+use ozone_s3::replica;
 
 use super::backend::Backend;
 use super::list::write_owner;
@@ -32,7 +33,7 @@ const CONFIGURATION_MAX: usize = 256 << 10;
 const BUCKETS_MAX: u32 = 10_000;
 static BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 static ACCESS_POINT_ALIAS: HeaderName = HeaderName::from_static("x-amz-access-point-alias");
-static OBJECT_COUNT: HeaderName = HeaderName::from_static("x-ozone-object-count");
+static OBJECT_COUNT: HeaderName = HeaderName::from_static(replica::OBJECT_COUNT);
 static BYTES_USED: HeaderName = HeaderName::from_static("x-ozone-bytes-used");
 
 impl<B: Backend> Gateway<B> {
@@ -202,7 +203,12 @@ impl<B: Backend> Gateway<B> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
         let takes_replicas = self.bucket(&request, request.bucket()?.as_str()).await?.takes_replicas;
-        super::replica::announce(Response::ok(), takes_replicas)
+        let mut response = super::replica::announce(Response::ok(), takes_replicas);
+        if takes_replicas {
+            let peer = om::SitePeer { bucket_id: bucket.id, created_ms: bucket.created_ms, role: bucket.site };
+            response = response.text(HeaderName::from_static(replica::PEER), &replica::describe_peer(peer))?;
+        }
+        response
             .number(OBJECT_COUNT.clone(), bucket.key_count)
             .number(BYTES_USED.clone(), bucket.used_bytes)
             .header(ACCESS_POINT_ALIAS.clone(), HeaderValue::from_static("false"))

@@ -8,7 +8,7 @@ use ozone_common::{Error, Result};
 pub use ozone_s3::transition::map_classes;
 use serde_json::{Map, Value};
 
-use super::{bucket_encryption, cors, lifecycle, lock};
+use super::{bucket_encryption, cors, lifecycle, lock, site_rules};
 use crate::error::S3Result;
 pub use crate::object_meta::lock_mode_name;
 
@@ -76,6 +76,15 @@ pub fn parse_encryption(json: &str) -> Result<om::DefaultEncryption> {
 pub fn parse_object_lock(json: &str) -> Result<om::BucketLock> {
     let root = "ObjectLockConfiguration";
     parse_as_xml(root, read(json, root, "Rule")?, lock::DOCUMENT_MAX, lock::parse_configuration)
+}
+
+/// Parses the replication configuration.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketReplication would refuse the document without asking the OM.
+pub fn parse_site_rules(json: &str) -> Result<om::SiteRules> {
+    let (root, length_max) = (site_rules::ROOT, site_rules::CONFIGURATION_MAX);
+    parse_as_xml(root, read(json, root, "Rules")?, length_max, site_rules::parse_configuration)
 }
 
 /// Returns the fields of a document. The output of some `get-` commands wraps them in `root`, and the AWS console shows

@@ -316,6 +316,10 @@ impl Backend for FakeBackend {
         state.bucket(request.bucket).map(|_| om::BucketWork::default())
     }
 
+    async fn apply_mirror(&self, _: &CallContext, _: om::ApplyMirror) -> Result<om::MirrorReply, Error> {
+        Err(Error::new(ErrorCode::PermissionDenied, "no bucket is a mirror"))
+    }
+
     async fn list_buckets(&self, ctx: &CallContext, request: om::ListBuckets) -> Result<om::BucketList, Error> {
         let mut state = self.state.lock();
         state.check_call(ctx, "list_buckets")?;

@@ -284,7 +284,9 @@ impl<B: Backend> Gateway<B> {
         }
         let mut reader = self.open_reader(&object.ctx, &object.address(), &found, range, lock.as_ref())?;
         let mut flow = self.memory.flow(length.min(self.read_window())).await?;
-        flow.set_throttle(self.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
+        if !request.extras.is_site_worker {
+            flow.set_throttle(self.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
+        }
         reader.set_window(flow.window());
         // Read the first chunk before sending the headers, so that an early failure can still become an error response.
         let first = match reader.next().await {

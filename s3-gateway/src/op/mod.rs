@@ -46,6 +46,7 @@ mod list_multipart;
 mod list_test;
 mod lock;
 mod logging;
+mod mirror;
 mod multipart;
 #[cfg(test)]
 mod multipart_test;
@@ -64,6 +65,7 @@ mod rejected_part;
 mod rename;
 mod replica;
 mod settings;
+mod site_rules;
 #[cfg(test)]
 mod slow_copy_test;
 mod tagging;
@@ -187,6 +189,8 @@ impl Request {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
         let ctx = CallContext::new(self.id.clone(), user, timeout).with_protocol(Protocol::S3, self.peer.secure);
+        let ctx = if self.extras.is_other_site { ctx.with_other_site() } else { ctx };
+        let ctx = if self.extras.is_site_worker { ctx.with_site_worker() } else { ctx };
         if admission == Admission::ByS3Rules { ctx.authorized() } else { ctx }
     }
 }
@@ -230,7 +234,7 @@ impl ObjectRef {
 
 impl<B: Backend> Gateway<B> {
     /// Returns the timeout for an operation, which excludes the transfer of its body.
-    fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.config.request_timeout.duration()
     }
 
@@ -358,7 +362,7 @@ impl<B: Backend> Gateway<B> {
         Ok(self.memory.reserve(length.min(self.read_window()) + length.min(self.write_window())).await?)
     }
 
-    fn read_window(&self) -> u64 {
+    pub(crate) fn read_window(&self) -> u64 {
         let tuning = &self.config.client;
         tuning.read_size.get().saturating_mul(tuning.prefetch as u64)
     }
@@ -423,6 +427,9 @@ async fn dispatch<B: Backend>(
     if replica::is_requested(&request) {
         Box::pin(gateway.authorize_replica_write(&mut request)).await?;
     }
+    if request.headers.contains_key(ozone_s3::replica::OTHER_SITE) {
+        Box::pin(gateway.authorize_other_site(&mut request)).await?;
+    }
     match request.op {
         Op::GetObject => gateway.get_object(request).await,
         Op::HeadObject => gateway.head_object(request).await,
@@ -476,7 +483,11 @@ async fn dispatch<B: Backend>(
         Op::GetBucketOwnershipControls => gateway.get_bucket_ownership_controls(request).await,
         Op::PutBucketOwnershipControls => gateway.put_bucket_ownership_controls(request).await,
         Op::DeleteBucketOwnershipControls => gateway.delete_bucket_ownership_controls(request).await,
-        Op::GetBucketRequestPayment | Op::GetBucketAccelerateConfiguration | Op::GetBucketReplication => {
+        Op::GetBucketReplication => gateway.get_bucket_replication(request).await,
+        Op::PutBucketReplication => gateway.put_bucket_replication(request).await,
+        Op::DeleteBucketReplication => gateway.delete_setting(request, SettingKind::SiteRules).await,
+        Op::ApplyMirror => Box::pin(gateway.apply_mirror(request)).await,
+        Op::GetBucketRequestPayment | Op::GetBucketAccelerateConfiguration => {
             gateway.get_unsupported_setting(request).await
         }
         Op::GetObjectLockConfiguration => gateway.get_object_lock_configuration(request).await,

@@ -178,6 +178,10 @@ pub(super) fn put_object_headers<'q>(
 ) -> S3Result<()> {
     put_validators(out, info);
     put_version(out, &info.version);
+    if info.copy_status() != om::CopyStatus::None {
+        let status = info.copy_status().as_str_name().trim_start_matches("COPY_STATUS_");
+        out.insert("x-amz-replication-status", HeaderValue::from_static(status));
+    }
     out.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     object_meta::to_headers(info.meta.as_ref(), overrides, out)
 }

@@ -13,8 +13,8 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `SlowDown` if the user or the bucket is over a limit.
     pub(super) async fn admit_request(&self, request: &Request) -> S3Result<()> {
-        if request.op == Op::PostObject {
-            // The form identifies the user. The request is counted as the PutObject that it contains.
+        // A form identifies its user, and is counted as the PutObject that it contains.
+        if request.op == Op::PostObject || request.extras.is_site_worker {
             return Ok(());
         }
         let user = request.identity.user();

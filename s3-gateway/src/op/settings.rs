@@ -12,7 +12,7 @@ use prost::Message;
 use super::Request;
 use super::backend::Backend;
 use crate::access::BucketAccess;
-use crate::error::{S3Code, S3Result};
+use crate::error::S3Result;
 use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::route::Op;
@@ -121,7 +121,6 @@ impl<B: Backend> Gateway<B> {
             Op::GetBucketRequestPayment => {
                 Ok(Response::xml(document("RequestPaymentConfiguration", |out| out.value("Payer", "BucketOwner"))))
             }
-            Op::GetBucketReplication => Err(S3Code::ReplicationConfigurationNotFoundError.into()),
             other => Err(crate::error::S3Error::not_implemented(other.name())),
         }
     }

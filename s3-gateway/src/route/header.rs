@@ -37,7 +37,8 @@ const SUPPORTED: &[Row] = &[
     (&["x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"], "SSE-C"),
     (&["x-amz-copy-source-server-side-encryption-customer-algorithm", "x-amz-copy-source-server-side-encryption-customer-key", "x-amz-copy-source-server-side-encryption-customer-key-md5"], "SSE-C for the source of a copy"),
     (&["x-ozone-object-count", "x-ozone-bytes-used"], "O3 extension to HeadBucket: object count, and bytes used before replication"),
-    (&["x-amz-ozone-replica-*", "x-ozone-replica-writes"], "O3 extension for [imports](../internals/import.md#replica-writes)"),
+    (&["x-amz-ozone-replica-*", "x-ozone-replica-writes", "x-ozone-site"], "O3 extension for [imports](../internals/import.md#replica-writes) and site replication"),
+    (&["x-amz-replication-status"], "See [site replication](../operations/site-replication.md)"),
     (&["x-amz-website-redirect-location"], "Stored with the object but not copied; a [website](#websites) returns 301"),
     (&["origin", "access-control-*", "vary"], "See [CORS](#cors)"),
     (&["etag", "last-modified", "x-amz-version-id", "x-amz-delete-marker", "x-amz-tagging-count", "x-amz-missing-meta"], "Response headers that describe an object"),
@@ -77,7 +78,7 @@ const IGNORED: &[Row] = &[
 #[cfg(test)]
 #[rustfmt::skip]
 const NEVER_SENT: &[Row] = &[
-    (&["x-amz-archive-status", "x-amz-restore", "x-amz-restore-output-path", "x-amz-replication-status", "x-amz-request-charged"], "O3 has no archiving, bucket replication or billing"),
+    (&["x-amz-archive-status", "x-amz-restore", "x-amz-restore-output-path", "x-amz-request-charged"], "O3 has no archiving or billing"),
     (&["x-amz-bucket-arn", "x-amz-bucket-location-name", "x-amz-bucket-location-type"], "Used only by directory buckets"),
     (&["x-amz-multipart-upload-status", "x-amz-object-version-id"], "Used only by unsupported operations"),
 ];

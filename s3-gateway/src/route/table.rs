@@ -42,7 +42,8 @@ operations! {
     GetBucketCors PutBucketCors DeleteBucketCors GetBucketEncryption PutBucketEncryption DeleteBucketEncryption
     GetBucketLifecycleConfiguration PutBucketLifecycleConfiguration DeleteBucketLifecycle
     GetObjectLockConfiguration PutObjectLockConfiguration
-    GetBucketReplication GetBucketTagging PutBucketTagging DeleteBucketTagging GetBucketWebsite PutBucketWebsite DeleteBucketWebsite
+    GetBucketReplication PutBucketReplication DeleteBucketReplication ApplyMirror
+    GetBucketTagging PutBucketTagging DeleteBucketTagging GetBucketWebsite PutBucketWebsite DeleteBucketWebsite
     ListObjects ListObjectsV2 ListObjectVersions ListMultipartUploads DeleteObjects PostObject
     GetObject HeadObject PutObject CopyObject RenameObject DeleteObject GetObjectAttributes
     GetObjectAcl PutObjectAcl GetObjectTagging PutObjectTagging DeleteObjectTagging
@@ -73,6 +74,7 @@ impl Op {
                 | Self::PutBucketCors
                 | Self::PutBucketLifecycleConfiguration
                 | Self::PutBucketEncryption
+                | Self::PutBucketReplication
                 | Self::PutBucketTagging
                 | Self::PutBucketVersioning
                 | Self::PutObjectTagging
@@ -225,8 +227,9 @@ const TABLE: &[Row] = {
         supported(Put, Bucket, "publicAccessBlock", Op::PutPublicAccessBlock, &[]),
         supported(Delete, Bucket, "publicAccessBlock", Op::DeletePublicAccessBlock, &[]),
         supported(Get, Bucket, "replication", Op::GetBucketReplication, &[]),
-        unsupported(Put, Bucket, "replication", "PutBucketReplication"),
-        unsupported(Delete, Bucket, "replication", "DeleteBucketReplication"),
+        supported(Put, Bucket, "replication", Op::PutBucketReplication, &[]),
+        supported(Delete, Bucket, "replication", Op::DeleteBucketReplication, &[]),
+        supported(Post, Bucket, ozone_s3::replica::MIRROR_RESOURCE, Op::ApplyMirror, &[]),
         supported(Get, Bucket, "requestPayment", Op::GetBucketRequestPayment, &[]),
         unsupported(Put, Bucket, "requestPayment", "PutBucketRequestPayment"),
         unsupported(Get, Bucket, "session", "CreateSession"),

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::Declarations;
 use super::documents::describe_lock;
-use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED, OBJECT_STORE, Volume};
+use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED, Volume};
 use super::plan::{Planner, Request, Subject};
 
 const PUBLIC_POLICY: &str = "its policy is public, which needs `block_public_access = false`";
@@ -79,6 +79,10 @@ impl Planner<'_> {
                 Some(current) => self.existing_bucket(("bucket", path), bucket, current).await?,
             }
         }
+        // ORDER: the rules come last, so that an unreachable remote holds back no other kind of change.
+        for (path, bucket) in &declarations.buckets {
+            self.site_rules(("bucket", path), bucket, buckets[path].as_ref(), &declarations.remotes).await?;
+        }
         Ok(())
     }
 
@@ -130,7 +134,7 @@ impl Planner<'_> {
 
     async fn new_bucket(&mut self, subject: Subject<'_>, bucket: &Bucket) -> Result<()> {
         let is_s3 = bucket.address.volume == S3_VOLUME;
-        let layout = bucket.layout.unwrap_or(if is_s3 { OBJECT_STORE } else { FILE_SYSTEM_OPTIMIZED });
+        let layout = bucket.new_layout();
         if bucket.is_policy_public && bucket.block_public_access != Some(false) {
             self.refuse(subject, PUBLIC_POLICY);
         }

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ozone_client::proto::om::v1::{self as om, Versioning};
-use ozone_common::config::{ByteSize, parse};
+use ozone_common::config::{ByteSize, TimeSpan, parse};
 use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, Result};
 use ozone_iam::Policy;
 use ozone_om::{PER_IDENTITY_MAX, check_access_key, check_identity_name, check_name, check_policy};
-use ozone_s3_gateway::documents::{parse_cors, parse_encryption, parse_lifecycle, parse_object_lock};
+use ozone_s3_gateway::documents::{parse_cors, parse_encryption, parse_lifecycle, parse_object_lock, parse_site_rules};
 use serde::{Deserialize, Deserializer, de};
 
 use super::documents::{Declared, Documents};
+use super::sites::{RemoteEntry, Rules};
 
 pub(super) const OBJECT_STORE: &str = "OBJECT_STORE";
 pub(super) const FILE_SYSTEM_OPTIMIZED: &str = "FILE_SYSTEM_OPTIMIZED";
@@ -31,6 +32,7 @@ pub struct Declarations {
     pub(super) users: BTreeMap<String, User>,
     pub(super) groups: BTreeMap<String, Group>,
     pub(super) access_keys: Vec<om::PutAccessKey>,
+    pub(super) remotes: Vec<om::Remote>,
     pub(super) volumes: BTreeMap<String, Volume>,
     /// The buckets, by paths of the form `/VOLUME/BUCKET`.
     pub(super) buckets: BTreeMap<String, Bucket>,
@@ -57,6 +59,14 @@ pub(super) struct Bucket {
     pub policy: Option<String>,
     pub is_policy_public: bool,
     pub documents: Documents,
+    pub site_rules: Declared<Rules>,
+}
+
+impl Bucket {
+    /// Returns the layout with which the bucket is created if it is missing.
+    pub fn new_layout(&self) -> &'static str {
+        self.layout.unwrap_or(if self.address.volume == S3_VOLUME { OBJECT_STORE } else { FILE_SYSTEM_OPTIMIZED })
+    }
 }
 
 #[derive(Deserialize)]
@@ -80,6 +90,7 @@ struct File {
     users: BTreeMap<String, User>,
     groups: BTreeMap<String, Group>,
     access_keys: BTreeMap<String, Quiet<KeyEntry>>,
+    remotes: BTreeMap<String, RemoteEntry>,
     volumes: BTreeMap<String, Volume>,
     buckets: BTreeMap<String, BucketEntry>,
 }
@@ -120,6 +131,10 @@ struct BucketEntry {
     cors_file: Option<PathBuf>,
     object_lock: Option<String>,
     object_lock_file: Option<PathBuf>,
+    replicate_to: Option<String>,
+    mirror_every: Option<TimeSpan>,
+    site_rules: Option<String>,
+    site_rules_file: Option<PathBuf>,
 }
 
 /// An access key's entry, whose parse errors do not quote a value that may be the secret.
@@ -148,8 +163,9 @@ impl Declarations {
 
     /// Returns whether the file declares nothing.
     pub fn is_empty(&self) -> bool {
-        let Self { policies, users, groups, access_keys, volumes, buckets } = self;
-        policies.len() + users.len() + groups.len() + access_keys.len() + volumes.len() + buckets.len() == 0
+        let Self { policies, users, groups, access_keys, remotes, volumes, buckets } = self;
+        policies.len() + users.len() + groups.len() + access_keys.len() + remotes.len() + volumes.len() + buckets.len()
+            == 0
     }
 
     /// Returns whether a bucket's lifecycle rules need [`super::Target::storage_classes`].
@@ -179,6 +195,10 @@ impl Declarations {
         for (name, Quiet(entry)) in file.access_keys {
             let key = entry.resolve(&name, directory, variables);
             all.access_keys.push(key.map_err(|error| within("access_keys", &name, error))?);
+        }
+        for (name, entry) in file.remotes {
+            let remote = entry.resolve(&name, directory, variables);
+            all.remotes.push(remote.map_err(|error| within("remotes", &name, error))?);
         }
         for (name, volume) in file.volumes {
             let checked =
@@ -253,17 +273,26 @@ impl PolicyEntry {
     }
 }
 
+/// Returns a secret that is given as text, as a file or as the name of a variable.
+pub(super) fn resolve_secret(
+    sources: (Option<String>, Option<PathBuf>, Option<String>),
+    directory: &Path,
+    variables: Variables<'_>,
+) -> Result<String> {
+    Ok(match sources {
+        (Some(secret), None, None) => secret,
+        (None, Some(file), None) => read(&directory.join(file))?.trim().to_owned(),
+        (None, None, Some(variable)) => {
+            let unset = || Error::invalid(format!("the environment variable `{variable}` is not set"));
+            variables(&variable).ok_or_else(unset)?.trim().to_owned()
+        }
+        _ => return Err(Error::invalid("set exactly one of `secret`, `secret_file` and `secret_env`")),
+    })
+}
+
 impl KeyEntry {
     fn resolve(self, name: &str, directory: &Path, variables: Variables<'_>) -> Result<om::PutAccessKey> {
-        let secret_key = match (self.secret, self.secret_file, self.secret_env) {
-            (Some(secret), None, None) => secret,
-            (None, Some(file), None) => read(&directory.join(file))?.trim().to_owned(),
-            (None, None, Some(variable)) => {
-                let unset = || Error::invalid(format!("the environment variable `{variable}` is not set"));
-                variables(&variable).ok_or_else(unset)?.trim().to_owned()
-            }
-            _ => return Err(Error::invalid("set exactly one of `secret`, `secret_file` and `secret_env`")),
-        };
+        let secret_key = resolve_secret((self.secret, self.secret_file, self.secret_env), directory, variables)?;
         let user = self.user.unwrap_or_else(|| name.to_owned());
         let key = om::PutAccessKey { user, access_key: name.to_owned(), secret_key, is_root: false, dry_run: false };
         check_access_key(&key).map(|()| key)
@@ -302,7 +331,9 @@ impl BucketEntry {
             cors: declared("cors", (self.cors, self.cors_file), directory, parse_cors)?,
             object_lock: declared("object_lock", lock, directory, parse_object_lock)?,
         };
+        let site_rules = declared("site_rules", (self.site_rules, self.site_rules_file), directory, parse_site_rules)?;
         Ok(Bucket {
+            site_rules: Rules::of(self.replicate_to, self.mirror_every, site_rules)?,
             documents,
             address: om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() },
             owner: self.owner,

@@ -1,4 +1,4 @@
-//! Makes a cluster's volumes, buckets, users, groups, access keys and policies match a file that declares them.
+//! Makes a cluster's volumes, buckets, users, groups, access keys, policies and remotes match a file that declares them.
 //!
 //! `file` parses and validates the file, `plan` compares it with the cluster, and this module sends the changes.
 //! Nothing that the file omits is changed or deleted.
@@ -8,6 +8,7 @@ mod documents;
 mod file;
 mod identities;
 mod plan;
+mod sites;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,7 @@ impl Declarations {
         // ORDER: policies are attached before access keys exist, because a user without policies is unrestricted.
         planner.identities(self).await?;
         planner.access_keys(self).await?;
+        planner.remotes(self).await?;
         planner.volumes_and_buckets(self).await?;
         planner.finish()
     }
@@ -91,6 +93,7 @@ async fn send(target: Target<'_>, request: Request) -> Result<()> {
         Request::CreateBucket(request) => client.create_bucket(ctx, request).await.map(drop),
         Request::UpdateBucket(request) => client.update_bucket(ctx, request).await.map(drop),
         Request::SetReplication(request) => client.set_bucket_replication(ctx, request).await.map(drop),
+        Request::PutRemote(request) => client.put_remote(ctx, request).await.map(drop),
         Request::PutSetting(request) => client.put_setting(ctx, request).await.map(drop),
     }
 }

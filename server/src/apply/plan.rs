@@ -20,6 +20,7 @@ pub(super) enum Request {
     CreateBucket(om::CreateBucket),
     UpdateBucket(om::UpdateBucket),
     SetReplication(om::SetBucketReplication),
+    PutRemote(om::PutRemote),
     PutSetting(om::PutSetting),
 }
 

@@ -1,11 +1,11 @@
 //! Decodes the OM's rows (docs/internals/formats/om-rows.md).
 
-use ozone_client::proto::om::v1::{CrcFormat, S3Acl, S3Grant};
+use ozone_client::proto::om::v1::{CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SiteRole};
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle, meta, open,
-    part, past, pinned, secret, setting, snapshot, upload, usage, version, volume, work,
+    part, past, pinned, secret, setting, site, snapshot, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -25,14 +25,14 @@ rows! {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
-        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids;
+        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices has_fallback child_count target_replication foreign_id rewritten
+        spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
     }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
@@ -68,7 +68,19 @@ rows! {
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
     expiry::BackfillRow { done; text cursor }
-    work::WorkRow { sequence generation length queued_ms is_conversion cause attempts retry_ms }
+    SiteRole { is_replica has_rules epoch peer_epoch }
+    Remote { name endpoint region access_key ca_pem allowed bandwidth kms_key }
+    MirrorRound { snapshot created_ms base epoch is_empty is_full }
+    KeptSnapshot { name base }
+    site::RemoteRow { remote revision, secret encrypted }
+    site::SiteRow { revision ready failed kept scan_cursor scan_compares peer_created_ms mirror }
+    site::MirrorRow {
+        base base_ms outgoing incoming is_due is_full_due behind_since_ms failure failed_files writer accepts_any kept
+    }
+    site::IncomingRow { round attempt first_attempt previous is_complete is_promoting }
+    work::WorkRow {
+        sequence generation length queued_ms is_conversion cause attempts retry_ms old_version_changed kept_versions
+    }
     work::CauseRow { code message }
     work::Amount { keys bytes }
     work::StateRow {
@@ -155,6 +167,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         lifecycle::TABLE if row_key.get(8) == Some(&expiry::SCAN) => ("bucket", message::<expiry::ScanRow>),
         lifecycle::TABLE => ("bucket", message::<lifecycle::PassRow>),
         work::TABLE => ("bucket", message::<work::WorkRow>),
+        site::TABLE => ("bucket", message::<site::SiteRow>),
+        site::REMOTES => ("", message::<site::RemoteRow>),
         work::QUEUE => ("bucket", as_text),
         work::STATES => ("bucket", message::<work::StateRow>),
         event::TABLE => ("bucket sequence", message::<event::EventRow>),

@@ -25,6 +25,15 @@ pub(super) const OM: &[Metric] = &[
     counter("ozone_om_work_copies_total", "Objects that gateways have rewritten in the background."),
     counter("ozone_om_work_copied_bytes_total", "Bytes of those objects, before replication."),
     counter("ozone_om_work_failures_total", "Failed attempts of gateways to copy an object."),
+    gauge("ozone_om_site_lag_seconds", "Age of the oldest change that a bucket has yet to send to its other site.")
+        .by(&["bucket"]),
+    gauge("ozone_om_site_interval_seconds", "Time between the rounds of a mirror; 0 for other buckets.")
+        .by(&["bucket"]),
+    gauge("ozone_om_site_keys", "Keys that are `pending`, have `failed`, or are `kept` only in this site.")
+        .by(&["bucket", "state"]),
+    gauge("ozone_om_site_failing", "1 if the destination is unfit or unreachable, or a key has failed.")
+        .by(&["bucket"]),
+    gauge("ozone_om_site_fenced", "1 if the bucket refuses writes because its replica was promoted.").by(&["bucket"]),
     counter("ozone_om_prefetched_commands_total", "Commands whose rows were read ahead because of cache misses."),
     gauge("ozone_om_inline_bytes", "Disk space of the inline values, which `om.inline_total_max` limits."),
     gauge("ozone_om_locations_known", "Containers whose locations are cached."),

@@ -214,7 +214,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
     tx.delete_usage(id, DirectoryId::ROOT);
-    tables::work::delete_all(tx.view, &mut tx.batch, id)?;
+    tables::work::delete_all(tx.view, &mut tx.batch, &row)?;
     if row.prefix_acl_count != 0 {
         tx.batch.delete_range(
             tables::acl::TABLE,

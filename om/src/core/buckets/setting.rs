@@ -31,7 +31,8 @@ pub(crate) fn put(
     document: Option<Bytes>,
 ) -> Result<Op, CoreError> {
     let find = if super::link::passes_on(kind) { find_bucket } else { find_bucket_or_link };
-    let mut row = find(tx.view, address)?;
+    let row = find(tx.view, address)?;
+    let mut row = tx.latest_bucket(BucketId(row.id))?.unwrap_or(row);
     caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
     if row.link.is_some() {
         let text = format!("bucket `{address}` is a link: update its source bucket instead");

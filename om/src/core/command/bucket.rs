@@ -17,6 +17,13 @@ pub struct Address {
     pub bucket: BucketName,
 }
 
+impl Address {
+    /// Converts the address to its wire form.
+    pub fn to_wire(&self) -> ozone_proto::om::v1::BucketAddress {
+        ozone_proto::om::v1::BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.to_string() }
+    }
+}
+
 impl std::fmt::Display for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "/{}/{}", self.volume, self.bucket)

@@ -36,6 +36,8 @@ pub struct Caller {
     pub uses_access_key: bool,
     /// Whether ACLs apply to this request even if `om.acl_enabled` is off.
     pub always_checks_acls: bool,
+    /// Whether the request copies another site's changes.
+    pub is_other_site: bool,
     /// The origin of the request.
     pub origin: Origin,
 }

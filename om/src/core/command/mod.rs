@@ -42,6 +42,7 @@ pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
+pub use super::site::SiteCommand;
 pub use super::work::WorkCommand;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
@@ -156,6 +157,8 @@ pub enum Command {
     RewriteKey(RewriteKey),
     /// Converts a bucket, or advances the work that rewrites objects in the background.
     Work(WorkCommand),
+    /// Controls or advances site replication.
+    Site(SiteCommand),
     /// Deletes a key or one of its versions.
     DeleteKey(DeleteKey),
     /// Deletes several keys or versions.

@@ -1,6 +1,6 @@
 //! Decides which commands may use the reserved disk space when the OM's disk is full.
 
-use super::{Command, TokenChange};
+use super::{Command, SiteCommand, TokenChange};
 
 impl Command {
     /// Returns whether this command may use the reserved disk space, because it shrinks the namespace or because
@@ -10,6 +10,7 @@ impl Command {
             Self::DeleteVolume { .. }
             | Self::DeleteBucket { .. }
             | Self::PutSetting { document: None, .. }
+            | Self::Site(SiteCommand::SetRules(_, None, _) | SiteCommand::Settle(..) | SiteCommand::Change(..))
             | Self::ReleaseGrant { .. }
             | Self::ExpireGrants { .. }
             | Self::DeleteKey(_)
@@ -48,6 +49,7 @@ impl Command {
             | Self::CommitKey(_)
             | Self::RewriteKey(_)
             | Self::Work(_)
+            | Self::Site(_)
             | Self::InitiateUpload(_)
             | Self::CommitPart(_)
             | Self::CompleteUpload(_)

@@ -14,6 +14,7 @@ use ozone_kvstore::Read;
 
 use super::path::Directory;
 use crate::core::CoreError;
+use crate::core::site::roles::Writer;
 use crate::core::snapshots::history::AsOf;
 use crate::core::transaction::Tx;
 use crate::tables::key::{self, KeyRow};
@@ -36,6 +37,7 @@ impl Tx<'_> {
         if !self.has_directories(bucket)? {
             return Ok(());
         }
+        let at_ms = if self.writer == Writer::Mirror { 0 } else { at_ms };
         let usage = self.usage(bucket, directory.map_or(DirectoryId::ROOT, |directory| directory.id))?;
         usage.entries_changed_ms = usage.entries_changed_ms.max(at_ms);
         if let Some(directory) = directory

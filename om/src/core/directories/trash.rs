@@ -127,7 +127,7 @@ pub(crate) fn plan(
     for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (row_key, value) = entry?;
         let row: BucketRow = decode(bucket::TABLE, value)?;
-        if row.layout() != Layout::FileSystemOptimized || row.link.is_some() {
+        if row.layout() != Layout::FileSystemOptimized || row.link.is_some() || row.is_read_only() {
             continue;
         }
         let (volume, name) = bucket::split(&row_key)?;

@@ -18,7 +18,7 @@ use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// LIMIT: the latest allowed modification time, which is the end of the year 9999. S3 clients cannot parse a later
 /// date, and fail on any listing that contains one.
-const MODIFIED_MS_MAX: u64 = 253_402_300_799_999;
+pub(crate) const MODIFIED_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Updates the attributes that the request sets, and leaves the others unchanged.
 pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> {

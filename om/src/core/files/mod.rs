@@ -1,6 +1,6 @@
 //! Filesystem semantics of keys: open files with their leases, and POSIX attributes.
 
-pub(super) mod attributes;
+pub(crate) mod attributes;
 pub(super) mod concat;
 pub(crate) mod file;
 mod spill;

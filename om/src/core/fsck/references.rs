@@ -17,7 +17,7 @@ use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
     TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, lifecycle, meta, open, part,
-    past, secret, setting, snapshot, split_u64, upload, usage, value, version, volume, work,
+    past, secret, setting, site, snapshot, split_u64, upload, usage, value, version, volume, work,
 };
 
 /// How the rows of a table refer to blocks.
@@ -49,6 +49,8 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (work::TABLE, Content::NoBlocks),
     (work::QUEUE, Content::NoBlocks),
     (work::STATES, Content::NoBlocks),
+    (site::TABLE, Content::NoBlocks),
+    (site::REMOTES, Content::NoBlocks),
     // The blocks of these are in `part`, `key` or `past`.
     (upload::TABLE, Content::NoBlocks),
     (deleted::PARTS, Content::NoBlocks),

@@ -149,7 +149,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
 fn with_tags_and_grants_of(old: &KeyRow, meta: Option<MetaRow>) -> Option<MetaRow> {
     let MetaRow { tags, s3_acl, .. } = old.meta.clone().unwrap_or_default();
     let meta = MetaRow { tags, s3_acl, ..meta.unwrap_or_default() };
-    (meta != MetaRow::default()).then_some(meta)
+    meta.unless_empty()
 }
 
 /// Appends data to a key atomically: a reader sees either all of the new data or none of it.

@@ -23,7 +23,7 @@ fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChang
         MetaChange::S3Acl(acl) => MetaRow { s3_acl: Some(acl.clone()), ..meta },
         MetaChange::Lock(change) => MetaRow { lock: Some(object_lock::change(tx, bucket, meta.lock, change)?), ..meta },
     };
-    Ok(KeyRow { meta: (meta != MetaRow::default()).then_some(meta), ..row.clone() })
+    Ok(KeyRow { meta: meta.unless_empty(), ..row.clone() })
 }
 
 /// Replaces the tags or S3 ACL of a key or version, or updates its object lock.

@@ -15,6 +15,7 @@ use crate::core::CoreError;
 use crate::core::command::KeyAndVersion;
 use crate::core::keys::key::delete_many;
 use crate::core::multipart::upload::abort;
+use crate::core::site::queue::is_unsent;
 use crate::core::transaction::{Tx, bucket_address, empty_response};
 use crate::core::work::task::Object;
 use crate::tables::expiry::{self, ItemRow};
@@ -59,9 +60,11 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
         }
         let is_processed = match row {
             _ if !is_due => true,
+            ItemRow::Key(_) if bucket.is_read_only() => true,
             ItemRow::Key(_) => evaluator.path(key::split(&item.row_key)?.1)?.is_none_or(|path| deletes.add(path, None)),
             ItemRow::Version(version) => {
-                deletes.add(past::split(&item.row_key)?.0, Some(VersionId::of(&version.into_row())))
+                let (name, row) = (past::split(&item.row_key)?.0, version.into_row());
+                is_unsent(view, &bucket, &name, &row)? || deletes.add(name, Some(VersionId::of(&row)))
             }
             ItemRow::Upload(_) => {
                 let (_, name, upload) = upload::split(&item.row_key)?;

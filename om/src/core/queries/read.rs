@@ -20,6 +20,7 @@ use crate::core::directories::path::find_object;
 use crate::core::files::storage::PathPolicies;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption;
+use crate::core::site::queue::copy_status;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, find_bucket_or_link, volume_not_found};
 use crate::core::versions::version;
@@ -95,6 +96,7 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
         versioning: row.versioning as i32,
         tags: key::to_map(&row.tags),
         source: None,
+        site: row.site,
         is_encrypted: false,
         inline_max,
         settings: row.settings_revision,
@@ -265,6 +267,8 @@ pub(crate) fn describe_range(
     if *in_snapshot {
         // The snapshot path already identifies the version, and cannot be combined with a version id.
         info.version.clear();
+    } else {
+        info.set_copy_status(copy_status(view, bucket, name.as_bytes(), row)?);
     }
     let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     let settings_revision = bucket.settings_revision;
@@ -312,6 +316,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         parts: Vec::new(),
         part_count: 0,
         child_count: None,
+        copy_status: 0,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
         is_directory: row.directory != 0,

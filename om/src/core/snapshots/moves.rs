@@ -28,7 +28,7 @@ const CACHED_DIFFS_MAX: usize = 16;
 
 /// The commands after the snapshot `from`, up to and including `to`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Interval {
+pub(in crate::core) struct Interval {
     pub bucket: BucketId,
     pub from: u64,
     pub to: u64,
@@ -85,7 +85,7 @@ impl MoveCache {
 }
 
 /// The renames of files in an interval.
-pub(super) struct Moves<'a> {
+pub(in crate::core) struct Moves<'a> {
     view: &'a NamespaceView<'a>,
     interval: Interval,
     is_indexed: bool,

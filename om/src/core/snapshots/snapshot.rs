@@ -22,6 +22,7 @@ use super::history::{AsOf, directory_path};
 use super::snapshottable::Snapshottable;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::trash;
+use crate::core::site::{roles::Writer, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket};
 use crate::core::{CoreError, Hint, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
@@ -29,7 +30,7 @@ use crate::tables::key;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::snapshot::{self, DeletedSnapshotRow, Scope, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
-use crate::tables::{SNAPSHOT_INDEX_LAYOUT, decode, deleted, encode};
+use crate::tables::{SNAPSHOT_INDEX_LAYOUT, decode, deleted, encode, site};
 
 /// The path component under which snapshots are read.
 pub(crate) const SNAPSHOT_DIRECTORY: &[u8] = b".snapshot/";
@@ -103,6 +104,19 @@ pub(crate) fn check_writable(bucket: &BucketRow, key: &[u8]) -> Result<(), Error
     Ok(())
 }
 
+/// Keeps clients from creating, renaming or deleting the snapshots on which a mirror depends.
+fn check_not_mirrored(tx: &Tx<'_>, bucket: &BucketRow, name: &str) -> Result<(), CoreError> {
+    if bucket.site.is_some()
+        && bucket.layout() == Layout::FileSystemOptimized
+        && tx.writer != Writer::Mirror
+        && (name.starts_with(rounds::PREFIX) || site::get(tx.view, BucketId(bucket.id))?.mirror.needs(name))
+    {
+        let text = format!("snapshot `{name}` belongs to the bucket's mirror; `ozone site stop` ends that");
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
+    Ok(())
+}
+
 fn snapshot_info(
     view: &dyn Read,
     (address, scope): (&Address, Scope),
@@ -111,7 +125,7 @@ fn snapshot_info(
 ) -> Result<om::SnapshotInfo, CoreError> {
     let is_charged = row.is_indexed && scope.directory != DirectoryId::ROOT;
     Ok(om::SnapshotInfo {
-        bucket: Some(om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() }),
+        bucket: Some(address.to_wire()),
         name: name.to_owned(),
         moment: row.sequence,
         created_ms: row.created_ms,
@@ -126,6 +140,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
+    check_not_mirrored(tx, &row, full_name)?;
     if scope.get(tx.view, name)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{full_name}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
@@ -175,6 +190,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
+    check_not_mirrored(tx, &row, full_name)?;
     let SnapshotRow { sequence, is_indexed, .. } =
         scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
     tx.batch.delete(scope.table(), scope.key(name));
@@ -211,7 +227,9 @@ pub(crate) fn rename(
     let row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
+    check_not_mirrored(tx, &row, full_name)?;
     let found = scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
+    check_not_mirrored(tx, &row, to)?;
     if name == to {
         return Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), full_name, &found)?));
     }

@@ -82,6 +82,7 @@ impl Tx<'_> {
             }
             (row.etag_md5, row.etag_parts) = (write.etag_md5.clone(), write.etag_parts);
         }
+        row.is_replica = self.caller.is_other_site;
         Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
     }
 
@@ -104,7 +105,9 @@ impl Tx<'_> {
         };
         self.check_predecessor(bucket, key, write)?;
         let marker = version::find(self.view, bucket, name, id)?.filter(VersionRow::is_marker);
-        if !marker.is_some_and(|marker| is_unchanged_replica(&marker.into_row())) {
+        // A former primary has its own markers, which the new one may remove.
+        let is_replica = bucket.site.is_some_and(|role| role.is_replica);
+        if !marker.is_some_and(|marker| is_replica || is_unchanged_replica(&marker.into_row())) {
             let reason = "only a copied delete marker can be removed, not a client's delete in this cluster";
             return Err(refused(ErrorCode::InvalidBucketState, key, reason));
         }

@@ -231,6 +231,11 @@ impl Tx<'_> {
         }
         if enabled {
             let mut row = KeyRow { versioned: true, null_version: null, ..row };
+            if bucket.site.is_some() && row.foreign_id.is_empty() && row.assigned_id.is_none() {
+                // The other site, or this one after a restore, issues the same generations, but not at the same time.
+                let random = self.stamp.now_ms ^ bucket.created_ms.reverse_bits();
+                row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
+            }
             // Another O3 cluster issues IDs of the same form, so a copied version may have this one.
             let may_collide = bucket.has_foreign_ids && row.foreign_id.is_empty();
             while may_collide && find(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
@@ -503,6 +508,10 @@ pub(crate) fn check_change(view: &dyn Read, bucket: &BucketRow, to: Versioning) 
     if view.scan_prefix(open::TABLE, &id, Bound::Unbounded)?.next().is_some() {
         let text = "cannot change versioning while the bucket has files open for writing; close them first";
         return Err(Error::new(ErrorCode::LeaseHeld, text).into());
+    }
+    if to == Versioning::Suspended && bucket.site.is_some_and(|role| role.has_rules || role.is_replica) {
+        let text = "cannot suspend versioning while the bucket is a replica or has replication rules";
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
     }
     if to == Versioning::Off && bucket.versioning() != Versioning::Off {
         return Err(Error::invalid("versioning cannot be turned off once enabled; suspend it instead").into());

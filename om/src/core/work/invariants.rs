@@ -1,6 +1,6 @@
 //! Checks the work table and its counters against the objects that they describe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
@@ -10,6 +10,7 @@ use super::ledger::has_passed;
 use super::task::Object;
 use crate::core::CoreError;
 use crate::core::directories::path::path_of;
+use crate::core::site::Site;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::expiry::{Item, Kind};
 use crate::tables::work::{self, Amount, WorkRow};
@@ -28,15 +29,24 @@ pub(crate) fn check(view: &dyn Read) -> ozone_kvstore::Result<Vec<String>> {
 /// Checks that every row has its object, its bucket's state and one entry in the queue.
 fn check_rows(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), CoreError> {
     let mut entries = BTreeSet::new();
+    let mut uncounted: BTreeMap<_, _> = Site::all(view)?.into_iter().map(|site| (site.id, site.state)).collect();
     for entry in view.scan_prefix(work::TABLE, &[], Bound::Unbounded)? {
         let (row_key, value) = entry?;
-        let ((bucket, item), row) = (work::split(&row_key)?, decode::<WorkRow>(work::TABLE, value)?);
+        let row: WorkRow = decode(work::TABLE, value)?;
+        entries.insert(row.queue_key(&row_key));
+        if let (bucket, [work::SEND, ..]) = split_u64(work::TABLE, &row_key)? {
+            let count = uncounted.entry(BucketId(bucket)).or_default().count(row.lane());
+            *count = count.wrapping_sub(1);
+            continue;
+        }
+        let (bucket, item) = work::split(&row_key)?;
         let has_object = Object::get(view, &item)?.is_some_and(|object| object.row.generation == row.generation);
         if !has_object || view.get(work::STATES, &work::prefix(bucket))?.is_none() {
             violations.push(format!("the work on {item:?} has no object or no state"));
         }
-        entries.insert(row.queue_key(&item));
     }
+    uncounted.retain(|_, state| [state.ready, state.failed, state.kept] != [0; 3]);
+    violations.extend(uncounted.keys().map(|id| format!("bucket {id} miscounts the keys that it has yet to send")));
     for entry in view.scan_prefix(work::QUEUE, &[], Bound::Unbounded)? {
         let (row_key, _) = entry?;
         if !entries.remove(&row_key[..]) {

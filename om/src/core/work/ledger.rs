@@ -191,7 +191,7 @@ impl Tx<'_> {
         let meta = meta.unwrap_or_default();
         let is_own = meta.storage_class().is_some() || key::replication_number(requested) != bucket.replication;
         let meta = MetaRow { replication_chosen: if is_own { self.stamp.sequence } else { 0 }, ..meta };
-        (meta != MetaRow::default()).then_some(meta)
+        meta.unless_empty()
     }
 
     /// Ends the conversion of a bucket whose replication has changed, and counts the objects that now differ from it.
@@ -253,11 +253,11 @@ impl Tx<'_> {
         let Ledger { stored, state, rows, .. } = ledger;
         for (item, (before, after)) in rows.into_iter().filter(|(_, (before, after))| before != after) {
             if let Some(before) = before {
-                self.batch.delete(work::QUEUE, before.queue_key(&item));
+                self.batch.delete(work::QUEUE, before.queue_key(&work::key(&item)));
             }
             match after {
                 Some(after) => {
-                    self.batch.put(work::QUEUE, after.queue_key(&item), Bytes::new());
+                    self.batch.put(work::QUEUE, after.queue_key(&work::key(&item)), Bytes::new());
                     self.batch.put(work::TABLE, work::key(&item), encode(&after));
                 }
                 None => self.batch.delete(work::TABLE, work::key(&item)),

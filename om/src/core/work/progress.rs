@@ -139,7 +139,7 @@ fn describe(
 /// Returns the progress of one bucket. The service must set `has_workers`.
 pub(crate) fn of_bucket(view: &NamespaceView<'_>, address: &Address, time: Time) -> Result<om::BucketWork, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let address = om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() };
+    let address = address.to_wire();
     describe(view, address, (&bucket, &work::state(view, &bucket)?), time)
 }
 

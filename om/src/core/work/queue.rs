@@ -19,7 +19,7 @@ use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::expiry::Item;
-use crate::tables::work::{self, CauseRow, Lane, StateRow, WorkRow};
+use crate::tables::work::{self, CauseRow, Lane, RETRY_MAX_MS, StateRow, WorkRow};
 use crate::tables::{decode, split_u64};
 
 /// LIMIT: rows of a lane, and buckets, that one request for work examines.
@@ -28,8 +28,7 @@ const EXAMINED_MAX: usize = 256;
 const MESSAGE_MAX: usize = 300;
 /// The delay after the first failure, which doubles with each further one.
 const RETRY_MIN_MS: u64 = 5_000;
-const RETRY_MAX_MS: u64 = 15 * 60_000;
-/// The maximum delay while datanodes are missing. Such an attempt reads no data, and should follow their return soon.
+/// The maximum delay while datanodes or a remote are down. Such an attempt should follow their return soon.
 const OUTAGE_RETRY_MAX_MS: u64 = 60_000;
 
 /// The end of an attempt, or a request to evaluate a row.
@@ -103,7 +102,7 @@ fn offer_lane(
     let id = BucketId(bucket.id);
     let Some(address) = bucket_address(view, id)? else { return Ok(()) };
     let mut examined = 0;
-    for entry in due_entries(view, id, lane, demand.now_ms)? {
+    for entry in due_entries(view, &work::prefix(id), lane, demand.now_ms)? {
         let (_, item) = work::split_queue(&entry?.0)?;
         let bytes = offer.items.iter().fold(0u64, |sum, item| sum.saturating_add(item.length));
         if offer.items.len() >= limit || bytes >= demand.bytes_max || examined == EXAMINED_MAX {
@@ -124,10 +123,7 @@ fn offer_lane(
                 }
                 offer.items.push(om::WorkItem {
                     id: Some(id),
-                    bucket: Some(om::BucketAddress {
-                        volume: address.volume.to_string(),
-                        bucket: address.bucket.to_string(),
-                    }),
+                    bucket: Some(address.to_wire()),
                     key: task.path.into(),
                     version: version::id_string(bucket, &object.row),
                     length: object.row.length,
@@ -141,10 +137,14 @@ fn offer_lane(
     Ok(())
 }
 
-/// Returns the entries of a lane that need not wait. A retry that is further away than any delay was scheduled by a
-/// wrong clock, and is due too.
-fn due_entries(view: &dyn Read, bucket: BucketId, lane: Lane, now_ms: u64) -> Result<Rows<'_>, CoreError> {
-    let prefix = work::lane_prefix(bucket, lane);
+/// Returns the entries of a lane that need not wait. `kind` is the prefix of a bucket's rows of one kind.
+pub(in crate::core) fn due_entries<'a>(
+    view: &'a dyn Read,
+    kind: &[u8],
+    lane: Lane,
+    now_ms: u64,
+) -> Result<Rows<'a>, CoreError> {
+    let prefix = [kind, &[lane as u8]].concat();
     if lane != Lane::Failed {
         return Ok(view.scan_prefix(work::QUEUE, &prefix, Bound::Unbounded)?);
     }
@@ -253,10 +253,7 @@ pub(super) fn evaluate(
         (Step::Copy, Attempt::None) => return Ok(()),
         (Step::Copy, Attempt::Reset) => ready,
         (Step::Copy, Attempt::Failed(error)) => {
-            let is_outage = error.code == ErrorCode::InsufficientDatanodes;
-            let delay_ms = RETRY_MIN_MS << row.attempts.min(16);
-            let retry_ms = now_ms + delay_ms.min(if is_outage { OUTAGE_RETRY_MAX_MS } else { RETRY_MAX_MS });
-            WorkRow { cause: Some(cause_row(&error)), attempts: row.attempts.saturating_add(1), retry_ms, ..ready }
+            with_failure(WorkRow { attempts: row.attempts, ..ready }, &error, now_ms)
         }
     };
     // A row that stays the same keeps its sequence number, so that a copy in progress can still be committed. That copy
@@ -265,7 +262,15 @@ pub(super) fn evaluate(
     if is_same { Ok(()) } else { ledger.set(view, item, Some(new)) }
 }
 
-fn cause_row(error: &Error) -> CauseRow {
+/// Returns `row` after another failed attempt.
+pub(in crate::core) fn with_failure(row: WorkRow, error: &Error, now_ms: u64) -> WorkRow {
+    let is_outage = matches!(error.code, ErrorCode::InsufficientDatanodes | ErrorCode::Unavailable);
+    let delay_ms = RETRY_MIN_MS << row.attempts.min(16);
+    let retry_ms = now_ms + delay_ms.min(if is_outage { OUTAGE_RETRY_MAX_MS } else { RETRY_MAX_MS });
+    WorkRow { cause: Some(cause_row(error)), attempts: row.attempts.saturating_add(1), retry_ms, ..row }
+}
+
+pub(in crate::core) fn cause_row(error: &Error) -> CauseRow {
     let fits = error.message.char_indices().take_while(|(index, _)| *index < MESSAGE_MAX);
     CauseRow { code: error.code as u32, message: fits.map(|(_, character)| character).collect() }
 }

@@ -228,7 +228,7 @@ impl Task {
         } else if self.reason == WorkReason::Conversion {
             meta.replication_chosen = if self.is_chosen { sequence } else { 0 };
         }
-        let meta = (meta != MetaRow::default()).then_some(meta);
+        let meta = meta.unless_empty();
         KeyRow { replication: key::replication_number(self.replication), target_replication: 0, meta, ..row }
     }
 }

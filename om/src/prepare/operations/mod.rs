@@ -89,6 +89,7 @@ mod cluster;
 mod files;
 mod keys;
 mod resource;
+mod site;
 mod users;
 mod work;
 
@@ -159,6 +160,8 @@ index! {
     |r| {
         ChangeAcl if r.object.as_ref().is_none_or(|object| object.bucket.is_empty()) => buckets::ChangeVolumeAcl,
         RewriteKey if r.work.is_some() => work::RewriteWork,
+        PutRemote if r.dry_run => site::CheckRemote,
+        ApplyMirror if r.step.is_none() => site::DescribeMirror,
         PutAccessKey if r.dry_run => users::CheckAccessKey,
         Checkpoint if matches!(r.command, Some(checkpoint_command::Command::Create(_))) => cluster::CreateCheckpoint,
         Checkpoint => cluster::ReadCheckpoint,
@@ -186,6 +189,7 @@ index! {
         GetUser ExplainAccess DescribeUser GetCaller ChangeUser CreateExpiringKey SetKeyExpiry
     }
     work { StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork }
+    site { PutRemote DeleteRemote ListRemotes ChangeSite GetSiteStatus LeaseSites PullSiteWork ReadMirror ApplyMirror }
     cluster {
         Status RollbackStatus GetCapacity GetSpace GetShardMap AddShard AcceptRollback ReleaseRestore PinBlocks
         NarrowPin UnpinBlocks ListDeleteHolds StartFsck GetFsck CancelFsck RepairFsck ListAffectedKeys GetStrictAccess

@@ -29,6 +29,8 @@ pub enum Resource {
     Identity(String),
     /// A backup.
     Backup(String),
+    /// A remote of site replication.
+    Remote(String),
 }
 
 pub(super) fn bucket(address: &Option<om::BucketAddress>) -> Resource {
@@ -70,6 +72,7 @@ impl fmt::Display for Resource {
             },
             Self::Policy(name) => write!(f, "policy {name}"),
             Self::Identity(name) => write!(f, "identity {name}"),
+            Self::Remote(name) => write!(f, "remote {name}"),
             Self::Backup(id) => write!(f, "backup {id}"),
         }
     }

@@ -219,6 +219,7 @@ pub fn setting_actions(kind: SettingKind) -> [Action; 3] {
         SettingKind::Lifecycle => (A::GetLifecycleConfiguration, A::PutLifecycleConfiguration),
         SettingKind::Logging => (A::GetBucketLogging, A::PutBucketLogging),
         SettingKind::Notification => (A::GetBucketNotification, A::PutBucketNotification),
+        SettingKind::SiteRules => (A::GetReplicationConfiguration, A::PutReplicationConfiguration),
         SettingKind::MfaDeleteDisabled => (A::GetBucketVersioning, A::PutBucketVersioning),
     };
     [get, put, put]

@@ -33,8 +33,6 @@ const OM_TABLES: &[Table] = &[
     om::deleted::PARTS,
     om::deleted::DIRECTORIES,
     om::pinned::TABLE,
-    om::work::TABLE,
-    om::work::QUEUE,
     om::snapshot::DELETED,
     om::work::TABLE,
     om::work::QUEUE,

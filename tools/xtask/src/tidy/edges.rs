@@ -25,6 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-http-client",
             "ozone-encryption",
             "ozone-kms",
+            "ozone-s3-copy",
         ],
     ),
     ("ozone-scm", ROLE_DEPENDENCIES),
@@ -38,7 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
     ("ozone-s3", &["ozone-common", "ozone-md5", "ozone-proto"]),
-    ("ozone-s3-copy", &["ozone-common", "ozone-http-client", "ozone-md5", "ozone-s3"]),
+    ("ozone-s3-copy", &["ozone-common", "ozone-http-client", "ozone-md5", "ozone-proto", "ozone-s3"]),
     ("ozone-iam", &["ozone-common", "ozone-proto"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.
@@ -55,6 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-http-client",
             "ozone-encryption",
             "ozone-kms",
+            "ozone-s3-copy",
         ],
     ),
     (

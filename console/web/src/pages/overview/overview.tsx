@@ -5,6 +5,7 @@ import { CapacityTrend, Traffic } from "./charts";
 import { Events } from "./events";
 import { Figures } from "./figures";
 import { Health, Work } from "./health";
+import { Sites } from "./sites";
 import { UsedSpace } from "./space";
 import "./overview.css";
 
@@ -19,6 +20,7 @@ export function OverviewPage() {
             <Work status={current} />
             <Figures status={current} />
             <UsedSpace status={current} />
+            <Sites sites={current.sites} />
           </>
         )}
       </Loaded>

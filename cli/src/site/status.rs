@@ -1,0 +1,126 @@
+//! `ozone site status`, and the waits and output of the other commands.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use clap::Args;
+use ozone_client::proto::om::v1 as om;
+use ozone_common::telemetry::print_stderr;
+use ozone_console::status::{SiteStatus, count, duration};
+use serde_json::json;
+
+use crate::connect::Connection;
+use crate::render::{self, Column, JsonList, Output};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+// The arguments of `ozone site status`.
+#[derive(Args, Debug)]
+pub struct StatusArgs {
+    /// BUCKET in the volume s3v, or /VOLUME/BUCKET [default: all]
+    #[arg(value_parser = super::parse_bucket)]
+    bucket: Option<om::BucketAddress>,
+    /// List the bucket's keys that are pending, have failed, or have changes that only this site keeps
+    #[arg(long, requires = "bucket")]
+    keys: bool,
+    /// First wait until nothing is left to send
+    #[arg(long)]
+    wait: bool,
+}
+
+impl StatusArgs {
+    pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
+        let sites = wait(connection, self.bucket.as_slice(), |site| self.wait && site.is_behind).await?;
+        if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }
+    }
+}
+
+async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, output: Output) -> Result<()> {
+    let (mut out, mut list, mut keys_after) = (std::io::stdout(), JsonList::default(), Some(Bytes::new()));
+    if output.json {
+        list.begin(&mut out)?;
+    }
+    while keys_after.is_some() {
+        let request = om::GetSiteStatus { bucket: bucket.clone(), keys_after: keys_after.take() };
+        let page = connection.client.get_site_status(&connection.context(), request).await?;
+        for om::UnsentKey { key, state, reason, versions } in page.buckets.into_iter().flat_map(|site| site.keys) {
+            if output.json {
+                let (name, hex) = render::json_name(&key);
+                let item =
+                    json!({ "key": name, "keyHex": hex, "state": state, "reason": reason, "versions": versions });
+                list.item(&mut out, &item)?;
+            } else {
+                let (name, reason) = (render::name(&key), render::name(reason.as_bytes()));
+                writeln!(out, "{state}\t{name}\t{}\t{reason}", versions.join(","))?;
+            }
+            keys_after = Some(key);
+        }
+    }
+    Ok(if output.json { list.end(&mut out) } else { Ok(()) }?)
+}
+
+/// Returns the status of these buckets, or of all if none is given.
+pub async fn fetch(connection: &Connection, buckets: &[om::BucketAddress]) -> Result<Vec<om::BucketSite>> {
+    let mut sites = Vec::new();
+    for bucket in buckets.iter().cloned().map(Some).chain(buckets.is_empty().then_some(None)) {
+        let request = om::GetSiteStatus { bucket, keys_after: None };
+        sites.extend(connection.client.get_site_status(&connection.context(), request).await?.buckets);
+    }
+    Ok(sites)
+}
+
+/// Like [`fetch`], but waits until no bucket is busy, and reports each new obstacle.
+pub async fn wait(
+    connection: &Connection,
+    buckets: &[om::BucketAddress],
+    is_busy: impl Fn(&om::BucketSite) -> bool,
+) -> Result<Vec<om::BucketSite>> {
+    let mut reported = BTreeMap::new();
+    loop {
+        let sites = fetch(connection, buckets).await?;
+        if !sites.iter().any(&is_busy) {
+            return Ok(sites);
+        }
+        for SiteStatus { bucket, error, .. } in sites.iter().filter(|site| is_busy(site)).map(SiteStatus::from) {
+            if reported.insert(bucket.clone(), error.clone()).as_ref() != Some(&error) {
+                let cause = error.map(|error| format!(": {}", render::name(error.as_bytes())));
+                print_stderr(format_args!("waiting for {bucket}{}", cause.unwrap_or_default()));
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub fn show(output: Output, sites: &[om::BucketSite]) -> Result<()> {
+    let sites: Vec<_> = sites.iter().map(SiteStatus::from).collect();
+    let row = |site: &SiteStatus| {
+        let destination = site.destination.as_deref().unwrap_or("-");
+        let texts = [&site.bucket, site.role, destination, site.state, &duration(site.lag_seconds)].map(str::to_owned);
+        texts.into_iter().chain([site.pending_keys, site.failed_keys].map(|keys| keys.to_string())).collect()
+    };
+    Ok(output.show(&sites, || {
+        let texts = ["BUCKET", "ROLE", "DESTINATION", "STATE"].map(Column::Text);
+        let columns: Vec<_> = texts.into_iter().chain(["LAG", "PENDING", "FAILED"].map(Column::Number)).collect();
+        let table = render::table(&columns, sites.iter().map(row));
+        [table.trim_end().to_owned()].into_iter().chain(sites.iter().flat_map(notes)).collect::<Vec<_>>().join("\n")
+    })?)
+}
+
+fn notes(site: &SiteStatus) -> Vec<String> {
+    let (bucket, mut notes) = (&site.bucket, Vec::new());
+    notes.extend(site.error.as_ref().map(|error| render::name(error.as_bytes())));
+    notes.extend(site.mirrored_at.as_ref().map(|time| format!("the last finished round has the tree of {time}")));
+    if site.kept_keys != 0 {
+        let keys = count(site.kept_keys, "key");
+        notes.push(format!("only this site has changes of {keys}; see `ozone site status {bucket} --keys`"));
+    }
+    notes.extend(site.kept_snapshots.iter().map(|kept| {
+        let diff =
+            kept.base.as_ref().map(|base| format!("; see `ozone sh snapshot diff {bucket} {base} {}`", kept.name));
+        format!("the snapshot {} keeps changes that only this site had{}", kept.name, diff.unwrap_or_default())
+    }));
+    notes.into_iter().map(|note| format!("{bucket}: {note}")).collect()
+}

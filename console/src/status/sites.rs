@@ -1,0 +1,111 @@
+//! Reports the buckets that are replicated to or from another site.
+
+use ozone_client::proto::om::v1 as om;
+use ozone_common::time::Utc;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::problem::{Problem, ProblemCode as Code};
+use super::text::{duration, names};
+
+/// The lag, beyond the interval of a mirror, that is a problem. The alert has the same limit.
+const LAG_MAX_SECONDS: u64 = 15 * 60;
+
+/// A bucket's site replication.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteStatus {
+    /// The bucket, as `/VOLUME/BUCKET`.
+    pub bucket: String,
+    /// `primary`, `replica` or `fenced`.
+    #[schema(value_type = String)]
+    pub role: &'static str,
+    /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`.
+    #[schema(value_type = String)]
+    pub state: &'static str,
+    /// The remote and its bucket, if the bucket has a rule.
+    #[schema(required = true)]
+    pub destination: Option<String>,
+    /// The time between the rounds of a mirror, or 0.
+    pub interval_seconds: u64,
+    /// The age of the oldest change that has yet to be sent.
+    pub lag_seconds: u64,
+    /// The number of keys that wait to be sent.
+    pub pending_keys: u64,
+    /// The number of keys or files whose last attempt failed.
+    pub failed_keys: u64,
+    /// The number of keys with changes that only this site has, and that it cannot send.
+    pub kept_keys: u64,
+    /// The snapshots that keep such changes of a mirror.
+    pub kept_snapshots: Vec<KeptSnapshot>,
+    /// The time of the tree that the last round of a mirror has copied.
+    #[schema(required = true)]
+    pub mirrored_at: Option<String>,
+    /// Why nothing can be sent, or else one of the failures.
+    #[schema(required = true)]
+    pub error: Option<String>,
+}
+
+/// The snapshot of a tree that a mirror has replaced.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct KeptSnapshot {
+    /// Its name.
+    pub name: String,
+    /// The snapshot with which a diff shows the changes.
+    #[schema(required = true)]
+    pub base: Option<String>,
+}
+
+impl From<&om::BucketSite> for SiteStatus {
+    fn from(site: &om::BucketSite) -> Self {
+        let (role, present) = (site.role.unwrap_or_default(), |text: &String| (!text.is_empty()).then(|| text.clone()));
+        let states = [
+            (!site.error.is_empty(), "failing"),
+            (site.is_scanning, "scanning"),
+            (site.is_behind, "behind"),
+            (site.is_receiving, "receiving"),
+            (role.sends(), "current"),
+        ];
+        let kept = |it: &om::KeptSnapshot| KeptSnapshot { name: it.name.clone(), base: present(&it.base) };
+        Self {
+            bucket: site.bucket.as_ref().map(|it| format!("/{}/{}", it.volume, it.bucket)).unwrap_or_default(),
+            role: role.name(),
+            state: states.into_iter().find_map(|(applies, name)| applies.then_some(name)).unwrap_or("idle"),
+            destination: role.has_rules.then(|| format!("{}/{}", site.remote, site.destination)),
+            interval_seconds: site.interval_ms / 1000,
+            lag_seconds: site.lag_ms / 1000,
+            pending_keys: site.pending_keys,
+            failed_keys: site.failed_keys,
+            kept_keys: site.kept_keys,
+            kept_snapshots: site.kept_snapshots.iter().map(kept).collect(),
+            mirrored_at: (site.mirrored_ms != 0).then(|| Utc::from_ms(site.mirrored_ms).to_string()),
+            error: present(&site.error),
+        }
+    }
+}
+
+/// Reports the problems, and returns the buckets.
+pub(super) fn assess(status: &om::SiteStatus, problems: &mut Vec<Problem>) -> Vec<SiteStatus> {
+    let sites: Vec<_> = status.buckets.iter().map(SiteStatus::from).collect();
+    // Returns the names of the matching buckets, and the one with the highest lag.
+    let having = |matches: fn(&&SiteStatus) -> bool| {
+        let buckets: Vec<_> = sites.iter().filter(matches).map(|site| site.bucket.clone()).collect();
+        Some((names(&buckets), sites.iter().filter(matches).max_by_key(|site| site.lag_seconds)?))
+    };
+    if let Some((buckets, SiteStatus { error: Some(error), .. })) = having(|site| site.error.is_some()) {
+        problems.push(Code::SiteFailing.with(format!("Replicating {buckets} fails, and is retried: {error}.")));
+    }
+    if let Some((buckets, worst)) = having(|site| site.lag_seconds > site.interval_seconds + LAG_MAX_SECONDS) {
+        let lag = duration(worst.lag_seconds);
+        problems.push(Code::SiteLagging.with(format!("The other site lacks up to {lag} of the changes in {buckets}.")));
+    }
+    if let Some((buckets, _)) = having(|site| site.role == "fenced") {
+        let text =
+            format!("Writes to {buckets} are refused, because the other site was promoted. Run `ozone site demote`.");
+        problems.push(Code::SiteFenced.with(text));
+    }
+    if let Some((buckets, _)) = having(|site| site.kept_keys != 0 || !site.kept_snapshots.is_empty()) {
+        problems.push(Code::SiteChangesKept.with(format!("Only this site has some of the changes in {buckets}.")));
+    }
+    sites
+}

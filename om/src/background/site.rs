@@ -1,0 +1,126 @@
+//! Checks the destinations of site replication, and advances the scans and rounds. Each bucket has its own tasks, so
+//! that an unreachable remote delays nothing else.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Step, run};
+use crate::core::command::SiteCommand;
+use crate::core::site::{Site, roles};
+use crate::log::Log;
+use crate::service::Om;
+use crate::tables::site::{self, RemoteRow};
+
+const POLL_MS: u64 = 500;
+/// The time between the checks of a destination, and so the time for which an idle primary can miss a promotion.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after a failed check or step.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Probe,
+    Advance,
+}
+
+type Running = Mutex<BTreeMap<(BucketId, Job), AbortOnDropHandle<()>>>;
+
+/// Runs the loop until `shutdown` is cancelled.
+pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+    let running = Running::default();
+    run("site replication", &Notify::new(), shutdown, || step(&om, &running)).await;
+}
+
+async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error> {
+    let is_used = || site::is_used(&om.log.view()).map_err(|error| crate::error::store(&error));
+    if !om.log.state().leader || !is_used()? || !om.can_run_background_work().await {
+        running.lock().clear();
+        om.sites().buckets.clear();
+        return Ok(Step::After(2 * POLL_MS));
+    }
+    let now_ms = om.now_ms();
+    let read = om.read_blocking(move |view| {
+        let describe = |site: Site| {
+            let remote = site.role.has_rules.then(|| site.remote(view)).transpose()?;
+            Ok((site.id, (site.can_advance(view, now_ms)?, remote, site)))
+        };
+        Site::all(view)?.into_iter().map(describe).collect::<Result<BTreeMap<_, _>, _>>()
+    });
+    let all = read.await?;
+    let (now, mut running, mut sites) = (om.env.clock.boot(), running.lock(), om.sites());
+    running.retain(|_, task| !task.is_finished());
+    sites.buckets.retain(|id, _| all.contains_key(id));
+    for (id, (can_advance, remote, site)) in all {
+        let tracked = sites.buckets.entry(id).or_default();
+        if can_advance || site.state.mirror.incoming.as_ref().is_some_and(|incoming| incoming.is_promoting) {
+            let start = || AbortOnDropHandle::new(om.tasks.spawn(advance(om.clone(), id)));
+            running.entry((id, Job::Advance)).or_insert_with(start);
+        } else {
+            tracked.failure = None;
+        }
+        tracked.probe.take_if(|(checked, _)| remote.as_ref().is_none_or(|(_, revision)| revision != checked));
+        if let Some((remote, revision)) = remote.filter(|_| tracked.probe.is_none() || tracked.next_probe <= now) {
+            let start = || AbortOnDropHandle::new(om.tasks.spawn(probe(om.clone(), site, remote, revision)));
+            running.entry((id, Job::Probe)).or_insert_with(start);
+        }
+    }
+    Ok(Step::After(POLL_MS))
+}
+
+async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {
+    let steps = async {
+        loop {
+            let now_ms = om.now_ms();
+            let read = om.read_blocking(move |view| {
+                let site = Site::get(view, id)?;
+                Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, site.state.mirror.incoming))
+            });
+            match read.await? {
+                (true, _) => om.propose_site(SiteCommand::Advance(id)).await?,
+                (_, Some(incoming)) if incoming.is_promoting => om.undo_round(id, incoming).await?,
+                _ => return Ok::<_, Error>(()),
+            }
+        }
+    };
+    let failure = steps.await.err().map(|error| error.message);
+    let previous = std::mem::replace(&mut om.sites().buckets.entry(id).or_default().failure, failure.clone());
+    if let Some(error) = failure {
+        if previous.is_none() {
+            tracing::warn!(error, bucket = %id, "failed to advance site replication; retrying");
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: u64) {
+    let (id, bucket) = (site.id, &site.address);
+    let check = async {
+        let rules = om.read_blocking(move |view| Site::at_revision(view, id, revision)?.rules(view)).await?;
+        let probe = om.probe(&site, &rules, remote).await;
+        // ORDER: a promotion is recorded before the check can let a worker send.
+        if let Some(peer) = probe.peer.filter(|peer| roles::is_news(&site, *peer)) {
+            om.propose_site(SiteCommand::NotePeer(id, revision, peer)).await?;
+        }
+        Ok::<_, Error>(probe)
+    };
+    let probe = match check.await {
+        Ok(probe) => probe,
+        Err(error) if error.code == ErrorCode::KeyChanged => return,
+        Err(error) => crate::service::site::Probe { peer: None, obstacle: Some(error.message) },
+    };
+    let (obstacle, mut sites) = (probe.obstacle.clone().filter(|_| site.role.sends()), om.sites());
+    let tracked = sites.buckets.entry(id).or_default();
+    tracked.next_probe = om.env.clock.boot() + if obstacle.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
+    let was_fit = tracked.probe.replace((revision, probe)).is_none_or(|(_, previous)| previous.obstacle.is_none());
+    if let Some(error) = obstacle.filter(|_| was_fit) {
+        tracing::warn!(error, %bucket, "site replication is paused; the changes stay queued");
+    }
+}

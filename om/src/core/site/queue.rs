@@ -1,0 +1,264 @@
+//! The keys that a versioned bucket has yet to send.
+//!
+//! A key has at most one row, so the namespace bounds the queue during an outage of any length. The row does not say
+//! what has changed, only from which generation on: the worker compares those versions with the destination's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_encryption::SSE_C;
+use ozone_kvstore::{Batch, Direction, Op, Read};
+use ozone_proto::om::v1::{self as om, CopyStatus};
+
+use super::roles::Writer;
+use super::{Site, rules_of};
+use crate::core::CoreError;
+use crate::core::transaction::Tx;
+use crate::core::versions::version::Versions;
+use crate::core::work::queue::{cause_row, due_entries, with_failure};
+use crate::tables::bucket::{BucketRow, Layout};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::site::{self, SiteRow};
+use crate::tables::version::{self, VersionId, VersionRow};
+use crate::tables::work::{self, Lane, WorkRow};
+use crate::tables::{corrupt, decode, encode, past, split_u64};
+
+/// LIMIT: versions that one step of a scan reads. The scan pauses while this many keys are ready, so that it delays new
+/// changes by no more than these.
+const SCAN_STEP: usize = if cfg!(test) { 4 } else { 1024 };
+/// LIMIT: failed keys at which a scan pauses, because further ones would probably fail too.
+const SCAN_FAILED_MAX: u64 = 100_000;
+/// LIMIT: the kept versions whose IDs a row stores.
+const KEPT_IDS_MAX: usize = 16;
+/// Stands for the generation if no version has changed, but some may be missing in the destination.
+const NO_CHANGE: u64 = u64::MAX;
+
+/// Replaces or removes the row of a key.
+fn write(batch: &mut Batch, state: &mut SiteRow, row_key: Vec<u8>, old: Option<&WorkRow>, new: Option<&WorkRow>) {
+    if let Some(old) = old {
+        *state.count(old.lane()) = state.count(old.lane()).saturating_sub(1);
+        batch.delete(work::QUEUE, old.queue_key(&row_key));
+    }
+    let Some(new) = new else { return batch.delete(work::TABLE, row_key) };
+    *state.count(new.lane()) += 1;
+    batch.put(work::QUEUE, new.queue_key(&row_key), Bytes::new());
+    batch.put(work::TABLE, row_key, encode(new));
+}
+
+fn enqueue(tx: &mut Tx<'_>, id: BucketId, state: &mut SiteRow, name: &[u8], generation: u64) -> Result<(), CoreError> {
+    let (old, sequence) = (site::work_on(tx.view, id, name)?, tx.stamp.sequence);
+    let mut new = WorkRow { sequence, cause: None, ..old.clone().unwrap_or_default() };
+    new.generation = old.as_ref().map_or(generation, |old| old.generation.min(generation));
+    if old.as_ref().is_none_or(|old| old.lane() == Lane::Skipped) {
+        new.queued_ms = tx.stamp.now_ms;
+    }
+    if generation < sequence {
+        new.old_version_changed = sequence;
+    }
+    write(&mut tx.batch, state, site::work_key(id, name), old.as_ref(), Some(&new));
+    Ok(())
+}
+
+impl Tx<'_> {
+    /// Derives the keys to send from the command's effects. This reads nothing for a bucket without a role.
+    pub(in crate::core) fn update_sites(&mut self) -> Result<(), CoreError> {
+        if self.writer != Writer::Client && !self.is_expiry {
+            return Ok(());
+        }
+        let mut changes: BTreeMap<BucketId, BTreeMap<Bytes, u64>> = BTreeMap::new();
+        let batch = std::mem::take(&mut self.batch);
+        for op in &batch.ops {
+            let (table, row_key, value) = match op {
+                Op::Put { table, key, value } if [key::TABLE, version::TABLE].contains(table) => {
+                    (*table, key, Some(value))
+                }
+                Op::Delete { table, key } if *table == version::TABLE => (*table, key, None),
+                _ => continue,
+            };
+            let id = BucketId(split_u64(table, row_key)?.0);
+            let Some(role) = self.site_role(id)? else { continue };
+            self.check_role(id, role)?;
+            if !role.has_rules {
+                continue;
+            }
+            let (name, generation) = match value.cloned() {
+                Some(value) if table == key::TABLE => {
+                    let row: KeyRow = decode(table, value)?;
+                    if self.has_directories(id)? {
+                        self.check_mirrored(&row)?;
+                        continue;
+                    }
+                    (row_key.slice(8..), row.generation)
+                }
+                // A version that has just become noncurrent is otherwise unchanged.
+                Some(value) => match decode::<VersionRow>(table, value)?.removed == self.stamp.sequence {
+                    true => continue,
+                    false => past::split(row_key)?,
+                },
+                None => (past::split(row_key)?.0, NO_CHANGE),
+            };
+            let lowest = changes.entry(id).or_default().entry(name).or_insert(generation);
+            *lowest = generation.min(*lowest);
+        }
+        self.batch = batch;
+        for (id, names) in changes {
+            let (rules, mut state) = (rules_of(self.view, id)?, site::get(self.view, id)?);
+            for (name, generation) in names.into_iter().filter(|(name, _)| rules.rule_for(name).is_some()) {
+                // The deletion of a version is not sent, but it may end the failure of its key.
+                if generation != NO_CHANGE || site::work_on(self.view, id, &name)?.is_some() {
+                    enqueue(self, id, &mut state, &name, generation)?;
+                }
+            }
+            self.batch.put(site::TABLE, site::key(id), encode(&state));
+        }
+        Ok(())
+    }
+
+    /// Refuses a new file that no round could ever copy.
+    fn check_mirrored(&self, row: &KeyRow) -> Result<(), Error> {
+        if row.generation == self.stamp.sequence && row.encryption().is_some_and(|it| it.kind == SSE_C) {
+            let text = "a mirrored bucket takes no objects with SSE-C, because only their users can read them";
+            return Err(Error::new(ErrorCode::InvalidBucketState, text));
+        }
+        Ok(())
+    }
+}
+
+/// Removes all rows of a bucket, and ends its scan.
+pub(in crate::core) fn clear(tx: &mut Tx<'_>, Site { id, state, .. }: &mut Site) {
+    for table in [work::TABLE, work::QUEUE] {
+        tx.batch.delete_range(table, site::work_key(*id, b""), [&site::key(*id)[..], &[work::SEND + 1]].concat());
+    }
+    *state = SiteRow { mirror: std::mem::take(&mut state.mirror), ..SiteRow::default() };
+}
+
+pub(super) const fn can_scan(Site { role, state, .. }: &Site) -> bool {
+    role.sends() && state.scan_cursor.is_some() && state.ready < SCAN_STEP as u64 && state.failed < SCAN_FAILED_MAX
+}
+
+/// Queues the next existing keys.
+pub(super) fn scan(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError> {
+    let Some(cursor) = site.state.scan_cursor.clone().filter(|_| can_scan(site)) else { return Ok(()) };
+    let (view, generation) = (tx.view, if site.state.scan_compares { 0 } else { NO_CHANGE });
+    let (rules, mut versions) = (site.rules(view)?, Versions::from(view, &site.bucket, b"", Bound::Excluded(&cursor))?);
+    for _ in 0..SCAN_STEP {
+        let next = versions.next()?;
+        site.state.scan_cursor = next.as_ref().map(|(name, ..)| name.clone());
+        let Some((name, _, is_latest)) = next else { break };
+        if is_latest && rules.rule_for(&name).is_some() {
+            enqueue(tx, site.id, &mut site.state, &name, generation)?;
+        }
+        if tx.is_full() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the key and the row of an entry in the queue.
+pub(super) fn row_of(view: &dyn Read, id: BucketId, entry: &Bytes) -> Result<(Bytes, WorkRow), CoreError> {
+    let name = entry.slice(work::QUEUED_SUBJECT.min(entry.len())..);
+    let row = site::work_on(view, id, &name)?.ok_or_else(|| corrupt(work::QUEUE, "the entry has no row"))?;
+    Ok((name, row))
+}
+
+/// Returns up to `limit` keys that are due and not `running`, oldest first.
+pub(crate) fn offer(
+    view: &dyn Read,
+    id: BucketId,
+    running: &[Bytes],
+    limit: usize,
+    now_ms: u64,
+) -> Result<Vec<om::SiteKey>, CoreError> {
+    let mut keys = Vec::new();
+    // Retries get a quarter of the worker at most, so that keys that fail slowly cannot occupy it.
+    for (lane, examined_max) in [(Lane::Failed, (running.len() + limit).div_ceil(4)), (Lane::Ready, usize::MAX)] {
+        for entry in due_entries(view, &site::work_key(id, b""), lane, now_ms)?.take(examined_max) {
+            let entry = entry?.0;
+            if keys.len() >= limit {
+                break;
+            } else if !running.iter().any(|name| entry.get(work::QUEUED_SUBJECT..) == Some(name)) {
+                let (key, WorkRow { generation, sequence, .. }) = row_of(view, id, &entry)?;
+                let oldest = oldest_from(view, id, &key, generation)?.map(|row| VersionId::of(&row).to_string());
+                keys.push(om::SiteKey { key, oldest_version: oldest.unwrap_or_default(), sequence, leased_ms: now_ms });
+            }
+        }
+    }
+    Ok(keys)
+}
+
+/// Returns a key's oldest version that has at least this generation.
+fn oldest_from(view: &dyn Read, id: BucketId, name: &[u8], generation: u64) -> Result<Option<KeyRow>, CoreError> {
+    let (newest, bound) = (past::prefix(id, name), past::key(id, name, generation));
+    match view.scan(version::TABLE, Bound::Included(&newest), Bound::Included(&bound), Direction::Reverse)?.next() {
+        Some(entry) => Ok(decode::<VersionRow>(version::TABLE, entry?.1)?.row),
+        None => Ok(key::get(view, id, name)?.filter(|row| row.generation >= generation)),
+    }
+}
+
+pub(super) fn settle(tx: &mut Tx<'_>, site: &mut Site, results: &[om::SiteResult]) -> Result<(), CoreError> {
+    let mut seen = BTreeSet::new();
+    for om::SiteResult { key, error, kept_versions, .. } in results {
+        // The view does not show this command's own changes.
+        let Some(leased) = key.as_ref().filter(|leased| seen.insert(&leased.key)) else { continue };
+        let Some(old) = site::work_on(tx.view, site.id, &leased.key)? else { continue };
+        let kept_versions: Vec<_> = kept_versions.iter().take(KEPT_IDS_MAX).cloned().collect();
+        let new = match (error.clone().map(Error::from), old.sequence == leased.sequence) {
+            (Some(error), _) if kept_versions.is_empty() => Some(with_failure(old.clone(), &error, tx.stamp.now_ms)),
+            (Some(error), true) => {
+                Some(WorkRow { cause: Some(cause_row(&error)), attempts: 0, kept_versions, ..old.clone() })
+            }
+            (None, true) => None,
+            // The row of a key that keeps changing never ends, so it must cover only what follows the lease.
+            (error, false) => {
+                let is_sent = error.is_none() && old.old_version_changed <= leased.sequence;
+                let generation = if is_sent { leased.sequence.saturating_add(1) } else { old.generation };
+                let queued_ms = old.queued_ms.max(leased.leased_ms);
+                Some(WorkRow { generation, queued_ms, attempts: 0, cause: None, kept_versions, ..old.clone() })
+            }
+        };
+        write(&mut tx.batch, &mut site.state, site::work_key(site.id, &leased.key), Some(&old), new.as_ref());
+    }
+    Ok(())
+}
+
+/// Returns how far a version has been sent, whichever site it came from. The flag is set if it never can be.
+fn progress(view: &dyn Read, bucket: &BucketRow, name: &[u8], row: &KeyRow) -> Result<(CopyStatus, bool), CoreError> {
+    let id = BucketId(bucket.id);
+    let has_rules = bucket.site.is_some_and(|role| role.has_rules) && bucket.layout() == Layout::ObjectStore;
+    if !has_rules || rules_of(view, id)?.rule_for(name).is_none() {
+        return Ok((CopyStatus::None, false));
+    }
+    if site::get(view, id)?.scan_cursor.is_some_and(|cursor| name > &cursor[..]) {
+        return Ok((CopyStatus::Pending, false));
+    }
+    let covers = |work: &WorkRow| work.generation <= row.generation || work.generation == NO_CHANGE;
+    let Some(work) = site::work_on(view, id, name)?.filter(covers) else { return Ok((CopyStatus::Completed, false)) };
+    let kept = &work.kept_versions;
+    Ok(match work.lane() {
+        Lane::Ready => (CopyStatus::Pending, false),
+        Lane::Failed => (CopyStatus::Failed, false),
+        Lane::Skipped if kept.len() == KEPT_IDS_MAX || kept.contains(&VersionId::of(row).to_string()) => {
+            (CopyStatus::Failed, true)
+        }
+        Lane::Skipped => (CopyStatus::Completed, false),
+    })
+}
+
+/// Returns a version's `x-amz-replication-status`.
+pub(crate) fn copy_status(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    name: &[u8],
+    row: &KeyRow,
+) -> Result<CopyStatus, CoreError> {
+    Ok(if row.is_replica { CopyStatus::Replica } else { progress(view, bucket, name, row)?.0 })
+}
+
+/// Returns whether a version has yet to be sent, so that it must not expire.
+pub(crate) fn is_unsent(view: &dyn Read, bucket: &BucketRow, name: &[u8], row: &KeyRow) -> Result<bool, CoreError> {
+    Ok(matches!(progress(view, bucket, name, row)?, (CopyStatus::Pending | CopyStatus::Failed, false)))
+}

@@ -1,0 +1,28 @@
+//! The operations of site replication. A bucket's rules are one of its settings.
+
+use ozone_proto::om::v1 as om;
+
+use super::Resource::{Cluster, Remote};
+use super::resource::bucket;
+use super::{ITEMS_MAX, NO_LIST};
+
+fn remote(request: &om::PutRemote) -> super::Resource {
+    Remote(request.remote.as_ref().map(|remote| remote.name.clone()).unwrap_or_default())
+}
+
+declare! { |r|
+    PutRemote = "PUT_REMOTE", Change, Admin, remote(r), NO_LIST => rule_only
+    CheckRemote(om::PutRemote) = "CHECK_REMOTE", Read, Admin, remote(r), NO_LIST => rule_only
+    DeleteRemote = "DELETE_REMOTE", Change, Admin, Remote(r.name.clone()), NO_LIST => rule_only
+    ListRemotes = "LIST_REMOTES", Read, Admin, Cluster, NO_LIST => rule_only
+    ChangeSite = "CHANGE_SITE", Change, Admin, bucket(&r.bucket), NO_LIST => rule_only
+    GetSiteStatus = "GET_SITE_STATUS", Probe, Operator, bucket(&r.bucket), NO_LIST => rule_only
+
+    LeaseSites = "LEASE_SITES", Probe, S3Gateway, Cluster, NO_LIST => rule_only
+    PullSiteWork = "PULL_SITE_WORK", Probe, S3Gateway, Cluster,
+        (r.running.len().max(r.results.len()).max(r.limit as usize), ITEMS_MAX, "keys") => rule_only
+    ReadMirror = "READ_MIRROR", Probe, S3Gateway, Cluster, NO_LIST => rule_only
+    // The handler admits only admins and the mirror's writer.
+    ApplyMirror = "APPLY_MIRROR", Change, S3Gateway, bucket(&r.bucket), NO_LIST => rule_only
+    DescribeMirror(om::ApplyMirror) = "DESCRIBE_MIRROR", Probe, S3Gateway, bucket(&r.bucket), NO_LIST => rule_only
+}

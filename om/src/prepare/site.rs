@@ -1,0 +1,108 @@
+//! Validates the remotes, rules and mirrored entries of site replication.
+
+use ozone_common::Error;
+use ozone_common::acl::{ACL_LENGTH_MAX, Entry};
+use ozone_common::name::{BucketName, VolumeName, split_snapshot};
+use ozone_proto::om::v1 as om;
+use ozone_s3_copy::{BANDWIDTH_MIN, mirror_address};
+use prost::Message;
+
+use super::convert;
+use crate::core::files::attributes::MODIFIED_MS_MAX;
+use crate::core::site::placement::Wanted;
+use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
+
+/// LIMIT: bytes in a remote with its certificates, in a bucket's rules, and in the description of one file.
+const REMOTE_BYTES_MAX: usize = 64 << 10;
+const RULES_BYTES_MAX: usize = 32 << 10;
+const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// LIMIT: rules of a bucket. Each write evaluates them.
+const RULES_MAX: usize = 100;
+/// LIMIT: the shortest time between two rounds of a mirror.
+const INTERVAL_MIN_MS: u64 = 1000;
+
+/// Checks a remote, apart from its endpoint and certificates.
+pub fn check_remote(remote: &om::Remote) -> Result<(), Error> {
+    let is_name = |text: &str| {
+        (1..=63).contains(&text.len())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    let is_path = |path: &&String| match path.split('/').collect::<Vec<_>>()[..] {
+        ["", volume] => VolumeName::new(volume).is_ok(),
+        ["", volume, bucket] => VolumeName::new(volume).is_ok() && BucketName::new(bucket).is_ok(),
+        _ => false,
+    };
+    let is_key = |text: &str| !text.is_empty() && !text.contains(char::is_control);
+    Err(Error::invalid(if !is_name(&remote.name) || !is_name(&remote.region) {
+        "its name and its region must be 1 to 63 letters, digits, `-`, `_` or `.`".to_owned()
+    } else if !is_key(&remote.access_key) || !is_key(&remote.secret_key) {
+        "it needs an access key and a secret, each of one line".to_owned()
+    } else if let Some(path) = remote.allowed.iter().find(|path| !is_path(path)) {
+        format!("cannot allow `{}`: expected /VOLUME or /VOLUME/BUCKET", path.escape_debug())
+    } else if (1..BANDWIDTH_MIN).contains(&remote.bandwidth) {
+        format!("its bandwidth must be at least {BANDWIDTH_MIN} bytes per second")
+    } else if remote.ca_pem.contains("PRIVATE KEY") {
+        "its CA file contains a private key; give only certificates".to_owned()
+    } else if remote.encoded_len() > REMOTE_BYTES_MAX {
+        format!("with its certificates, it exceeds the maximum of {REMOTE_BYTES_MAX} bytes")
+    } else {
+        return Ok(());
+    }))
+}
+
+/// Checks a bucket's rules, as far as that needs no state.
+///
+/// # Errors
+/// `InvalidArgument`, with the cause.
+pub fn check_site_rules(rules: &om::SiteRules) -> Result<(), Error> {
+    let is_whole = *rules == om::SiteRules::whole_bucket(&rules.role, &rules.destination, rules.interval_ms);
+    let destination = match rules.interval_ms {
+        _ if !(1..=RULES_MAX).contains(&rules.rules.len()) || rules.encoded_len() > RULES_BYTES_MAX => {
+            return Err(Error::invalid(format!("expected 1 to {RULES_MAX} rules, in at most {RULES_BYTES_MAX} bytes")));
+        }
+        0 => BucketName::new(rules.destination.as_str()).map(drop),
+        _ if !rules.destination.contains('/') => {
+            return Err(Error::invalid("only a bucket with directories has a schedule"));
+        }
+        INTERVAL_MIN_MS.. if is_whole => convert::address(Some(mirror_address(rules))).map(drop),
+        _ => return Err(Error::invalid("a mirror copies the whole bucket, at most once per second")),
+    };
+    destination.map_err(|error| Error::invalid(format!("invalid destination: {}", error.message)))
+}
+
+/// Validates an entry that another site has sent.
+pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
+    if entry.is_absent {
+        return Ok(Wanted { path: entry.path, ..Wanted::default() });
+    }
+    let is_invalid = entry.encoded_len() > ENTRY_BYTES_MAX
+        || entry.acl.len() > ACL_LENGTH_MAX
+        || entry.modified_ms > MODIFIED_MS_MAX
+        || entry.path.ends_with(b"/") && entry.length != 0
+        || split_snapshot(&entry.path).is_some();
+    if is_invalid {
+        return Err(Error::invalid(format!("`{}` has an invalid size, time or name", entry.path.escape_ascii())));
+    }
+    let (mut meta, mut attributes) = (entry.meta.unwrap_or_default(), entry.attributes.unwrap_or_default());
+    let (is_encrypted, crc_format) = (meta.encryption.take().is_some(), attributes.crc_format);
+    let mut extended: Vec<_> = attributes.extended.drain().map(|(name, value)| ExtendedRow { name, value }).collect();
+    extended.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let metadata = convert::object_metadata(Some(om::ObjectMeta { lock: None, ..meta }))?;
+    let attributes = convert::new_attributes(Some(attributes))?;
+    let row = KeyRow {
+        length: entry.length,
+        modified_ms: entry.modified_ms,
+        etag_md5: metadata.etag_md5,
+        etag_parts: metadata.etag_parts,
+        checksum: metadata.checksum,
+        content_type: metadata.content_type,
+        meta: metadata.meta,
+        owner: entry.owner,
+        acl: entry.acl.iter().map(|text| Ok((&text.parse::<Entry>()?).into())).collect::<Result<_, Error>>()?,
+        attributes: attributes.map(|new| AttributesRow { extended, crc_format, ..new.requested }),
+        implicit: entry.is_implicit,
+        mirrored: entry.content,
+        ..KeyRow::default()
+    };
+    Ok(Wanted { path: entry.path, base_path: entry.base_path, row: Some(row), is_encrypted })
+}

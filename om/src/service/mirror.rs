@@ -1,0 +1,169 @@
+//! Applies the rounds that a mirror receives, and undoes an unfinished one when the mirror is promoted.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, apply_mirror, om_response::Op};
+
+use super::{Context, Om, reply};
+use crate::core::command::{CommitKey, SiteCommand};
+use crate::core::site::placement::{self, Step, Wanted};
+use crate::core::site::{Site, pages, rounds};
+use crate::core::{CoreError, directories::tree::require_fso_layout};
+use crate::log::Log;
+use crate::prepare::{convert, site::wanted};
+use crate::tables::site::IncomingRow;
+
+/// LIMIT: commands of one page in flight.
+const COMMANDS_MAX: usize = 64;
+/// An entry needs the staging directory, a displacement, a move and an update at most.
+const STEPS_MAX: usize = 4;
+
+/// One attempt at a round.
+struct Attempt<'a, L> {
+    om: &'a Om<L>,
+    id: BucketId,
+    attempt: u64,
+}
+
+impl<L: Log> Attempt<'_, L> {
+    /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
+    async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Box<CommitKey>>) -> Result<Vec<u32>, Error> {
+        let (&Self { om, id, attempt }, has_data, mut missing) = (self, data.is_some(), Vec::new());
+        for _ in 0..=STEPS_MAX {
+            let read = om.read_blocking(move |view| {
+                let (site, mut unfinished) = (Site::get(view, id)?, Vec::new());
+                for (number, entry) in entries {
+                    match placement::plan(view, &site, attempt, &entry, has_data)? {
+                        Step::Done => {}
+                        Step::NeedsData => missing.push(number),
+                        _ => unfinished.push((number, entry)),
+                    }
+                }
+                Ok((unfinished, missing))
+            });
+            (entries, missing) = read.await?;
+            if entries.is_empty() {
+                return Ok(missing);
+            }
+            let step = |(_, entry)| om.propose_site(SiteCommand::Place(id, attempt, Box::new(entry), data.clone()));
+            stream::iter(entries.clone()).map(Ok).try_for_each_concurrent(COMMANDS_MAX, step).await?;
+        }
+        Err(Error::invalid("the entries of the round contradict each other"))
+    }
+
+    /// Applies a page, and returns the indexes of the files that lack their data.
+    async fn apply(&self, page: om::MirrorPage) -> Result<Vec<u32>, Error> {
+        if !page.entries.is_sorted_by(|a, b| a.path < b.path) {
+            return Err(Error::invalid("the entries of a page must be ordered by path"));
+        }
+        let entries = (0..).zip(page.entries.clone()).map(|(number, entry)| Ok((number, wanted(entry)?)));
+        let (mut entries, mut missing) = (entries.collect::<Result<Vec<_>, Error>>()?, Vec::new());
+        // Removals come last, so that a renamed entry moves only once.
+        let turn = |(_, entry): &(u32, Wanted)| match entry.row {
+            Some(_) => entry.path.split_inclusive(|byte| *byte == b'/').count(),
+            None => usize::MAX,
+        };
+        entries.sort_by_key(turn);
+        let levels: Vec<_> = entries.chunk_by(|a, b| turn(a) == turn(b)).map(<[_]>::to_vec).collect();
+        for level in levels {
+            missing.extend(self.place(level, None).await?);
+        }
+        let (&Self { id, attempt, .. }, page) = (self, Arc::new(page));
+        loop {
+            let page = page.clone();
+            let read = self.om.read_blocking(move |view| {
+                let site = Site::get(view, id)?;
+                let IncomingRow { round, is_complete, .. } = rounds::incoming(&site, attempt)?;
+                if round.is_full && !is_complete { placement::surplus(view, &site, &page) } else { Ok(Vec::new()) }
+            });
+            match read.await? {
+                surplus if surplus.is_empty() => return Ok(missing),
+                surplus => self.place((0..).zip(surplus).collect(), None).await?,
+            };
+        }
+    }
+}
+
+impl<L: Log> Om<L> {
+    pub(super) async fn apply_mirror(&self, context: &Context<'_>, request: om::ApplyMirror) -> Result<Bytes, Error> {
+        self.log.require_leader().await?;
+        let (address, caller) = (convert::address(request.bucket)?, context.caller());
+        let read = self.read_blocking(move |view| match Site::find(view, &address) {
+            Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => Ok(site),
+            Err(error) if caller.admin || matches!(error, CoreError::Store(_)) => Err(error),
+            _ => {
+                let user = caller.user;
+                let text =
+                    format!("user `{user}` may not mirror to it; run `ozone site demote {address} --writer {user}`");
+                Err(Error::new(ErrorCode::PermissionDenied, text + " there").into())
+            }
+        });
+        let site = read.await?;
+        require_fso_layout(&site.bucket, &site.address)?;
+        let is_undoing = |it: &IncomingRow| it.is_promoting && !it.is_complete && it.attempt == request.attempt;
+        if site.state.mirror.incoming.as_ref().is_some_and(is_undoing) {
+            return Err(Error::new(ErrorCode::InvalidBucketState, "the mirror is being promoted"));
+        }
+        let attempt = Attempt { om: self, id: site.id, attempt: request.attempt };
+        let mut response = om::MirrorReply { peer: Some(site.as_peer()), ..Default::default() };
+        match request.step {
+            None => {}
+            Some(apply_mirror::Step::Begin(round)) => {
+                (response.attempt, response.is_full) = self.begin_round(site.id, round).await?
+            }
+            Some(apply_mirror::Step::Page(page)) => response.missing = attempt.apply(page).await?,
+            Some(apply_mirror::Step::File(entry)) => {
+                let data = request.data.unwrap_or_default();
+                self.pool.record(&data.blocks);
+                attempt.place(vec![(0, wanted(entry)?)], Some(Box::new(self.key_commit(context, data)?))).await?;
+            }
+            Some(apply_mirror::Step::Finish(_)) => {
+                self.propose_site(SiteCommand::Finish(site.id, request.attempt)).await?
+            }
+        }
+        Ok(reply(Op::MirrorReply(response)))
+    }
+
+    /// Returns the round's attempt, or 0 if it is finished, and whether it compares all entries.
+    async fn begin_round(&self, id: BucketId, round: om::MirrorRound) -> Result<(u64, bool), Error> {
+        super::snapshot::check_name(&round.snapshot)?;
+        if !round.snapshot.starts_with(rounds::PREFIX) {
+            return Err(Error::invalid(format!("the snapshot of a round must start with `{}`", rounds::PREFIX)));
+        }
+        // The first command may only create the snapshot of the previous round.
+        for _ in 0..2 {
+            self.propose_site(SiteCommand::Begin(id, round.clone())).await?;
+            let mirror = self.read_blocking(move |view| Site::get(view, id)).await?.state.mirror;
+            if mirror.base == round.snapshot {
+                return Ok((0, false));
+            } else if let Some(incoming) = mirror.incoming.filter(|it| it.round.snapshot == round.snapshot) {
+                return Ok((incoming.attempt, incoming.round.is_full));
+            }
+        }
+        Err(Error::new(ErrorCode::Unavailable, "the mirror has begun another round in the meantime"))
+    }
+
+    /// Restores the tree from before the unfinished round of a promoted mirror, and then lets it take writes.
+    pub(crate) async fn undo_round(
+        &self,
+        id: BucketId,
+        IncomingRow { round, attempt, .. }: IncomingRow,
+    ) -> Result<(), Error> {
+        let mut next = (!round.snapshot.is_empty()).then(Bytes::new);
+        while let Some(cursor) = next {
+            let round = round.clone();
+            let read =
+                self.read_blocking(move |view| pages::read(view, &Site::get(view, id)?, &round, Some(attempt), cursor));
+            let page = read.await?;
+            next = Some(page.next.clone()).filter(|next| !next.is_empty());
+            if !(Attempt { om: self, id, attempt }).apply(page).await?.is_empty() {
+                return Err(Error::internal("cannot undo the round, because it has lost a file"));
+            }
+        }
+        self.propose_site(SiteCommand::Finish(id, attempt)).await
+    }
+}

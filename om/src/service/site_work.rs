@@ -1,0 +1,190 @@
+//! The handlers for the S3 gateways that send buckets to other sites, and their leases.
+//!
+//! One gateway at a time has a bucket. Leases exist only in the leader's memory, because a destination in O3 ignores
+//! what it has already received.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, ClientId};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, om_response::Op};
+use parking_lot::MutexGuard;
+
+use super::site::Probe;
+use super::{Context, Om, reply};
+use crate::core::command::{Command, SiteCommand};
+use crate::core::site::{Site, pages, queue, rounds};
+use crate::log::Log;
+
+/// The TTL of a lease.
+const LEASE: Duration = Duration::from_secs(10);
+/// LIMIT: buckets in one response, so that they spread over the gateways.
+const LEASED_MAX: usize = 8;
+/// How long a gateway waits before it asks again, with and without a bucket that has rules.
+const POLL_MS: u64 = 250;
+const IDLE_POLL_MS: u64 = 2000;
+/// The time without a call of a gateway after which the OM reports that there is none.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What the leader knows about a bucket beyond its rows.
+#[derive(Clone, Default)]
+pub(crate) struct Tracked {
+    /// The last check of the destination, with the revision for which it was made.
+    pub probe: Option<(u64, Probe)>,
+    pub next_probe: Duration,
+    /// Why the leader's own last step for the bucket failed.
+    pub failure: Option<String>,
+    /// The gateway that has the bucket, and until when.
+    holder: Option<ClientId>,
+    expires: Duration,
+}
+
+impl Tracked {
+    /// Returns the check of the destination if it has passed for this revision.
+    fn passed_probe(&self, revision: u64) -> Option<&Probe> {
+        self.probe.as_ref().filter(|(checked, probe)| *checked == revision && probe.obstacle.is_none()).map(|it| &it.1)
+    }
+}
+
+/// The leader's memory of site replication during one term.
+#[derive(Clone, Default)]
+pub(crate) struct Sites {
+    term: u64,
+    began: Duration,
+    worker_seen: Duration,
+    pub buckets: BTreeMap<BucketId, Tracked>,
+}
+
+impl Sites {
+    /// Returns why a bucket makes no progress, if the cause is not one of its keys.
+    pub fn obstacle(&self, site: &Site, is_behind: bool, now: Duration) -> Option<String> {
+        let Tracked { probe, failure, .. } = self.buckets.get(&site.id)?.clone();
+        let needs_destination = site.role.sends() && (is_behind || !site.role.is_replica);
+        let lacks_worker = is_behind && now > self.worker_seen + WORKER_TIMEOUT;
+        failure
+            .or(probe.and_then(|(_, probe)| probe.obstacle).filter(|_| needs_destination))
+            .or_else(|| lacks_worker.then(|| "no S3 gateway is running, so nothing is sent".to_owned()))
+    }
+}
+
+impl<L: Log> Om<L> {
+    pub(crate) fn sites(&self) -> MutexGuard<'_, Sites> {
+        let (term, now, mut sites) = (self.log.state().term, self.env.clock.boot(), self.sites.lock());
+        if sites.term != term {
+            *sites = Sites { term, began: now, worker_seen: now, buckets: BTreeMap::new() };
+        }
+        sites
+    }
+
+    /// Proposes a command that has no effect if it is repeated.
+    pub(crate) async fn propose_site(&self, command: SiteCommand) -> Result<(), Error> {
+        self.admit_change().await?;
+        self.log.propose_internal(Command::Site(command)).await.map(drop)
+    }
+
+    pub(super) async fn lease_sites(&self, context: &Context<'_>) -> Result<Bytes, Error> {
+        self.log.require_leader().await?;
+        self.sites().worker_seen = self.env.clock.boot();
+        if self.sites().buckets.values().all(|tracked| tracked.probe.is_none()) {
+            return Ok(reply(Op::SitesLeased(om::SitesLeased { leases: Vec::new(), retry_after_ms: IDLE_POLL_MS })));
+        }
+        // An OM that is behind after a restore must not send its old state.
+        self.admit_change().await?;
+        let now_ms = self.now_ms();
+        let read = self.read_blocking(move |view| {
+            let mut due = Vec::new();
+            for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
+                let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
+                if site.state.ready != 0 || has_retries || rounds::offer(&site, now_ms).is_some() {
+                    due.push((site.rules(view)?, site.remote(view)?, site));
+                }
+            }
+            Ok(due)
+        });
+        let (mut due, mut leases) = (read.await?, Vec::new());
+        let (now, mut sites) = (self.env.clock.boot(), self.sites());
+        due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
+        let has_earlier_leases = now < sites.began + LEASE;
+        for (rules, (remote, revision), site) in due {
+            let tracked = sites.buckets.entry(site.id).or_default();
+            let Some(is_foreign) = tracked.passed_probe(revision).map(|probe| probe.peer.is_none()) else { continue };
+            // Another store would keep the versions of both workers.
+            if leases.len() == LEASED_MAX || tracked.expires > now || is_foreign && has_earlier_leases {
+                continue;
+            }
+            (tracked.holder, tracked.expires) = (Some(context.identity.client), now + LEASE);
+            leases.push(om::SiteLease {
+                bucket: Some(site.address.to_wire()),
+                bucket_id: site.id.get(),
+                revision,
+                rules: Some(rules),
+                remote: Some(self.with_secret(remote)?),
+                is_foreign,
+                round: rounds::offer(&site, now_ms),
+                owner: site.bucket.owner,
+                lease_ms: LEASE.as_millis() as u64,
+            });
+        }
+        Ok(reply(Op::SitesLeased(om::SitesLeased { leases, retry_after_ms: POLL_MS })))
+    }
+
+    pub(super) async fn pull_site_work(
+        &self,
+        context: &Context<'_>,
+        request: om::PullSiteWork,
+    ) -> Result<Bytes, Error> {
+        let om::PullSiteWork { bucket_id, revision, results, running, limit } = request;
+        let (id, holder, is_running) = (BucketId(bucket_id), Some(context.identity.client), !running.is_empty());
+        self.log.require_leader().await?;
+        let limit = {
+            let (now, mut sites) = (self.env.clock.boot(), self.sites());
+            let tracked = sites.buckets.entry(id).or_default();
+            if tracked.expires > now && tracked.holder != holder {
+                return Err(Error::new(ErrorCode::KeyChanged, "another gateway has the bucket"));
+            }
+            (tracked.holder, tracked.expires) = (holder, now + LEASE);
+            if results.iter().any(|result| result.error.is_some()) {
+                // The destination may be down or promoted, and all other keys would then fail too.
+                tracked.next_probe = tracked.next_probe.min(now);
+            }
+            tracked.passed_probe(revision).map_or(0, |_| limit as usize)
+        };
+        let pull = async {
+            if !results.is_empty() {
+                self.propose_site(SiteCommand::Settle(id, revision, results)).await?;
+            }
+            let now_ms = self.now_ms();
+            let read = self.read_blocking(move |view| match Site::at_revision(view, id, revision)?.role.sends() {
+                true => queue::offer(view, id, &running, limit, now_ms),
+                false => Err(Error::new(ErrorCode::KeyChanged, "the destination was promoted").into()),
+            });
+            read.await
+        };
+        let keys = pull.await;
+        if keys.as_ref().map_or_else(|error| error.code == ErrorCode::KeyChanged, |keys| keys.is_empty() && !is_running)
+        {
+            self.sites().buckets.entry(id).or_default().expires = self.env.clock.boot();
+        }
+        Ok(reply(Op::SiteWork(om::SiteWork { keys: keys? })))
+    }
+
+    pub(super) async fn read_mirror(&self, request: om::ReadMirror) -> Result<Bytes, Error> {
+        let (id, round) = (BucketId(request.bucket_id), request.round.unwrap_or_default());
+        let read = self.read_blocking(move |view| {
+            let site = Site::get(view, id)?;
+            if site
+                .state
+                .mirror
+                .outgoing
+                .as_ref()
+                .is_none_or(|it| (&it.snapshot, &it.base) != (&round.snapshot, &round.base))
+            {
+                return Err(Error::new(ErrorCode::KeyChanged, "the round has ended").into());
+            }
+            Ok(reply(Op::MirrorPage(pages::read(view, &site, &round, None, request.cursor)?)))
+        });
+        read.await
+    }
+}

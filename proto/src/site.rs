@@ -1,0 +1,70 @@
+//! The meaning of the roles and rules of site replication, on which the OM and its clients must agree.
+
+use crate::om::v1::site_rules::Rule;
+use crate::om::v1::{BucketAddress, SiteRole, SiteRules};
+
+/// The default time between the rounds of a mirror.
+const INTERVAL_MS: u64 = 5 * 60_000;
+
+impl SiteRole {
+    /// Returns whether the other site was promoted after this one.
+    pub const fn is_superseded(&self) -> bool {
+        self.peer_epoch > self.epoch
+    }
+
+    /// Returns whether the bucket is a former primary that has yet to be demoted.
+    pub const fn is_fenced(&self) -> bool {
+        !self.is_replica && self.is_superseded()
+    }
+
+    /// Returns whether the bucket refuses ordinary writes.
+    pub const fn is_read_only(&self) -> bool {
+        self.is_replica || self.is_superseded()
+    }
+
+    /// Returns whether the bucket sends its changes.
+    pub const fn sends(&self) -> bool {
+        self.has_rules && !self.is_superseded()
+    }
+
+    /// Returns whether the bucket takes another site's changes. A primary never does, so no loop can form.
+    pub const fn receives(&self) -> bool {
+        self.is_replica || !self.has_rules && self.epoch == 0 && self.peer_epoch == 0
+    }
+
+    /// Returns `primary`, `replica` or `fenced`.
+    pub const fn name(&self) -> &'static str {
+        match (self.is_replica, self.is_superseded()) {
+            (true, _) => "replica",
+            (false, true) => "fenced",
+            (false, false) => "primary",
+        }
+    }
+}
+
+impl SiteRules {
+    /// Returns the rules that copy a whole bucket. `interval_ms` is 0 unless the bucket is mirrored.
+    pub fn whole_bucket(remote: &str, destination: &str, interval_ms: u64) -> Self {
+        let rules = vec![Rule { id: "all".to_owned(), ..Rule::default() }];
+        Self { role: remote.to_owned(), destination: destination.to_owned(), rules, interval_ms }
+    }
+
+    /// Like [`Self::whole_bucket`], for `REMOTE[/VOLUME][/BUCKET]`. The omitted names are those of `source`.
+    pub fn for_destination(text: &str, source: &BucketAddress, is_mirror: bool, interval_ms: Option<u64>) -> Self {
+        let (remote, name) = text.split_once('/').unwrap_or((text, &source.bucket));
+        let volume = if is_mirror && !name.contains('/') { format!("{}/", source.volume) } else { String::new() };
+        let interval_ms = interval_ms.map_or(if is_mirror { INTERVAL_MS } else { 0 }, |ms| ms.max(1));
+        Self::whole_bucket(remote, &(volume + name), interval_ms)
+    }
+
+    /// Returns the name of the remote, which is the role or the last component of its ARN.
+    pub fn remote(&self) -> &str {
+        self.role.rsplit(['/', ':']).next().unwrap_or_default()
+    }
+
+    /// Returns the enabled rule with the highest priority that covers `key`.
+    pub fn rule_for(&self, key: &[u8]) -> Option<&Rule> {
+        let covering = self.rules.iter().filter(|rule| !rule.disabled && key.starts_with(rule.prefix.as_bytes()));
+        covering.max_by_key(|rule| rule.priority)
+    }
+}

@@ -1,0 +1,147 @@
+//! The worker that sends buckets to other sites (docs/internals/site-replication.md). Every S3 gateway runs one.
+//!
+//! The OM leases a bucket that has changes to one gateway, and keeps each change until the gateway reports it as sent.
+//! The worker therefore has no durable state, and may stop at any point.
+
+mod local;
+mod mirror;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_client::CallContext;
+use ozone_client::proto::om::v1 as om;
+use ozone_common::{Error, ErrorCode};
+use ozone_s3_copy::{Kept, Remote, Store};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::gateway::Gateway;
+
+/// LIMIT: keys in progress, of one bucket and also of all buckets that have the same remote.
+const KEYS_MAX: usize = 64;
+/// LIMIT: the IDs of kept versions in a result. The OM stores fewer.
+const KEPT_MAX: usize = 32;
+/// How long a failed request is repeated, so that a short outage does not discard the parts of a large object.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+/// The interval at which a lease is renewed and new keys are fetched, while no key ends.
+const PULL_INTERVAL: Duration = Duration::from_millis(250);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILURE_PAUSE: Duration = Duration::from_secs(2);
+
+/// What the buckets of one remote share.
+struct Link {
+    definition: om::Remote,
+    remote: Remote,
+    keys: Semaphore,
+}
+
+/// A leased bucket.
+struct Job {
+    gateway: Arc<Gateway>,
+    link: Arc<Link>,
+    lease: om::SiteLease,
+}
+
+fn context(timeout: Duration) -> CallContext {
+    CallContext::new("site", None, timeout)
+}
+
+/// Converts an error of the copier. The OM retries an outage sooner than a refusal.
+fn failure(error: &ozone_s3_copy::Error) -> Error {
+    let code = if error.is_transient() { ErrorCode::Unavailable } else { ErrorCode::PreconditionFailed };
+    Error::new(code, error.to_string())
+}
+
+/// Sends the buckets that the OM leases to this gateway, until the future is dropped.
+pub(crate) async fn run(gateway: Arc<Gateway>) {
+    let (mut links, mut jobs) = (BTreeMap::new(), BTreeMap::new());
+    loop {
+        let leased = gateway.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {}).await;
+        // An OM of 0.1 has no such work, and the health probe reports an unreachable one.
+        let leased = leased.inspect_err(|error| tracing::debug!(%error, "failed to lease buckets to replicate"));
+        let pause = leased.as_ref().map_or(FAILURE_PAUSE, |leased| Duration::from_millis(leased.retry_after_ms));
+        jobs.retain(|_, job: &mut AbortOnDropHandle<()>| !job.is_finished());
+        for mut lease in leased.map(|leased| leased.leases).unwrap_or_default() {
+            match link_to(&gateway, &mut links, lease.remote.take().unwrap_or_default()) {
+                Ok(link) => {
+                    let (id, job) = (lease.bucket_id, Arc::new(Job { gateway: gateway.clone(), link, lease }));
+                    jobs.insert(id, AbortOnDropHandle::new(tokio::spawn(job.run())));
+                }
+                Err(error) => tracing::warn!(%error, "failed to set up the connection to a remote"),
+            }
+        }
+        sleep(pause).await;
+    }
+}
+
+fn link_to(
+    gateway: &Gateway,
+    links: &mut BTreeMap<String, Arc<Link>>,
+    definition: om::Remote,
+) -> Result<Arc<Link>, ozone_s3_copy::Error> {
+    if let Some(link) = links.get(&definition.name).filter(|link| link.definition == definition) {
+        return Ok(link.clone());
+    }
+    let remote = Remote::new(&definition, RETRY_TIME, gateway.env.clone())?;
+    let link = Arc::new(Link { definition, remote, keys: Semaphore::new(KEYS_MAX) });
+    links.insert(link.definition.name.clone(), link.clone());
+    Ok(link)
+}
+
+impl Job {
+    async fn run(self: Arc<Self>) {
+        match self.work().await {
+            Err(error) if error.code != ErrorCode::KeyChanged => {
+                tracing::warn!(%error, bucket = ?self.lease.bucket, "lost the lease of a replicated bucket");
+            }
+            _ => {}
+        }
+    }
+
+    /// Runs until the bucket has no work that is due. An error drops the transfers before the lease expires.
+    async fn work(self: &Arc<Self>) -> Result<(), Error> {
+        let om::SiteLease { bucket_id, revision, lease_ms, .. } = self.lease;
+        let (source, mut tasks, mut running) = (local::store(self), JoinSet::new(), BTreeSet::new());
+        if let Some(round) = self.lease.round.clone() {
+            running.insert(Bytes::from(round.snapshot.clone()));
+            tasks.spawn(mirror::send(self.clone(), round));
+        }
+        let (mut results, mut renewed) = (Vec::new(), Instant::now());
+        loop {
+            let ctx = context(Duration::from_millis(lease_ms).saturating_sub(renewed.elapsed()));
+            renewed = Instant::now();
+            let (limit, names) = (KEYS_MAX.saturating_sub(running.len()) as u32, running.iter().cloned().collect());
+            let pull =
+                om::PullSiteWork { bucket_id, revision, results: std::mem::take(&mut results), running: names, limit };
+            for key in self.gateway.client.pull_site_work(&ctx, pull).await?.keys {
+                running.insert(key.key.clone());
+                tasks.spawn(self.clone().send_key(source.clone(), key));
+            }
+            let Ok(first) = timeout(PULL_INTERVAL, tasks.join_next()).await else { continue };
+            let Some(first) = first else { return Ok(()) };
+            for ended in [first].into_iter().chain(std::iter::from_fn(|| tasks.try_join_next())) {
+                let result = ended.map_err(|error| Error::internal(format!("a transfer has panicked: {error}")))?;
+                running.remove(&result.key.clone().unwrap_or_default().key);
+                results.push(result);
+            }
+        }
+    }
+
+    async fn send_key(self: Arc<Self>, source: Arc<Store>, key: om::SiteKey) -> om::SiteResult {
+        // The semaphore is never closed.
+        let _permit = self.link.keys.acquire().await;
+        let (error, kept) = match Box::pin(self.link.remote.replicate(&source, &self.lease, &key)).await {
+            Ok(kept) => {
+                (kept.first().map(|(_, reason)| Error::new(ErrorCode::PreconditionFailed, reason.clone())), kept)
+            }
+            Err(error) => (Some(failure(&error)), Kept::new()),
+        };
+        let kept_versions = kept.into_iter().take(KEPT_MAX).map(|(id, _)| id).collect();
+        om::SiteResult { key: Some(key), error: error.map(Into::into), kept_versions, ..Default::default() }
+    }
+}
