@@ -27,12 +27,16 @@ def upload(s3, bucket, key, parts, **options):
     s3.complete_multipart_upload(**where, MultipartUpload={"Parts": listed})
 
 
-def write_randomly(s3, bucket, random, steps, has_lock=False):
+def write_randomly(s3, bucket, random, steps, has_lock=False, deletes_absent_keys=True):
+    """MinIO stores no marker for the delete of an absent key, so it cannot hold a history with one."""
+    present = set()
     for _ in range(steps):
         where = {"Bucket": bucket, "Key": random.choice(KEYS)}
-        if random.random() < 0.25:
+        if random.random() < 0.25 and (deletes_absent_keys or where["Key"] in present):
             s3.delete_object(**where)
+            present.discard(where["Key"])
             continue
+        present.add(where["Key"])
         choices = [
             {"ContentType": "text/plain; charset=utf-8", "CacheControl": "max-age=1,  public"},
             {"Metadata": {"owner": "a  b", "n": str(random.random())}, "ContentDisposition": 'inline; filename="x"'},

@@ -146,7 +146,7 @@ impl Replication<'_> {
         let item = |version| Item { copier: &self.copier, key: &self.work.key, version };
         let is_changed = |version: &Version| source.iter().take(*changed).all(|older| older.id != version.id);
         let (is_foreign, mut is_final) = (self.copier.destination == Destination::Foreign, true);
-        let (mut latest, mut failure) = (target.last().map_or("", |version| &version.id), None);
+        let (mut latest, mut failure) = (target.last(), None);
         let (compares, known) = (!self.has_compared, self.kept.len());
         for step in plan(source, target) {
             match step {
@@ -159,7 +159,7 @@ impl Replication<'_> {
                     if compares && !self.skips_markers && source.last().is_some_and(is_changed) =>
                 {
                     item(marker).remove_marker().await?;
-                    latest = &hidden.id;
+                    latest = Some(hidden);
                 }
                 // A marker is known only by its position, which each unreadable version before it has shifted.
                 Step::Copy(version) | Step::Conflict(version, Conflict::Older)
@@ -169,8 +169,10 @@ impl Replication<'_> {
                     break;
                 }
                 Step::Copy(version) | Step::Conflict(version, Conflict::Older) => {
-                    match item(version).copy(latest).await {
-                        Ok(()) => (latest, is_final) = (&version.id, !is_foreign),
+                    // MinIO accepts a marker that hides nothing, but does not store it.
+                    let hides_nothing = version.is_marker && latest.is_none_or(|latest| latest.is_marker);
+                    match item(version).copy(latest.map_or("", |latest| &latest.id)).await {
+                        Ok(()) => (latest, is_final) = (Some(version), is_final && (!is_foreign || hides_nothing)),
                         Err(error @ Error::Unreadable(_)) => self.kept.push((version.id.clone(), error.to_string())),
                         Err(error) => return Err(error),
                     }

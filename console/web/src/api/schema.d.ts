@@ -640,6 +640,7 @@ export interface components {
       problems: components["schemas"]["StatusProblem"][];
       repair: components["schemas"]["RepairStatus"] | null;
       scm: components["schemas"]["ManagerGroupStatus"];
+      sites: components["schemas"]["SiteStatus"][];
       space: components["schemas"]["SpaceStatus"] | null;
       spreading: components["schemas"]["SpreadStatus"] | null;
       survives: components["schemas"]["Survival"];
@@ -875,6 +876,10 @@ export interface components {
     };
     IdentityPolicyChange: {
       document: string;
+    };
+    KeptSnapshot: {
+      base: string | null;
+      name: string;
     };
     LifecycleRule: {
       abortUploadsAfterDays?: number | null;
@@ -1286,6 +1291,20 @@ export interface components {
       isLocal: boolean;
       isShortened: boolean;
       url: string;
+    };
+    SiteStatus: {
+      bucket: string;
+      destination: string | null;
+      error: string | null;
+      failedKeys: number;
+      intervalSeconds: number;
+      keptKeys: number;
+      keptSnapshots: components["schemas"]["KeptSnapshot"][];
+      lagSeconds: number;
+      mirroredAt: string | null;
+      pendingKeys: number;
+      role: string;
+      state: string;
     };
     SmallFileDirectory: {
       bucket: string;

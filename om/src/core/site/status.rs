@@ -26,7 +26,7 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
         kept_keys: state.kept,
         kept_snapshots: mirror.kept.clone(),
         mirrored_ms: mirror.base_ms,
-        can_switch: site.role.is_read_only() || state.peer_created_ms != 0,
+        can_switch: site.role.is_read_only() || site.role.epoch != 0 || state.peer_created_ms != 0,
         is_receiving: mirror.incoming.is_some(),
         ..Default::default()
     };
