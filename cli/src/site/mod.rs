@@ -64,7 +64,7 @@ enum Command {
         /// Time between the rounds of the mirrors to that destination [default: 5min]
         #[arg(long, value_name = "TIME", requires = "replicate_to")]
         every: Option<TimeSpan>,
-        /// Also promote a mirror whose first round has not finished
+        /// Also promote a fenced bucket, or a mirror whose first round has not finished
         #[arg(long)]
         force: bool,
     },
@@ -75,7 +75,7 @@ enum Command {
         /// User with whose access key the other site updates the mirrors [default: unchanged; admins always may]
         #[arg(long, value_name = "USER")]
         writer: Option<String>,
-        /// Accept open files, and let a mirror's next round bring an unrelated or empty tree; a snapshot keeps the old one
+        /// Accept open files and a missing rule, and let a mirror's next round bring an unrelated or empty tree
         #[arg(long)]
         force: bool,
         /// Do not wait for the last changes

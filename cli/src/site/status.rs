@@ -26,7 +26,7 @@ pub struct StatusArgs {
     /// List the bucket's keys that are pending, have failed, or have changes that only this site keeps
     #[arg(long, requires = "bucket")]
     keys: bool,
-    /// First wait until nothing is left to send
+    /// First wait until nothing is left to send; a mirror sends only on its schedule
     #[arg(long)]
     wait: bool,
 }
@@ -118,9 +118,17 @@ fn notes(site: &SiteStatus) -> Vec<String> {
         notes.push(format!("only this site has changes of {keys}; see `ozone site status {bucket} --keys`"));
     }
     notes.extend(site.kept_snapshots.iter().map(|kept| {
-        let diff =
-            kept.base.as_ref().map(|base| format!("; see `ozone sh snapshot diff {bucket} {base} {}`", kept.name));
-        format!("the snapshot {} keeps changes that only this site had{}", kept.name, diff.unwrap_or_default())
+        let to = if kept.name == "." { String::new() } else { format!(" {}", kept.name) };
+        let diff = kept.base.as_ref().map(|base| format!("; see `ozone sh snapshot diff {bucket} {base}{to}`"));
+        let note = match &*kept.name {
+            "." => "the tree has changes that had not been sent".to_owned(),
+            name if name.starts_with("unfinished-") => format!("the snapshot {name} keeps an interrupted round"),
+            name => format!("the snapshot {name} keeps the tree that the other site has replaced"),
+        };
+        note + &diff.unwrap_or_default()
     }));
+    if site.role == "primary" && site.destination.is_none() {
+        notes.push("no other site gets its changes; see `ozone site replicate`".to_owned());
+    }
     notes.into_iter().map(|note| format!("{bucket}: {note}")).collect()
 }

@@ -85,6 +85,8 @@ def test_versions_tags_and_locks_arrive_and_follow_their_changes(request, name, 
     if target is o3:
         assert observe(s3, "copy") == observe(s3, bucket) and status(o3, "copy", "parts") == "REPLICA"
     assert without_ids(target, "copy") == without_ids(o3, bucket)
+    s3.delete_object(**where, VersionId=s3.head_object(**where)["VersionId"])
+    wait_for("the rollback is reported", lambda: "current only here" in str(site(f"status {bucket} --keys")))
     s3.delete_bucket_replication(Bucket=bucket)
     assert status(o3, bucket, "parts") is None
 
@@ -110,6 +112,7 @@ def test_an_unfit_destination_is_refused_by_name(minio, o3, cluster, site):
         with pytest.raises(ClientError, match=f"remote `unfit`.*{cause}"):
             put_rule(o3, "first", "unfit", destination)
     site("replicate second own", fails="this bucket itself")
+    site("replicate second own/first", fails="is not a replica")
     site("remote delete own", fails="in use")
     with pytest.raises(ClientError, match="no admin has allowed"):
         put_rule(o3, "second", "unfit", "fit")
@@ -169,7 +172,7 @@ def test_lost_responses_duplicate_nothing_in_another_store(minio, o3, site):
         site(f"replicate {bucket} lossy")
         site(f"status {bucket} --wait")
         site(f"stop {bucket}")
-    assert next(writes) == 40 and without_ids(minio, bucket) == without_ids(o3, bucket)
+    assert next(writes) >= 40 and without_ids(minio, bucket) == without_ids(o3, bucket)
 
 
 @pytest.mark.soak

@@ -182,6 +182,10 @@ impl Replication<'_> {
                 {
                     self.kept.push((version.id.clone(), cause.reason().to_owned()));
                 }
+                Step::Conflict(version, Conflict::Hidden) if is_changed(version) => {
+                    let reason = "it is current only here, because the destination also has a later version";
+                    self.kept.push((version.id.clone(), reason.to_owned()));
+                }
                 Step::Compare(_) | Step::Reveal(..) | Step::Keep(_) | Step::Conflict(..) => {}
             }
         }

@@ -24,6 +24,8 @@ const POLL_MS: u64 = 500;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after a failed check or step.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The time after a check with a wrong secret. Frequent ones would lock the key's other users out.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
@@ -114,11 +116,12 @@ async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: 
     let probe = match check.await {
         Ok(probe) => probe,
         Err(error) if error.code == ErrorCode::KeyChanged => return,
-        Err(error) => crate::service::site::Probe { peer: None, obstacle: Some(error.message) },
+        Err(error) => crate::service::site::Probe { obstacle: Some(error.message), ..Default::default() },
     };
     let (obstacle, mut sites) = (probe.obstacle.clone().filter(|_| site.role.sends()), om.sites());
     let tracked = sites.buckets.entry(id).or_default();
-    tracked.next_probe = om.env.clock.boot() + if obstacle.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
+    let interval = if obstacle.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
+    tracked.next_probe = om.env.clock.boot() + if probe.has_wrong_secret { LOGIN_INTERVAL } else { interval };
     let was_fit = tracked.probe.replace((revision, probe)).is_none_or(|(_, previous)| previous.obstacle.is_none());
     if let Some(error) = obstacle.filter(|_| was_fit) {
         tracing::warn!(error, %bucket, "site replication is paused; the changes stay queued");

@@ -103,7 +103,7 @@ pub(super) fn all_operations() -> Vec<Op> {
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
     operations.push(Op::PutRemote(ozone_proto::om::v1::PutRemote { dry_run: true, ..Default::default() }));
     let step = Some(ozone_proto::om::v1::apply_mirror::Step::Finish(Default::default()));
-    operations.push(Op::ApplyMirror(ozone_proto::om::v1::ApplyMirror { step, ..Default::default() }));
+    operations.push(Op::ApplyMirror(ozone_proto::om::v1::ApplyMirror { step, ..Default::default() }.into()));
     operations.push(Op::Group(GroupCommand::DESCRIBE));
     operations
 }

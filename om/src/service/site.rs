@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::Error;
+use ozone_common::telemetry::Protocol;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::change_site::{Change, Demote, Promote};
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -29,6 +30,7 @@ pub(crate) struct Probe {
     pub peer: Option<om::SitePeer>,
     /// Why it cannot take the bucket's changes.
     pub obstacle: Option<String>,
+    pub has_wrong_secret: bool,
 }
 
 /// Returns why a bucket in O3 cannot be the destination of `site`.
@@ -51,11 +53,13 @@ impl<L: Log> Om<L> {
     }
 
     pub(crate) async fn probe(&self, site: &Site, rules: &om::SiteRules, remote: RemoteRow) -> Probe {
+        let mut has_wrong_secret = false;
         let check = async {
             let remote = self.with_secret(remote).map_err(|error| error.message)?;
             let remote = Remote::new(&remote, Duration::ZERO, self.env.clone()).map_err(|error| error.to_string())?;
             let probe = remote.probe(rules, site.address.bucket.as_str(), site.bucket.lock.is_some());
             let found = tokio::time::timeout(PROBE_TIMEOUT, probe).await;
+            has_wrong_secret = matches!(&found, Ok(Err(error)) if error.code() == "SignatureDoesNotMatch");
             found.map_err(|_| format!("no response within {PROBE_TIMEOUT:?}"))?.map_err(|error| error.to_string())
         };
         let (peer, reason) = match Box::pin(check).await {
@@ -64,7 +68,7 @@ impl<L: Log> Om<L> {
         };
         let name =
             |reason| format!("cannot replicate to `{}` at remote `{}`: {reason}", rules.destination, rules.remote());
-        Probe { peer, obstacle: reason.map(name) }
+        Probe { peer, obstacle: reason.map(name), has_wrong_secret }
     }
 
     pub(super) async fn put_remote(&self, context: &Context<'_>, request: om::PutRemote) -> Result<Bytes, Error> {
@@ -113,6 +117,12 @@ impl<L: Log> Om<L> {
         let (site, remote) = read.await?;
         match self.probe(&site, new, remote).await {
             Probe { obstacle: Some(reason), .. } => Err(Error::invalid(reason)),
+            // S3 has no roles. An admin's own rule must not leave the destination out of a failover.
+            Probe { peer: Some(peer), .. }
+                if context.identity.protocol != Protocol::S3 && !peer.role.unwrap_or_default().is_replica =>
+            {
+                Err(Error::invalid(format!("`{}` is not a replica; run `ozone site demote` there", new.destination)))
+            }
             Probe { peer, .. } => self.propose_change(context, command(peer)).await,
         }
     }

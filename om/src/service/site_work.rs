@@ -61,9 +61,14 @@ impl Sites {
     /// Returns why a bucket makes no progress, if the cause is not one of its keys.
     pub fn obstacle(&self, site: &Site, is_behind: bool, now: Duration) -> Option<String> {
         let Tracked { probe, failure, .. } = self.buckets.get(&site.id)?.clone();
+        let probe = probe.filter(|(revision, _)| *revision >= site.state.revision);
         let needs_destination = site.role.sends() && (is_behind || !site.role.is_replica);
         let lacks_worker = is_behind && now > self.worker_seen + WORKER_TIMEOUT;
+        let is_chained = site.role.is_replica && probe.iter().any(|(_, it)| it.obstacle.is_none() && it.peer.is_none());
         failure
+            .or_else(|| {
+                is_chained.then(|| "a replica does not pass on what it receives, so its rule is idle".to_owned())
+            })
             .or(probe.and_then(|(_, probe)| probe.obstacle).filter(|_| needs_destination))
             .or_else(|| lacks_worker.then(|| "no S3 gateway is running, so nothing is sent".to_owned()))
     }

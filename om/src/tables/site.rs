@@ -60,7 +60,7 @@ pub struct SiteRow {
     pub mirror: MirrorRow,
 }
 
-/// The state of either side of a mirror. Tags 1–12 in use.
+/// The state of either side of a mirror. Tags 1–13 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorRow {
     /// The snapshot of the last finished round, which both sites have. Empty = none.
@@ -99,6 +99,9 @@ pub struct MirrorRow {
     /// The snapshots of trees that a round or a promotion has replaced.
     #[prost(message, repeated, tag = "12")]
     pub kept: Vec<om::KeptSnapshot>,
+    /// Whether the bucket has been a replica since it received `base`. Only conversions can then have changed it.
+    #[prost(bool, tag = "13")]
+    pub is_unwritten: bool,
 }
 
 /// A round that a mirror has begun. Tags 1–6 in use.

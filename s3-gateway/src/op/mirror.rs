@@ -26,6 +26,13 @@ use crate::response::Response;
 /// LIMIT: bytes in the message.
 const MESSAGE_MAX: usize = 4 << 20;
 
+/// The part of the message that is decoded for any user. A decoded page can be hundreds of times its size.
+#[derive(Message)]
+struct Addressed {
+    #[prost(message, optional, tag = "1")]
+    bucket: Option<om::BucketAddress>,
+}
+
 /// Reads `length` bytes, starting with those in `rest`, in which it leaves the bytes that follow.
 async fn read_exactly(body: &mut Body, rest: &mut Bytes, length: usize) -> S3Result<Bytes> {
     let mut all = BytesMut::new();
@@ -54,18 +61,19 @@ impl<B: Backend> Gateway<B> {
         if describe_step(&message) != claimed {
             return Err(S3Code::BadDigest.into());
         }
-        let mut apply = om::ApplyMirror { data: None, ..om::ApplyMirror::decode(message).map_err(|_| invalid())? };
         let (ctx, mut _hold) = (self.ctx_with(&request, Admission::ByNativeAcls), None);
+        // ORDER: nothing else is decoded or stored for a user whom the OM refuses.
+        let Addressed { bucket } = Addressed::decode(message.clone()).map_err(|_| invalid())?;
+        let mut reply = self.client.apply_mirror(&ctx, om::ApplyMirror { bucket, ..Default::default() }).await?;
+        let mut apply = om::ApplyMirror { data: None, ..om::ApplyMirror::decode(message).map_err(|_| invalid())? };
         if let Some(Step::File(entry)) = &apply.step {
             drop(reservation);
-            // ORDER: nothing is stored for a user whom the OM refuses.
-            self.client
-                .apply_mirror(&ctx, om::ApplyMirror { bucket: apply.bucket.clone(), ..Default::default() })
-                .await?;
             let address = apply.bucket.clone().unwrap_or_default();
             (apply.data, _hold) = Some(self.store_file(&ctx, address, entry, &mut request.body, rest).await?).unzip();
         }
-        let reply = self.client.apply_mirror(&ctx.renewed(self.timeout()), apply).await?;
+        if apply.step.is_some() {
+            reply = self.client.apply_mirror(&ctx.renewed(self.timeout()), apply).await?;
+        }
         Ok(replica::announce(Response::ok(), true).bytes(reply.encode_to_vec().into()))
     }
 

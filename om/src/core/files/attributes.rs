@@ -59,6 +59,10 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         tx.put_bucket(&BucketRow { root_attributes: attributes, root_modified_ms, ..bucket })?;
         return Ok(empty_response());
     }
+    if set.modified_ms.is_some() && bucket.site.is_some() && !tx.has_directories(id)? {
+        let text = format!("cannot change the time of `{path}`, because site replication identifies the version by it");
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
     let row = tx.supersede(id, &entry.location.name, &entry.row)?;
     let row = KeyRow {
         modified_ms: set.modified_ms.unwrap_or(row.modified_ms),

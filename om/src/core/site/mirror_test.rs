@@ -217,6 +217,8 @@ fn a_promoted_mirror_has_the_tree_of_one_moment_and_the_old_primary_keeps_its_ow
                 assert_eq!(mirror.tree(""), consistent, "seed {seed}");
                 source.change_randomly();
                 source.hear_from(&mirror);
+                let is_reported = source.status().kept_snapshots.iter().any(|kept| kept.name == ".");
+                assert!(is_reported || source.tree("") == consistent, "seed {seed}");
                 source.demote(false).unwrap();
                 std::mem::swap(&mut source, &mut mirror);
                 (consistent, stranded) = (mirror.tree(""), Some(mirror.tree("")));
@@ -261,7 +263,10 @@ fn an_empty_or_unrelated_source_replaces_the_tree_only_by_force() {
             ["b", "c"].into_iter().for_each(|key| source.put(key).unwrap());
         }
         let before = mirror.tree("");
-        assert_eq!((source.send_all(&mut mirror).map(drop), mirror.tree("")), (REFUSED, before.clone()));
+        for _ in 0..4 {
+            assert_eq!((source.send_all(&mut mirror).map(drop), mirror.tree("")), (REFUSED, before.clone()));
+            source.put("later").unwrap();
+        }
         mirror.demote(true).unwrap();
         source.send_all(&mut mirror).unwrap();
         assert_eq!(mirror.tree(&mirror.status().kept_snapshots[0].name), before);

@@ -34,7 +34,7 @@ const SCAN_FAILED_MAX: u64 = 100_000;
 /// LIMIT: the kept versions whose IDs a row stores.
 const KEPT_IDS_MAX: usize = 16;
 /// Stands for the generation if no version has changed, but some may be missing in the destination.
-const NO_CHANGE: u64 = u64::MAX;
+pub(super) const NO_CHANGE: u64 = u64::MAX;
 
 /// Replaces or removes the row of a key.
 fn write(batch: &mut Batch, state: &mut SiteRow, row_key: Vec<u8>, old: Option<&WorkRow>, new: Option<&WorkRow>) {
@@ -75,7 +75,7 @@ impl Tx<'_> {
                 Op::Put { table, key, value } if [key::TABLE, version::TABLE].contains(table) => {
                     (*table, key, Some(value))
                 }
-                Op::Delete { table, key } if *table == version::TABLE => (*table, key, None),
+                Op::Delete { table, key } if [key::TABLE, version::TABLE].contains(table) => (*table, key, None),
                 _ => continue,
             };
             let id = BucketId(split_u64(table, row_key)?.0);
@@ -98,6 +98,8 @@ impl Tx<'_> {
                     true => continue,
                     false => past::split(row_key)?,
                 },
+                None if self.has_directories(id)? => continue,
+                None if table == key::TABLE => (row_key.slice(8..), NO_CHANGE),
                 None => (past::split(row_key)?.0, NO_CHANGE),
             };
             let lowest = changes.entry(id).or_default().entry(name).or_insert(generation);

@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, CopyStatus};
 use super::test_support::{REFUSED, TestSite, data, named, remote};
 use super::{BUCKETS_MAX, SiteCommand, queue, remotes};
 use crate::core::command::*;
-use crate::core::test_support::{delete, name, put, seeds};
+use crate::core::test_support::{client, delete, name, put, seeds};
 use crate::core::versions::version::Versions;
 use crate::tables::key::{KeyRow, Pair};
 
@@ -116,15 +116,15 @@ fn a_key_that_keeps_changing_has_a_bounded_lag_and_range() {
 fn a_kept_version_is_reported_until_it_is_deleted() {
     let mut site = replicated();
     (0..2).for_each(|_| site.put("k").unwrap());
-    let version = VersionId::of(&site.versions()[1].1);
-    site.settle(om::SiteResult {
-        kept_versions: vec![version.to_string()],
-        ..result(site.offer(&[], 1).remove(0), true)
-    });
-    assert_eq!(site.copy_statuses(), [CopyStatus::Completed, CopyStatus::Failed]);
-    assert_eq!((site.status().kept_keys, site.status().is_behind), (1, false));
-    site.run(Command::DeleteKeys { address: data(), keys: vec![Ok((name(b"k"), Some(version)))], bypass: false })
-        .unwrap();
+    for statuses in [&[CopyStatus::Completed, CopyStatus::Failed][..], &[CopyStatus::Failed]] {
+        let version = VersionId::of(&site.versions().pop().unwrap().1);
+        let failed = result(site.offer(&[], 1).remove(0), true);
+        site.settle(om::SiteResult { kept_versions: vec![version.to_string()], ..failed });
+        assert_eq!(site.copy_statuses(), statuses);
+        assert_eq!((site.status().kept_keys, site.status().is_behind), (1, false));
+        let keys = vec![Ok((name(b"k"), Some(version)))];
+        site.run(Command::DeleteKeys { address: data(), keys, bypass: false }).unwrap();
+    }
     site.settle(result(site.offer(&[], 1).remove(0), false));
     assert_eq!(site.status().kept_keys, 0);
     site.put("k").unwrap();
@@ -151,9 +151,15 @@ fn the_later_promotion_wins_even_with_a_slow_clock() {
         one.hear_from(&two);
         assert_eq!([takes(&mut one), takes(&mut two)], [(false, false), (true, false)]);
         assert_eq!((one.status().kept_keys, one.status().is_behind), (1, false));
+        assert_eq!(one.promote(), REFUSED);
+        let caller = Caller { user: "alice".into(), ..Caller::default() };
+        let stop = Command::Site(SiteCommand::SetRules(data(), None, None));
+        assert_eq!(one.run(CommandRequest { caller, ..stop.into() }), REFUSED);
         one.demote(false).unwrap();
         std::mem::swap(&mut one, &mut two);
     }
+    one.command(SiteCommand::SetRules(data(), None, None)).unwrap();
+    assert_eq!((one.demote(false), one.demote(true)), (REFUSED, Ok(())));
 }
 
 #[test]
@@ -184,4 +190,33 @@ fn rules_need_an_allowed_remote_and_their_own_destination() {
     }
     site.run(Command::DeleteBucket { address: data() }).unwrap();
     site.check();
+}
+
+#[test]
+fn a_new_endpoint_gets_the_existing_keys() {
+    let mut site = replicated();
+    site.put("k").unwrap();
+    site.settle(result(site.offer(&[], 1).remove(0), false));
+    for (endpoint, expected) in [("", CopyStatus::Completed), ("https://new", CopyStatus::Pending)] {
+        let mut row = remotes::get(&site.core.store, "other").unwrap();
+        row.remote.endpoint = endpoint.into();
+        site.command(SiteCommand::PutRemote(row.into())).unwrap();
+        site.advance();
+        assert_eq!(site.copy_statuses(), [expected]);
+    }
+}
+
+#[test]
+fn users_change_neither_the_time_of_a_version_nor_the_data_of_a_replica() {
+    let mut site = replicated();
+    site.put("k").unwrap();
+    let bucket = Some(data().to_wire());
+    let set = om::SetAttributes { bucket, path: "k".into(), modified_ms: Some(1), ..Default::default() };
+    assert_eq!(site.run(Command::SetAttributes(crate::prepare::convert::attributes(set).unwrap())), REFUSED);
+    site.demote(false).unwrap();
+    let (row, (blocks, grants)) = (site.versions().remove(0).1, Default::default());
+    let (holder, generation, replication) = (client(0), row.generation, row.replication());
+    let rewrite = RewriteKey { holder, address: data(), key: name(b"k"), generation, replication, blocks, grants };
+    let caller = Caller { user: "alice".into(), ..Caller::default() };
+    assert_eq!(site.run(CommandRequest { caller, ..Command::RewriteKey(rewrite).into() }), REFUSED);
 }

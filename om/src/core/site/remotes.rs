@@ -5,7 +5,7 @@ use std::ops::Bound;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
-use super::Site;
+use super::{Site, roles};
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::tables::site::{REMOTES, RemoteRow};
@@ -28,8 +28,18 @@ pub(crate) fn get(view: &dyn Read, name: &str) -> Result<RemoteRow, CoreError> {
 
 pub(super) fn put(tx: &mut Tx<'_>, row: RemoteRow) -> Result<(), CoreError> {
     let name = row.remote.name.clone();
-    if all(tx.view)?.iter().filter(|other| other.remote.name != name).count() >= REMOTES_MAX {
+    let (old, others): (Vec<_>, Vec<_>) = all(tx.view)?.into_iter().map(|it| it.remote).partition(|it| it.name == name);
+    if others.len() >= REMOTES_MAX {
         return Err(Error::invalid(format!("remote `{name}` would exceed the maximum of {REMOTES_MAX}")).into());
+    }
+    // Another endpoint or account may have other buckets of the same names.
+    if old.iter().any(|old| old.endpoint != row.remote.endpoint || old.access_key != row.remote.access_key) {
+        for mut site in Site::all(tx.view)? {
+            if site.role.sends() && site.rules(tx.view)?.remote() == name {
+                roles::restart(tx, &mut site, false);
+                site.save(tx)?;
+            }
+        }
     }
     tx.batch.put(REMOTES, name.into_bytes(), encode(&RemoteRow { revision: tx.stamp.sequence, ..row }));
     Ok(())

@@ -58,6 +58,8 @@ impl Writer {
                 true => Self::OtherSite,
                 false => Self::Client,
             },
+            // A user's copy may have other bytes.
+            C::RewriteKey(_) if !caller.admin => Self::Client,
             C::Site(_) => Self::Mirror,
             _ => Self::Maintenance,
         }
@@ -94,6 +96,9 @@ pub(super) fn set_rules(
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     let Some(rules) = rules else {
+        if site.role.is_read_only() && site.role.has_rules && !caller.admin {
+            return site.refuse("is not the primary, so only an admin can remove its rules and forget unsent changes");
+        }
         stop(tx, site);
         return Ok(());
     };
@@ -143,6 +148,11 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules) -> Result<(), Co
         let text = format!("no admin has allowed remote `{}` for bucket `{address}`", remote.name);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
+    // A rule exports all objects, whatever the bucket's policy lets its author read.
+    if !tx.caller.admin && !tx.caller.is(&site.bucket.owner) {
+        let text = format!("only an admin or the owner of bucket `{address}` may replicate it");
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
     // All users of a remote share its key, so only this keeps them out of each other's copies.
     for other in Site::all(tx.view)?.iter().filter(|other| other.id != site.id && other.role.has_rules) {
         if other.rules(tx.view)?.destination == rules.destination
@@ -155,7 +165,7 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules) -> Result<(), Co
 }
 
 /// Has the destination checked for missing data. If `compares`, it is also checked for other metadata.
-fn restart(tx: &Tx<'_>, site: &mut Site, compares: bool) {
+pub(super) fn restart(tx: &Tx<'_>, site: &mut Site, compares: bool) {
     let (is_mirror, state) = (site.is_mirror(), &mut site.state);
     state.revision = tx.stamp.sequence;
     if is_mirror {
@@ -194,6 +204,9 @@ pub(super) fn change(tx: &mut Tx<'_>, site: &mut Site, change: &Change) -> Resul
 
 fn promote(tx: &mut Tx<'_>, site: &mut Site, Promote { rules, force }: &Promote) -> Result<(), CoreError> {
     require_history(site)?;
+    if site.role.is_fenced() && !force {
+        return site.refuse("is fenced, and lacks the changes of the other site; demote it first, or use --force");
+    }
     if let Some(rules) = rules {
         check_rules(tx, site, rules)?;
     }
@@ -216,6 +229,9 @@ fn demote(tx: &Tx<'_>, site: &mut Site, Demote { writer, force }: &Demote) -> Re
     require_history(site)?;
     if site.state.mirror.incoming.as_ref().is_some_and(|incoming| incoming.is_promoting) {
         return site.refuse("is being promoted; wait for that");
+    } else if site.role.epoch != 0 && !site.role.has_rules && !site.role.is_read_only() && !force {
+        return site
+            .refuse("has no rule that sends its changes back; first run `ozone site replicate`, or use --force");
     }
     let mut files = tx.view.scan_prefix(open::TABLE, &site.bucket.id.to_be_bytes(), std::ops::Bound::Unbounded)?;
     if !force && !site.role.is_read_only() && files.next().transpose()?.is_some() {

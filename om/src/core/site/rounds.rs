@@ -132,7 +132,8 @@ pub(super) fn settle(tx: &Tx<'_>, site: &mut Site, result: &om::SiteResult) -> R
     mirror.failed_files = result.failed_files;
     if let Some(error) = result.error.clone().map(Error::from) {
         mirror.failure = with_failure(mirror.failure.clone(), &error, tx.stamp.now_ms);
-        match result.is_unfinished && mirror.failure.attempts >= ATTEMPTS_MAX {
+        // A refused empty round stays. Otherwise the source's next new entry would erase the mirror after all.
+        match result.is_unfinished && mirror.failure.attempts >= ATTEMPTS_MAX && !round.is_empty {
             true => (mirror.is_due, mirror.is_full_due) = (true, mirror.is_full_due || round.is_full),
             false => mirror.outgoing = Some(round),
         }
@@ -165,9 +166,10 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
     let continues = old.base.is_empty() && old.incoming.is_some();
     let erases = !is_empty(tx.view, site)? && (round.is_empty || !has_base && !continues);
     if erases && !old.accepts_any {
-        let reason = if round.is_empty { "is empty" } else { "has no snapshot in common with it, as after a restore" };
-        return site
-            .refuse(format_args!("keeps its files, because the source {reason}; see `ozone site demote --force`"));
+        let reason = if round.is_empty { "is empty" } else { "has no snapshot in common with it" };
+        return site.refuse(format_args!(
+            "keeps its files, because the source {reason}; `ozone site demote --force` there overrides that"
+        ));
     }
     let mirror = &mut site.state.mirror;
     (mirror.base, mirror.base_ms) = match has_base {
@@ -177,7 +179,7 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
     (mirror.outgoing, mirror.failure, mirror.failed_files, mirror.behind_since_ms) = Default::default();
     (mirror.accepts_any, site.role.peer_epoch) = (false, site.role.peer_epoch.max(round.epoch));
     let is_changed = has_changes(tx.view, site)?;
-    let previous = match erases || is_changed && old.incoming.is_none() {
+    let previous = match erases || is_changed && old.incoming.is_none() && !old.is_unwritten {
         true => keep_tree(tx, site, "kept-")?,
         false => site.state.mirror.base.clone(),
     };
@@ -208,12 +210,13 @@ pub(super) fn finish(tx: &mut Tx<'_>, site: &mut Site, attempt: u64) -> Result<(
         }
     }
     (site.state.mirror.incoming, site.role.is_replica) = (None, !incoming.is_promoting);
+    site.state.mirror.is_unwritten = !incoming.is_promoting;
     Ok(())
 }
 
 /// Ends the current round for a promotion. Returns whether the leader has yet to undo or to finish it.
 pub(super) fn interrupt(tx: &mut Tx<'_>, site: &mut Site, force: bool) -> Result<bool, CoreError> {
-    site.state.mirror.accepts_any = false;
+    (site.state.mirror.accepts_any, site.state.mirror.is_unwritten) = (false, false);
     let Some(mut incoming) = site.state.mirror.incoming.clone() else { return Ok(false) };
     if !incoming.is_complete && !incoming.is_promoting {
         if incoming.previous.is_empty() && !force {

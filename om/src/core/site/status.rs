@@ -32,6 +32,11 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
     };
     if !site.role.sends() {
         status.kept_keys += state.ready + state.failed;
+        let was_primary = site.is_mirror() && site.role.has_rules && mirror.incoming.is_none() && !mirror.is_unwritten;
+        if was_primary && rounds::has_changes(view, site)? {
+            // As in HDFS, `.` is the current tree. The first round from the other site will save it.
+            status.kept_snapshots.push(om::KeptSnapshot { name: ".".to_owned(), base: mirror.base.clone() });
+        }
         return Ok(status);
     }
     let mut oldest_ms = if mirror.behind_since_ms == 0 { now_ms } else { mirror.behind_since_ms };
@@ -72,7 +77,10 @@ pub(crate) fn unsent_keys(view: &dyn Read, site: &Site, after: &[u8]) -> Result<
         let (lane, cause) = (row.lane(), row.cause.unwrap_or_default().message);
         let (state, reason) = match lane {
             Lane::Skipped => ("kept", cause),
-            _ if !site.role.sends() => ("kept", "it had not been sent when the other site was promoted".to_owned()),
+            _ if !site.role.sends() => {
+                let step = if [0, queue::NO_CHANGE].contains(&row.generation) { "compared" } else { "sent" };
+                ("kept", format!("it had not been {step} when the other site was promoted"))
+            }
             Lane::Ready => ("pending", cause),
             Lane::Failed => ("failed", cause),
         };

@@ -160,6 +160,10 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
         let text = "cannot create a snapshot in the trash, because it would prevent emptying the trash";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }
+    if scope.directory != DirectoryId::ROOT && row.is_read_only() {
+        let text = "a mirror takes snapshots only of the whole bucket, because its source may delete any directory";
+        return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
+    }
     root.count_snapshot(tx, |usage| usage.snapshots += 1)?;
     let root_attributes = row.root_attributes.clone().filter(|_| scope.directory == DirectoryId::ROOT);
     let is_indexed = tx.stamp.layout >= SNAPSHOT_INDEX_LAYOUT;
