@@ -27,6 +27,7 @@ mod fs;
 mod getconf;
 mod health;
 mod host;
+mod iceberg;
 mod init;
 mod login;
 mod man_pages;
@@ -164,6 +165,8 @@ enum Command {
     Tenant(tenant::Tenant),
     /// Replicate buckets to a second site, and fail over and back
     Site(site::Site),
+    /// Set up warehouses for Iceberg tables
+    Iceberg(iceberg::Iceberg),
     /// Create and update the volumes, buckets, users, groups, access keys, policies and remotes that a file declares
     ///
     /// Validates the whole file before it changes anything, and leaves alone what the file does not mention. It never
@@ -231,6 +234,7 @@ impl Command {
             Self::S3(s3) => s3.run(),
             Self::Tenant(tenant) => tenant.run(),
             Self::Site(site) => site.run(),
+            Self::Iceberg(iceberg) => iceberg.run(),
             Self::Apply(apply) => apply.run(),
             Self::Freon(freon) => freon.run(),
             Self::Config(config) => config.run(),

@@ -27,7 +27,7 @@ use crate::op::{self, Admission, Backend, CrossOrigin, Request};
 use crate::proxy::{AddressRange, Forwarded, read_forwarded};
 use crate::response::{Payload, Response};
 use crate::route::{self, Op, Query, Target};
-use crate::sts;
+use crate::{catalog, sts};
 
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 static ID_2: HeaderName = HeaderName::from_static("x-amz-id-2");
@@ -238,6 +238,9 @@ async fn serve<B: Backend>(
         return gateway
             .preflight(id, &headers, info.cross_origin.as_ref(), (info.volume(), info.bucket.as_ref()))
             .await;
+    }
+    if let Some(path) = catalog::path_of(&head) {
+        return Ok(Box::pin(catalog::serve(gateway, (head, path), network_body, peer, id)).await);
     }
     if sts::is_sts_request(&head) {
         info.is_sts = true;

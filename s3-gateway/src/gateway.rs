@@ -34,6 +34,8 @@ pub(crate) struct Gateway<B = Client> {
     pub config: Config,
     /// The memory budget for in-flight request and response bodies.
     pub memory: Memory,
+    /// The memory budget of the Iceberg catalog.
+    pub catalog_memory: crate::catalog::Budget,
     /// The uncommitted bytes of each user.
     pub uploads: Uploads,
     /// The pool that computes the MD5s of large bodies.
@@ -96,6 +98,7 @@ impl<B> Gateway<B> {
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             http2_executor: RequestExecutor::default(),
             shutdown: ozone_rpc::drain::Drain::default(),
+            catalog_memory: crate::catalog::Budget::new(),
             md5: Pool::default(),
             uploads: Uploads::new(config.uncommitted_max),
             memory: Memory::new(

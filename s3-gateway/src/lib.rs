@@ -15,6 +15,7 @@ mod access;
 mod access_log;
 mod auth;
 mod body;
+mod catalog;
 mod condition;
 mod config;
 mod connection;

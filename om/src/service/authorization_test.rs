@@ -145,11 +145,11 @@ const ALLOWED: &[(&str, &str)] = &[
         "uorcisptSAFKJWw",
         "CreateBucket InfoBucket ListBuckets UpdateBucket DeleteBucket PutSetting GetSetting CommitKey LookupKey \
          StatKeys ListKeys ListVersions RenameKey SetTags SetLock SetS3Acl DeleteKey DeleteKeys InitiateUpload \
-         CommitPart CompleteUpload AbortUpload ListParts ListUploads Authorize GetBucketWork",
+         CommitPart CompleteUpload AbortUpload ListParts ListUploads Authorize GetBucketWork DeletePath",
     ),
     (
         "uorcisptFKWw",
-        "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
+        "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \

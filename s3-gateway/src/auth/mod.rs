@@ -13,6 +13,7 @@
 mod account;
 #[cfg(test)]
 mod authenticator_test;
+mod bearer;
 mod claim;
 #[cfg(test)]
 mod forgery_test;
@@ -36,6 +37,7 @@ use ozone_rpc::login_throttle::{Client, LoginThrottle};
 use ring::digest;
 
 pub(crate) use self::account::Account;
+pub(crate) use self::bearer::{bearer_token, parse_bearer_token};
 pub(crate) use self::claim::ClaimedKey;
 pub(crate) use self::secret_cache::SecretFetcher;
 use self::secret_cache::{CacheEntry, Secret, SecretCache};
@@ -198,7 +200,7 @@ pub(crate) struct AuthenticatedRequest {
     pub signed_host: Option<HeaderValue>,
 }
 
-/// An authenticated caller of the Security Token Service (STS).
+/// An authenticated caller of the Security Token Service (STS) or the Iceberg catalog, which issue credentials.
 pub(crate) struct StsCaller {
     pub identity: VerifiedIdentity,
     access_key: String,
@@ -351,16 +353,22 @@ impl Authenticator {
         self.sessions.issue(claims, None, rng)
     }
 
-    /// Verifies the signature of an STS request, including its body.
+    /// Verifies the signature of a request to another service than S3, including its body.
     ///
     /// # Errors
     /// `AccessDenied` if the request is not signed. Otherwise the error code of the failed signature check.
-    pub async fn authenticate_sts(&self, head: RequestHead<'_>, body: &[u8], now_ms: u64) -> S3Result<StsCaller> {
+    pub async fn authenticate_service(
+        &self,
+        service: &'static str,
+        head: RequestHead<'_>,
+        body: &[u8],
+        now_ms: u64,
+    ) -> S3Result<StsCaller> {
         let RequestHead { query, headers, .. } = head;
         let Some(value) = headers.get(AUTHORIZATION) else {
             return Err(S3Error::new(S3Code::AccessDenied, "the request must be signed"));
         };
-        let params = sigv4::from_header(value.as_bytes(), headers, "sts")?;
+        let params = sigv4::from_header(value.as_bytes(), headers, service)?;
         self.check_region(&params)?;
         check_time(&params, now_ms)?;
         let key_owner = self.resolve_access_key(&params.access_key, security_token(query, headers)?, now_ms).await?;

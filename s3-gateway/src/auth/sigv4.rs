@@ -24,7 +24,7 @@ pub(super) struct SignatureParams {
     /// The date in the credential scope, such as `20130524`.
     pub day: String,
     pub region: String,
-    /// The service in the credential scope: `s3` or `sts`.
+    /// The service in the credential scope, such as `s3` or `sts`.
     pub service: &'static str,
     /// The names of the signed headers as the client listed them: lowercase and separated by `;`.
     pub signed_headers: String,

@@ -44,7 +44,6 @@ enum Source {
     Network(NetworkBody),
     /// The file of a browser POST form, which is nested in another body.
     Form(Box<FormFile>),
-    #[cfg(test)]
     InMemory(std::collections::VecDeque<Bytes>),
 }
 
@@ -169,6 +168,12 @@ impl Body {
         Self::new(Source::Form(Box::new(file)), claims, idle_timeout, pool)
     }
 
+    /// Creates the body of a request that the gateway makes itself.
+    pub fn from_bytes(data: Bytes, claims: BodyClaims, pool: Pool) -> Self {
+        let fragments = (!data.is_empty()).then_some(data).into_iter().collect();
+        Self::new(Source::InMemory(fragments), claims, DOCUMENT_IDLE_MAX, pool)
+    }
+
     /// Creates a body from in-memory fragments.
     #[cfg(test)]
     pub fn from_fragments(fragments: impl IntoIterator<Item = Bytes>, claims: BodyClaims) -> Self {
@@ -215,7 +220,6 @@ impl Body {
         let has_body = match &self.source {
             Source::Network(network_body) => network_body.incoming.is_some(),
             Source::Form(_) => true,
-            #[cfg(test)]
             Source::InMemory(fragments) => !fragments.is_empty(),
         };
         match self.claims.length {
@@ -242,7 +246,6 @@ impl Body {
         match &mut self.source {
             Source::Network(network_body) => network_body.has_minimum_rate = false,
             Source::Form(file) => file.allow_any_rate(),
-            #[cfg(test)]
             Source::InMemory(_) => {}
         }
     }
@@ -371,7 +374,6 @@ impl Body {
         match &mut self.source {
             Source::Network(network_body) => network_body.receive(self.idle_timeout).await,
             Source::Form(file) => file.next().await,
-            #[cfg(test)]
             Source::InMemory(fragments) => Ok(fragments.pop_front()),
         }
     }

@@ -131,6 +131,7 @@ backend! {
     rename_key(RenameKey) -> om::Empty;
     set_s3_acl(SetS3Acl) -> om::KeyCommitted;
     delete_key(DeleteKey) -> om::KeyDeleted;
+    delete_path(DeletePath) -> om::PathDeleted;
     delete_keys(DeleteKeys) -> om::DeleteKeysReply;
     initiate_upload(InitiateUpload) -> om::UploadInitiated;
     commit_part(CommitPart) -> om::PartCommitted;

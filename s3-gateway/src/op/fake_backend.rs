@@ -316,6 +316,10 @@ impl Backend for FakeBackend {
         state.bucket(request.bucket).map(|_| om::BucketWork::default())
     }
 
+    async fn delete_path(&self, _: &CallContext, _: om::DeletePath) -> Result<om::PathDeleted, Error> {
+        Err(Error::new(ErrorCode::NotSupported, "no bucket has directories"))
+    }
+
     async fn apply_mirror(&self, _: &CallContext, _: om::ApplyMirror) -> Result<om::MirrorReply, Error> {
         Err(Error::new(ErrorCode::PermissionDenied, "no bucket is a mirror"))
     }

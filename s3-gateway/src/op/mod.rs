@@ -72,6 +72,7 @@ mod tagging;
 #[cfg(test)]
 mod test_support;
 mod version;
+mod warehouse;
 mod website;
 
 use std::sync::Arc;
@@ -99,6 +100,7 @@ use self::object::Origin;
 pub(crate) use self::object::strict_text;
 #[cfg(test)]
 pub(crate) use self::settings::Settings;
+pub(crate) use self::warehouse::CallersBucket;
 pub(crate) use self::website::serve_website;
 use crate::access;
 use crate::auth::VerifiedIdentity;

@@ -177,7 +177,7 @@ fn success_response(root: &'static str, result: &'static str, id: &str, fill: im
 }
 
 /// Writes an audit record that links a temporary access key to its user, so that later requests can be traced.
-fn audit_session(user: &str, op: &'static str, credentials: &Credentials, request_id: &str, client: IpAddr) {
+pub(crate) fn audit_session(user: &str, op: &'static str, credentials: &Credentials, request_id: &str, client: IpAddr) {
     let resource = &credentials.access_key;
     audit_from(
         &Record { role: "s3g", who: user, op, resource, outcome: Outcome::Success, request_id },
@@ -234,7 +234,7 @@ pub(crate) async fn serve<B: Backend>(
         let message = format!("the action {action} is not implemented by this server");
         return Err(S3Error::new(S3Code::InvalidAction, message));
     }
-    let caller = gateway.authenticator.authenticate_sts(head, &body, now_ms).await?;
+    let caller = gateway.authenticator.authenticate_service("sts", head, &body, now_ms).await?;
     *identity = Some(caller.identity.clone());
     let account = caller.identity.account().id();
     if action == "GetCallerIdentity" {
@@ -257,7 +257,39 @@ pub(crate) async fn serve<B: Backend>(
     }))
 }
 
+/// The session of a user of an identity provider.
+pub(crate) struct Federated<'a> {
+    pub credentials: Credentials,
+    claims: SessionClaims,
+    provider: &'a Oidc,
+    subject: String,
+}
+
+fn require_provider<B>(gateway: &Gateway<B>) -> S3Result<()> {
+    match gateway.oidc_providers.is_empty() {
+        true => Err(S3Error::new(S3Code::AccessDenied, "no identity provider is configured (s3.oidc)")),
+        false => Ok(()),
+    }
+}
+
 /// Issues credentials to a user that the identity provider authenticated and that an admin has given permissions.
+pub(crate) async fn federate<'a, B>(
+    gateway: &'a Gateway<B>,
+    token: &str,
+    terms: SessionClaims,
+) -> S3Result<Federated<'a>> {
+    require_provider(gateway)?;
+    let (provider, identity) = gateway.oidc_providers.verify(token).await?;
+    if identity.is_unconfirmed_email && gateway.authenticator.is_strict_for(&identity.user, &identity.groups).await? {
+        let text = "the user name is an e-mail address, but the token has neither `email_verified` nor `xms_edov`; have \
+                    the provider send one, or set `trust_email`";
+        return Err(S3Error::new(S3Code::InvalidIdentityToken, text));
+    }
+    let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..terms };
+    let credentials = gateway.authenticator.create_federated_session(&claims, &*gateway.env.rng).await?;
+    Ok(Federated { credentials, claims, provider, subject: identity.subject })
+}
+
 async fn assume_role_with_web_identity<B>(
     gateway: &Gateway<B>,
     form: &Form,
@@ -266,23 +298,15 @@ async fn assume_role_with_web_identity<B>(
     now_ms: u64,
 ) -> S3Result<Response> {
     form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
-    if gateway.oidc_providers.is_empty() {
-        return Err(S3Error::new(S3Code::AccessDenied, "no identity provider is configured (s3.oidc)"));
-    }
+    require_provider(gateway)?;
     let request = SessionRequest::from_form(form, now_ms)?;
-    let (provider, identity) = gateway.oidc_providers.verify(form.require("WebIdentityToken")?).await?;
-    if identity.is_unconfirmed_email && gateway.authenticator.is_strict_for(&identity.user, &identity.groups).await? {
-        let text = "the user name is an e-mail address, but the token has neither `email_verified` nor `xms_edov`; have \
-                    the provider send one, or set `trust_email`";
-        return Err(S3Error::new(S3Code::InvalidIdentityToken, text));
-    }
-    let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..request.claims.clone() };
-    let credentials = gateway.authenticator.create_federated_session(&claims, &*gateway.env.rng).await?;
+    let Federated { credentials, claims, provider, subject } =
+        federate(gateway, form.require("WebIdentityToken")?, request.claims.clone()).await?;
     audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, client);
     Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
         write_credentials(out, &credentials, claims.expires_ms);
         write_role(out, &claims.federated_user, &request);
-        out.text("SubjectFromWebIdentityToken", &identity.subject);
+        out.text("SubjectFromWebIdentityToken", &subject);
         out.text("Provider", &provider.issuer);
         out.text("Audience", &provider.client_id);
     }))

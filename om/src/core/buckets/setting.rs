@@ -7,10 +7,13 @@ use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use prost::Message;
 
 use crate::core::command::{Address, Caller, SettingKind};
+use crate::core::directories::path;
 use crate::core::transaction::{Tx, empty_response, find_bucket, find_bucket_or_link};
 use crate::core::{CoreError, event};
+use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::setting;
 
 /// LIMIT: maximum size of a setting in bytes. S3 limits a policy by its length, and other settings by their number of
@@ -47,6 +50,7 @@ pub(crate) fn put(
         row.has_notifications
     };
     if kind == SettingKind::Lifecycle && setting::get(tx.view, BucketId(row.id), kind)? != document {
+        check_no_tables(tx, &row, document.clone())?;
         tx.change_rules(&mut row, document.clone())?;
     }
     match document {
@@ -58,6 +62,20 @@ pub(crate) fn put(
     row.has_notifications = notifies;
     tx.put_bucket(&row)?;
     Ok(empty_response())
+}
+
+/// Refuses expiry in an Iceberg warehouse, whose tables need files of any age.
+fn check_no_tables(tx: &Tx<'_>, bucket: &BucketRow, document: Option<Bytes>) -> Result<(), CoreError> {
+    if bucket.layout() != Layout::FileSystemOptimized || path::find(tx.view, bucket, b".catalog/", None)?.is_none() {
+        return Ok(());
+    }
+    let lifecycle = om::Lifecycle::decode(document.unwrap_or_default()).map_err(|it| Error::invalid(it.to_string()))?;
+    if lifecycle.rules.iter().any(|rule| !rule.disabled && rule.expiry_ms(0).is_some()) {
+        let text =
+            "the bucket has an Iceberg catalog in `.catalog`, and expiry would delete files that its tables need";
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
+    Ok(())
 }
 
 /// Returns one setting of a bucket.

@@ -31,7 +31,7 @@ declare! { |r|
             .grant(A::PutObject, Target::MovedTree(r.from.clone(), r.to.clone())),
         native: access::rename(r),
     }
-    DeletePath = "DELETE_PATH", Change, User, key(&r.bucket, &r.path), NO_LIST => {
+    DeletePath = "DELETE_PATH", Change, Data, key(&r.bucket, &r.path), NO_LIST => {
         s3: {
             let target = if r.recursive { Target::Tree(r.path.clone()) } else { Target::Entry(r.path.clone()) };
             needs::bucket(&r.bucket)?.grant(A::DeleteObject, target)

@@ -35,6 +35,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-encryption", &["ozone-common", "ozone-proto"]),
     ("ozone-kms", &["ozone-common", "ozone-encryption", "ozone-gssapi", "ozone-http-client", "ozone-iam"]),
     ("ozone-md5", &[]),
+    ("ozone-iceberg", &[]),
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
@@ -48,6 +49,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "ozone-s3-gateway",
         &[
             "ozone-s3",
+            "ozone-iceberg",
             "ozone-common",
             "ozone-rpc",
             "ozone-client",

@@ -1,0 +1,110 @@
+//! `ozone iceberg`: sets up warehouses for the Iceberg catalog.
+
+use std::process::ExitCode;
+
+use anyhow::{Result, ensure};
+use clap::{Args, Subcommand};
+use ozone_client::proto::om::v1 as om;
+use ozone_common::ErrorCode;
+use ozone_common::name::S3_VOLUME;
+use serde_json::json;
+
+use crate::connect::{ClusterArgs, Manager};
+use crate::render::Output;
+
+const LAYOUT: &str = "FILE_SYSTEM_OPTIMIZED";
+
+/// The arguments of `ozone iceberg`.
+#[derive(Args, Debug)]
+pub struct Iceberg {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Create a warehouse unless it exists, and print the settings for Spark, PyIceberg and DuckDB
+    Create {
+        /// Name of its bucket
+        warehouse: String,
+        /// Owner of a new bucket [default: the current user]
+        #[arg(short, long)]
+        user: Option<String>,
+        /// Volume of the bucket, which differs for a tenant
+        #[arg(long, default_value = S3_VOLUME)]
+        volume: String,
+        /// URL at which the engines reach the S3 gateway
+        #[arg(long, value_name = "URL", env = "OZONE_S3_ENDPOINT", value_parser = parse_endpoint)]
+        endpoint: String,
+    },
+}
+
+/// The URL is printed in three languages, so it must need quoting in none.
+fn parse_endpoint(text: &str) -> Result<String> {
+    let url = text.trim_end_matches('/');
+    let host = url.strip_prefix("https://").or(url.strip_prefix("http://"));
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]".contains(letter);
+    ensure!(host.is_some_and(|host| host.chars().all(is_plain)), "expected https://HOST:PORT or http://HOST:PORT");
+    Ok(url.to_owned())
+}
+
+impl Iceberg {
+    /// Runs the command.
+    pub fn run(self) -> Result<ExitCode> {
+        let Self { command: Command::Create { warehouse, user, volume, endpoint }, output, cluster } = self;
+        cluster.run(Manager::Om, None, async |connection| {
+            let (client, ctx, create_volume) = (&connection.client, connection.context(), volume == S3_VOLUME);
+            let (address, owner) =
+                (Some(om::BucketAddress { volume, bucket: warehouse.clone() }), user.unwrap_or_default());
+            let request = om::CreateBucket {
+                address: address.clone(),
+                owner,
+                layout: LAYOUT.into(),
+                create_volume,
+                ..Default::default()
+            };
+            let bucket = match client.create_bucket(&ctx, request).await {
+                Err(error) if error.code == ErrorCode::BucketAlreadyExists => {
+                    client.info_bucket(&ctx, om::InfoBucket { address }).await?
+                }
+                created => created?,
+            };
+            ensure!(
+                bucket.layout == LAYOUT && bucket.source.is_none(),
+                "bucket `{warehouse}` is a link or has no directories"
+            );
+            show(output, &warehouse, &format!("{endpoint}/_iceberg"))?;
+            Ok(ExitCode::SUCCESS)
+        })
+    }
+}
+
+fn show(output: Output, warehouse: &str, uri: &str) -> std::io::Result<()> {
+    let spark = format!(
+        "spark.sql.extensions org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions\n\
+         spark.sql.catalog.o3 org.apache.iceberg.spark.SparkCatalog\n\
+         spark.sql.catalog.o3.type rest\n\
+         spark.sql.catalog.o3.uri {uri}\n\
+         spark.sql.catalog.o3.rest.auth.type oauth2\n\
+         spark.sql.catalog.o3.oauth2-server-uri {uri}/v1/oauth/tokens\n\
+         spark.sql.catalog.o3.warehouse {warehouse}\n\
+         spark.sql.catalog.o3.credential ACCESS_KEY:SECRET_KEY"
+    );
+    let pyiceberg =
+        format!("catalog:\n  o3:\n    uri: {uri}\n    warehouse: '{warehouse}'\n    credential: ACCESS_KEY:SECRET_KEY");
+    let duckdb = format!(
+        "ATTACH '{warehouse}' AS o3 (TYPE iceberg, ENDPOINT '{uri}', CLIENT_ID 'ACCESS_KEY', CLIENT_SECRET 'SECRET_KEY');"
+    );
+    let all = json!({ "uri": uri, "warehouse": warehouse, "spark": spark, "pyiceberg": pyiceberg, "duckdb": duckdb });
+    output.show(&all, || {
+        format!(
+            "# Replace ACCESS_KEY and SECRET_KEY with the output of `ozone s3 getsecret`.\n\n\
+             # Spark, with iceberg-spark-runtime and iceberg-aws-bundle: spark-defaults.conf\n{spark}\n\n\
+             # PyIceberg: ~/.pyiceberg.yaml\n{pyiceberg}\n\n# DuckDB\n{duckdb}"
+        )
+    })
+}

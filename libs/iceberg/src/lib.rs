@@ -1,0 +1,24 @@
+//! An Iceberg REST catalog whose state is a tree of keys in a bucket (docs/internals/iceberg.md).
+//!
+//! ```text
+//!   route ──▶ namespaces, entries ──▶ Warehouse, which the S3 gateway implements for one caller
+//!                           └──▶ metadata: table, view and schema edit the documents, without I/O
+//! ```
+
+#[cfg(test)]
+mod catalog_test;
+mod commits;
+mod entries;
+mod error;
+mod metadata;
+mod names;
+mod namespaces;
+mod route;
+mod schema;
+mod table;
+mod view;
+mod warehouse;
+
+pub use error::{Error, ErrorKind, Result};
+pub use route::{Call, Route, config};
+pub use warehouse::{Condition, DOCUMENT_MAX, Object, Page, Properties, Warehouse};

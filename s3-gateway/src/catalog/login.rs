@@ -1,0 +1,140 @@
+//! Identifies the catalog's callers, and issues their tokens and their credentials for single tables.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::header::AUTHORIZATION;
+use ozone_iceberg::Properties;
+use serde_json::json;
+
+use super::Caller;
+use crate::auth::{Credentials, RequestHead, SessionClaims, StsCaller, bearer_token, parse_bearer_token};
+use crate::connection::Peer;
+use crate::error::{S3Code, S3Error, S3Result};
+use crate::gateway::Gateway;
+use crate::route::{Query, percent_encode};
+use crate::sts::{audit_session, federate};
+
+/// The lifetime of a bearer token, and of a table's credentials. A token's session lasts for both in a row.
+const LIFETIME_MS: u64 = 3_600_000;
+/// The services for which clients sign. Iceberg's libraries default to the first.
+const SERVICES: [&str; 4] = ["execute-api", "s3", "s3tables", "glue"];
+
+fn refused(reason: &'static str) -> S3Error {
+    S3Error::new(S3Code::AccessDenied, reason)
+}
+
+fn require_tls(Peer { secure, client, .. }: Peer) -> S3Result<()> {
+    let is_private = secure || client.to_canonical().is_loopback();
+    is_private.then_some(()).ok_or_else(|| refused("secrets and tokens are accepted only over HTTPS"))
+}
+
+fn authorization<'a>(head: RequestHead<'a>, scheme: &str) -> Option<&'a str> {
+    let (given, value) = head.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    given.eq_ignore_ascii_case(scheme).then_some(value.trim())
+}
+
+fn claims(now_ms: u64, lifetime_ms: u64) -> SessionClaims {
+    SessionClaims { issued_ms: now_ms, expires_ms: now_ms + lifetime_ms, name: "iceberg".into(), ..Default::default() }
+}
+
+/// Authenticates a bearer token, of O3 or of an identity provider. Returns `None` if the request is signed instead.
+pub(super) async fn by_token<B>(
+    gateway: &Gateway<B>,
+    head: RequestHead<'_>,
+    peer: Peer,
+) -> S3Result<Option<StsCaller>> {
+    if authorization(head, "AWS4-HMAC-SHA256").is_some() {
+        return Ok(None);
+    }
+    let token = authorization(head, "Bearer").ok_or_else(|| refused("the request has no token and no signature"))?;
+    require_tls(peer)?;
+    let now_ms = gateway.env.clock.now_ms();
+    let credentials = match parse_bearer_token(token) {
+        Some(own) => own,
+        None => federate(gateway, token, claims(now_ms, 2 * LIFETIME_MS)).await?.credentials,
+    };
+    gateway.authenticator.authenticate_secret(credentials, head.client, now_ms + LIFETIME_MS).await.map(Some)
+}
+
+pub(super) async fn by_signature<B>(gateway: &Gateway<B>, head: RequestHead<'_>, body: &[u8]) -> S3Result<StsCaller> {
+    let fields = authorization(head, "AWS4-HMAC-SHA256").unwrap_or_default();
+    let service = SERVICES.into_iter().find(|name| fields.contains(&format!("/{name}/aws4_request")));
+    // Outside of S3's own API, a signer encodes the path a second time.
+    let mut path = Vec::new();
+    percent_encode(head.path.as_bytes(), true, &mut path);
+    let head = RequestHead { path: &String::from_utf8_lossy(&path), ..head };
+    gateway
+        .authenticator
+        .authenticate_service(service.unwrap_or(SERVICES[0]), head, body, gateway.env.clock.now_ms())
+        .await
+}
+
+/// Exchanges an access key and its secret for a bearer token (RFC 6749 §4.4).
+pub(super) async fn issue_token<B>(
+    gateway: &Gateway<B>,
+    head: RequestHead<'_>,
+    peer: Peer,
+    request_id: &str,
+    body: &[u8],
+) -> S3Result<String> {
+    require_tls(peer)?;
+    let form = Query::parse(&String::from_utf8_lossy(body))?;
+    let basic =
+        authorization(head, "Basic").and_then(|text| String::from_utf8(BASE64_STANDARD.decode(text).ok()?).ok());
+    let pair =
+        form.text("client_id")?.zip(form.text("client_secret")?).or(basic.as_ref().and_then(|it| it.split_once(':')));
+    // The grant type is ignored, because Java sends the secret with a token exchange when its token has expired.
+    let (key, secret) = pair.ok_or_else(|| refused("the credential must be ACCESS_KEY:SECRET"))?;
+    let sent = Credentials { access_key: key.to_owned(), secret_key: secret.to_owned(), token: String::new() };
+    let (authenticator, now_ms) = (&gateway.authenticator, gateway.env.clock.now_ms());
+    let user = authenticator.authenticate_secret(sent, head.client, now_ms).await?;
+    let session = authenticator.create_session(&user, claims(now_ms, 2 * LIFETIME_MS), &*gateway.env.rng).await?;
+    audit_session(user.identity.user(), "IcebergLogin", &session, request_id, peer.client);
+    let response = json!({
+        "access_token": bearer_token(&session),
+        "token_type": "bearer",
+        "expires_in": LIFETIME_MS / 1000,
+        "issued_token_type": "urn:ietf:params:oauth:token-type:access_token",
+    });
+    Ok(response.to_string())
+}
+
+impl Caller {
+    /// Returns an engine's settings for the keys below `paths`, with those of the caller's rights that it needs there.
+    pub async fn vend<B>(&self, gateway: &Gateway<B>, bucket: &str, paths: &[&str]) -> S3Result<Option<Properties>> {
+        // A client that signs can use plain HTTP, on which no secret is returned.
+        if !self.wants_credentials || require_tls(self.peer).is_err() {
+            return Ok(None);
+        }
+        let below = |root: &str| Vec::from_iter(paths.iter().map(|path| format!("{root}{path}/*")));
+        let actions = ["GetObject", "PutObject", "DeleteObject", "AbortMultipartUpload", "ListMultipartUploadParts"];
+        let (actions, arn) = (actions.map(|name| format!("s3:{name}")), format!("arn:aws:s3:::{bucket}"));
+        let listed = json!({ "StringLike": { "s3:prefix": below("") } });
+        let policy = json!({ "Statement": [
+            { "Effect": "Allow", "Action": actions, "Resource": below(&format!("{arn}/")) },
+            { "Effect": "Allow", "Action": "s3:ListBucket", "Resource": arn, "Condition": listed },
+        ] });
+        let claims = SessionClaims { policy: policy.to_string(), ..claims(gateway.env.clock.now_ms(), LIFETIME_MS) };
+        let Some((session, expires_ms)) = gateway.authenticator.narrow(&self.user, claims, &*gateway.env.rng).await?
+        else {
+            return Ok(None);
+        };
+        audit_session(
+            self.user.identity.user(),
+            "IcebergIssueCredentials",
+            &session,
+            &self.request_id,
+            self.peer.client,
+        );
+        let settings = [
+            ("s3.access-key-id", session.access_key),
+            ("s3.secret-access-key", session.secret_key),
+            ("s3.session-token", session.token),
+            ("s3.session-token-expires-at-ms", expires_ms.to_string()),
+            ("s3.endpoint", format!("{}://{}", if self.peer.secure { "https" } else { "http" }, self.host)),
+            ("s3.path-style-access", "true".to_owned()),
+            ("s3.region", gateway.config.region.clone()),
+            ("client.region", gateway.config.region.clone()),
+        ];
+        Ok(Some(settings.map(|(name, value)| (name.to_owned(), value)).into()))
+    }
+}

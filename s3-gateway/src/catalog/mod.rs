@@ -1,0 +1,162 @@
+//! Serves the Iceberg REST catalog on the S3 port (docs/internals/iceberg.md). No bucket can have its path as a name.
+
+mod budget;
+mod login;
+
+use std::sync::Arc;
+
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST};
+use http::{HeaderValue, Method, StatusCode};
+use ozone_common::ErrorCode;
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_iceberg::{Call, DOCUMENT_MAX, Error, ErrorKind, Result, Route};
+
+pub(crate) use self::budget::{Budget, Reservation};
+use crate::auth::{RequestHead, StsCaller};
+use crate::body::{Body, BodyClaims, ContentHash, HashHeader, NetworkBody};
+use crate::connection::Peer;
+use crate::error::S3Error;
+use crate::gateway::Gateway;
+use crate::op::{Backend, CallersBucket};
+use crate::response::Response;
+
+const TOKENS: &str = "/v1/oauth/tokens";
+/// LIMIT: bytes in a body that is read before its sender is known, which is a login or a signed request.
+const LOGIN_MAX: usize = 8 << 10;
+const SIGNED_MAX: usize = 1 << 20;
+
+/// Returns the path within the catalog, if the request is for it.
+pub(crate) fn path_of<'a>(head: &RequestHead<'a>) -> Option<&'a str> {
+    head.path.strip_prefix("/_iceberg").filter(|rest| rest.starts_with('/') && head.host_bucket.is_none())
+}
+
+/// The authenticated sender of a request.
+pub(crate) struct Caller {
+    pub user: StsCaller,
+    pub peer: Peer,
+    pub request_id: Arc<str>,
+    /// The name by which it reached the gateway.
+    host: String,
+    wants_credentials: bool,
+}
+
+/// A request, with what is known of it for the audit log.
+struct Exchange<'a, B> {
+    gateway: &'a Arc<Gateway<B>>,
+    head: RequestHead<'a>,
+    peer: Peer,
+    id: &'a Arc<str>,
+    user: Arc<str>,
+    op: &'static str,
+}
+
+/// Clients log in again after a 401.
+fn unauthenticated(error: S3Error) -> Error {
+    match Error::from(error) {
+        Error { kind: ErrorKind::BadRequest | ErrorKind::Forbidden, message } => ErrorKind::NotAuthorized.with(message),
+        other => other,
+    }
+}
+
+pub(crate) async fn serve<B: Backend>(
+    gateway: &Arc<Gateway<B>>,
+    (head, path): (RequestHead<'_>, &str),
+    body: NetworkBody,
+    peer: Peer,
+    id: &Arc<str>,
+) -> Response {
+    let mut exchange = Exchange { gateway, head, peer, id, user: "".into(), op: "IcebergLogin" };
+    let outcome = exchange.run(path, body).await;
+    let outcome = outcome.and_then(|body| gateway.catalog_memory.hold(body, !head.method.is_safe()));
+    // A login writes its own record if it succeeds.
+    if path != TOKENS || outcome.is_err() {
+        exchange.audit(outcome.as_ref().err());
+    }
+    let (status, body) = match outcome {
+        Ok(body) if body.is_empty() => return Response::no_content(),
+        Ok(body) => (200, body),
+        Err(Error { kind, message }) if path == TOKENS => {
+            let code = if kind == ErrorKind::NotAuthorized { "invalid_client" } else { "invalid_request" };
+            (kind.status(), serde_json::json!({ "error": code, "error_description": message }).to_string().into())
+        }
+        Err(error) => (error.kind.status(), error.to_json().into()),
+    };
+    let response = Response::new(StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))
+        .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
+        .header(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if head.method == Method::HEAD { response } else { response.bytes(body) }
+}
+
+impl<B: Backend> Exchange<'_, B> {
+    async fn run(&mut self, path: &str, body: NetworkBody) -> Result<Vec<u8>> {
+        let Self { gateway, head: head @ RequestHead { method, query, headers, .. }, peer, id, .. } = *self;
+        let unsigned = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
+        let claims = BodyClaims::from_headers(headers, unsigned, None, false)?;
+        let mut body = Body::from_network(body, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());
+        if path == TOKENS && method == Method::POST {
+            let form = body.collect(LOGIN_MAX).await?;
+            return login::issue_token(gateway, head, peer, id, &form).await.map(Vec::from).map_err(unauthenticated);
+        }
+        let user = login::by_token(gateway, head, peer).await.map_err(unauthenticated)?;
+        let max = if method == Method::POST { user.as_ref().map_or(SIGNED_MAX, |_| DOCUMENT_MAX) } else { 0 };
+        let length = body.length().unwrap_or(u64::MAX).min(max as u64) as usize;
+        let _reservation = gateway.catalog_memory.reserve(length, user.is_some())?;
+        let body = body.collect(max).await?;
+        let user = match user {
+            Some(user) => user,
+            None => login::by_signature(gateway, head, &body).await.map_err(unauthenticated)?,
+        };
+        (self.user, self.op) = (user.identity.user().clone(), "IcebergRequest");
+        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_owned();
+        // Java does not send the header by default.
+        let delegation = headers.get("x-iceberg-access-delegation").and_then(|value| value.to_str().ok());
+        let wants_credentials = delegation.is_none_or(|kinds| kinds.contains("vended-credentials"));
+        let caller = Caller { user, peer, request_id: id.clone(), host, wants_credentials };
+        if path == "/v1/config" && method == Method::GET {
+            let name =
+                query.text("warehouse")?.ok_or_else(|| ErrorKind::BadRequest.with("set `warehouse` to a bucket"))?;
+            let name = name.trim_start_matches("s3://").trim_end_matches('/');
+            return CallersBucket::open(gateway, &caller, name, false)
+                .await
+                .map(|_| ozone_iceberg::config(name).into());
+        }
+        let route = Route::find(method.as_str(), path)?;
+        self.op = route.name;
+        let call = Call {
+            parent: query.text("parent")?.unwrap_or_default(),
+            page_token: query.text("pageToken")?,
+            page_size: query.number("pageSize")?.map(|size| size as usize),
+            purges: query.text("purgeRequested")?.is_some_and(|text| text.eq_ignore_ascii_case("true")),
+            body: &body,
+        };
+        let bucket = CallersBucket::open(gateway, &caller, &route.warehouse, method == Method::POST).await?;
+        Box::pin(route.serve(&bucket, &call)).await
+    }
+
+    fn audit(&self, error: Option<&Error>) {
+        let code = error.map(|error| match error.kind.status() {
+            401 => ErrorCode::Unauthenticated,
+            403 => ErrorCode::PermissionDenied,
+            404 => ErrorCode::KeyNotFound,
+            409 => ErrorCode::PreconditionFailed,
+            500.. => ErrorCode::Unavailable,
+            _ => ErrorCode::InvalidArgument,
+        });
+        let is_denied = matches!(code, Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied));
+        if is_denied || !self.head.method.is_safe() || self.gateway.config.audit_reads {
+            let cause = code.zip(error).map(|(code, error)| ozone_common::Error::new(code, error.message.clone()));
+            let outcome = cause.as_ref().map_or(Outcome::Success, Outcome::Failure);
+            audit_from(
+                &Record {
+                    role: "s3g",
+                    who: &self.user,
+                    op: self.op,
+                    resource: &self.head.path,
+                    outcome,
+                    request_id: self.id,
+                },
+                Source { client: Some(self.peer.client), protocol: Protocol::S3, ..Source::default() },
+            );
+        }
+    }
+}
