@@ -12,6 +12,7 @@ import { BrowserPage } from "./pages/buckets/browser";
 import { BucketsPage } from "./pages/buckets/buckets";
 import { BucketSettingsPage } from "./pages/buckets/settings";
 import { SnapshotsPage } from "./pages/buckets/snapshots";
+import { TablesPage } from "./pages/buckets/tables";
 import { VolumesPage } from "./pages/buckets/volumes";
 
 // Usage
@@ -57,6 +58,7 @@ export const ROUTES: Route[] = [
   { path: "/buckets/:volume/:bucket", page: BrowserPage },
   { path: "/buckets/:volume/:bucket/settings", page: BucketSettingsPage },
   { path: "/buckets/:volume/:bucket/snapshots", page: SnapshotsPage },
+  { path: "/buckets/:volume/:bucket/tables", page: TablesPage },
   { path: "/volumes", page: VolumesPage, nav: { label: "Volumes", icon: icons.Layers, group: "Storage" } },
 
   // Usage

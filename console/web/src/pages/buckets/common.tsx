@@ -47,7 +47,7 @@ export function Space({ used, quota }: { used: number; quota: number }) {
 }
 
 interface BucketPageProps {
-  tab: "Objects" | "Snapshots" | "Settings";
+  tab: "Objects" | "Tables" | "Snapshots" | "Settings";
   children: (bucket: Bucket) => ComponentChildren;
 }
 
@@ -59,6 +59,7 @@ export function BucketPage({ tab, children }: BucketPageProps) {
     Objects: href(["buckets", volume, bucket]),
     Snapshots: href(["buckets", volume, bucket, "snapshots"]),
     Settings: href(["buckets", volume, bucket, "settings"]),
+    ...(info.data?.layout === "FILE_SYSTEM_OPTIMIZED" && { Tables: href(["buckets", volume, bucket, "tables"]) }),
   }).map(([label, target]) => ({ label, href: target, current: label === tab }));
   const crumbs = [
     { label: "Buckets", href: "/buckets" },
