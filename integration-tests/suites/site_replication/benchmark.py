@@ -16,7 +16,7 @@ from harness.machine import ip
 from suites.site_replication.models import BUCKET
 from suites.site_replication.testbed import Site
 
-MBIT, ROUND_TRIP, SECONDS = 100, 0.05, 20
+MBIT, ROUND_TRIP, SECONDS = 100, 0.05, 60
 RATE = MBIT * 1e6 / 8
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 
@@ -68,10 +68,10 @@ def test_throughput_and_lag(directory, network, cleanup, size):
 
     with ThreadPoolExecutor(64) as pool:
         began, lags = time.monotonic(), []
-        for number in range(count // 2):
+        for number in range(count // 6):
             time.sleep(max(0, began + number * size / (RATE / 2) - time.monotonic()))
             east.s3.put_object(Bucket=BUCKET, Key=f"new/{number}", Body=data)
-            if number % (1 + count // 400) == 0:
+            if number % (1 + count // 1200) == 0:
                 lags.append(pool.submit(lag, f"new/{number}", time.monotonic()))
     pages = west.s3.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix="old/")
     assert sum(page["KeyCount"] for page in pages) == count

@@ -320,6 +320,14 @@ fn login_exchanges_an_oidc_token_or_a_kerberos_ticket_for_a_session() {
     fs::write(shell.path("forged"), &oidc_provider().1[0]).unwrap();
     shell.refused(&format!("login {s3} --oidc-token forged"), &["InvalidIdentityToken"]);
     assert!(!shell.path(".config/ozone/session").exists());
+    admin(&cluster, "iceberg create tables");
+    let namespaces = format!("{}/_iceberg/v1/tables/namespaces", cluster.variable("OZONE_S3_ENDPOINT"));
+    let catalog = |token: &str, more: &[&str]| {
+        run(Command::new("curl").args(["-s", "--noproxy", "*", "--oauth2-bearer", token, &namespaces]).args(more))
+    };
+    assert!(catalog(&oidc_token, &[]).contains(r#""namespaces":[]"#));
+    assert!(catalog(&oidc_token, &["-d", r#"{"namespace":["n"]}"#]).contains("oidc:eve"));
+    assert!(catalog(&oidc_provider().1[0], &[]).contains("NotAuthorized"));
     fs::write(shell.path("jwt"), oidc_token + "\n").unwrap();
     let stdin = fs::File::open(shell.path("jwt")).unwrap();
     assert!(run(shell.command(&format!("login {s3} --oidc-token -")).stdin(stdin)).contains("logged in as oidc:eve"));
