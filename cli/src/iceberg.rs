@@ -75,7 +75,7 @@ impl Iceberg {
             };
             ensure!(
                 bucket.layout == LAYOUT && bucket.source.is_none(),
-                "bucket `{warehouse}` is a link or has no directories"
+                "bucket `{warehouse}` exists as a link or with a flat layout; choose another name"
             );
             show(output, &warehouse, &format!("{endpoint}/_iceberg"))?;
             Ok(ExitCode::SUCCESS)

@@ -205,6 +205,10 @@ async fn a_bad_update_is_named_and_changes_nothing() {
     bucket.create("t").await.unwrap();
     let (before, location) =
         (bucket.keys.lock().clone(), |url: &str| json!({ "action": "set-location", "location": url }));
+    let snapshot = json!({ "snapshot-id": 1, "timestamp-ms": 1, "manifest-list": "m", "summary": 5 });
+    let list = |element, id| json!({ "type": "list", "element-id": id, "element": element, "element-required": true });
+    let mut nested = schema("");
+    nested["fields"][0]["type"] = (100..141).fold(json!("int"), list);
     for (update, cause) in [
         (json!({ "action": "compact" }), "compact"),
         (json!({ "action": "upgrade-format-version", "format-version": 4 }), "format 4"),
@@ -216,6 +220,9 @@ async fn a_bad_update_is_named_and_changes_nothing() {
         (json!({ "action": "set-properties", "updates": { "a": "x".repeat(DOCUMENT_MAX - 99) } }), "16 MiB"),
         (json!({ "action": "add-schema", "schema": schema("decimal") }), "decimal"),
         (json!({ "action": "add-sort-order", "sort-order": { "fields": [{ "transform": "day" }] } }), "direction"),
+        (json!({ "action": "add-snapshot", "snapshot": snapshot }), "summary"),
+        (json!({ "action": "add-schema", "schema": nested }), "40 levels"),
+        (location("s3://lake/a#b"), "*?$#"),
         (location("s3://lakes/a"), "not below"),
         (location("s3://lake/"), "empty"),
         (location("s3://lake/a/../.catalog"), "dot"),
@@ -225,7 +232,9 @@ async fn a_bad_update_is_named_and_changes_nothing() {
         let error = bucket.call("POST", TABLE, json!({ "updates": [update] })).await.unwrap_err();
         assert!(error.kind == BadRequest && error.message.contains(cause), "{cause}: {error:?}");
     }
-    assert_eq!(bucket.create(&"x".repeat(201)).await.unwrap_err().kind, BadRequest);
+    for name in ["", "..", &"x".repeat(201)] {
+        assert_eq!(bucket.create(name).await.unwrap_err().kind, BadRequest);
+    }
     let spec =
         json!({ "action": "add-spec", "spec": { "fields": [{ "source-id": 1, "name": "d", "transform": "day" }] } });
     let choice = json!({ "action": "set-default-spec", "spec-id": -1 });

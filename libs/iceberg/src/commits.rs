@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::entries::{Entry, LOCATIONS_MAX, Pointer, respond};
+use crate::entries::{Entry, LOCATIONS_MAX, Pointer, damaged, respond};
 use crate::error::{Error, ErrorKind, Result, ensure};
 use crate::metadata::{Commit, Kind, Metadata, conflict};
 use crate::names::{key_of, path_of};
@@ -163,7 +163,7 @@ impl<W: Warehouse> Entry<'_, W> {
         for _ in 0..ATTEMPTS_MAX {
             let (old, file) = self.current().await?;
             let _reservation = self.warehouse.reserve(parsed_size(&file.data)?)?;
-            let mut metadata = M::parse(&file.data)?;
+            let mut metadata = M::parse(&file.data).map_err(|error| damaged(&old, &error))?;
             // ORDER: a repeated commit fails its own requirements, and its client would delete the table's files.
             let is_repeated = metadata.contains(updates)?;
             if !is_repeated {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -33,6 +32,16 @@ pub(crate) struct Pointer {
     pub etag: String,
 }
 
+#[derive(Deserialize)]
+struct AnyMetadata {
+    #[serde(rename = "format-version")]
+    _version: u8,
+}
+
+pub(crate) fn damaged(pointer: &Pointer, cause: &Error) -> Error {
+    invalid(format_args!("the metadata file `{}` is unusable: {}", pointer.metadata_location, cause.message))
+}
+
 /// The table or view that a request names.
 pub(crate) struct Entry<'a, W> {
     pub warehouse: &'a W,
@@ -46,7 +55,11 @@ impl<W: Warehouse> Entry<'_, W> {
         let key = self.id.pointer();
         let Some(Object { data, etag, .. }) = self.warehouse.get(&key).await? else { return Ok(None) };
         let parsed = serde_json::from_slice(&data[..data.len().min(POINTER_MAX)]);
-        Ok(Some(Pointer { etag, ..parsed.map_err(|error| invalid(format_args!("`{key}` is no pointer: {error}")))? }))
+        Ok(Some(Pointer {
+            etag,
+            ..parsed
+                .map_err(|error| invalid(format_args!("`{key}` is damaged; restore or delete it over S3: {error}")))?
+        }))
     }
 
     pub async fn pointer(&self) -> Result<Pointer> {
@@ -76,7 +89,7 @@ impl<W: Warehouse> Entry<'_, W> {
     pub async fn load(&self) -> Result<Vec<u8>> {
         let (pointer, file) = self.current().await?;
         // The file is copied into the response, where other text could add settings for the reader.
-        serde_json::from_slice::<IgnoredAny>(&file.data)?;
+        serde_json::from_slice::<AnyMetadata>(&file.data).map_err(|error| damaged(&pointer, &error.into()))?;
         respond(self.credentials(&pointer).await?, &pointer, &file.data)
     }
 

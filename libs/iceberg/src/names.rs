@@ -29,6 +29,7 @@ pub(crate) fn unescape(text: &str) -> Option<String> {
 
 fn check_name(name: &str) -> Result<()> {
     ensure!(!name.is_empty() && !name.contains(char::is_control), "a name is empty or has a control character");
+    ensure!(name != "." && name != "..", "`{name}` cannot be a name, because clients remove it from a URL");
     ensure!(escape(name).len() <= NAME_MAX, "a name exceeds {NAME_MAX} bytes, of which a special byte takes 3");
     Ok(())
 }
@@ -107,8 +108,8 @@ pub(crate) fn key_of<'a>(warehouse: &str, url: &'a str) -> Result<&'a str> {
     let key = key.trim_end_matches('/');
     ensure!(
         key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'))
-            && !key.contains(|letter: char| letter.is_control() || "*?$".contains(letter)),
-        "the location `{url}` has one of `*?$`, or a component that is empty or starts with a dot"
+            && !key.contains(|letter: char| letter.is_control() || "*?$#".contains(letter)),
+        "the location `{url}` has one of `*?$#`, or a component that is empty or starts with a dot"
     );
     Ok(key)
 }

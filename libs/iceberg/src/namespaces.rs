@@ -119,8 +119,10 @@ pub(crate) async fn change(warehouse: &impl Warehouse, namespace: &Namespace, ch
 pub(crate) async fn remove(warehouse: &impl Warehouse, namespace: &Namespace) -> Result<()> {
     let (directory, (properties, etag)) = (namespace.directory(), read(warehouse, namespace).await?);
     let key = format!("{directory}{PROPERTIES}");
-    if warehouse.list(&directory, "", 3).await?.names.iter().any(|name| name != PROPERTIES) {
-        return Err(ErrorKind::NamespaceNotEmpty.with(format_args!("Namespace {namespace} is not empty")));
+    if let Some(name) = warehouse.list(&directory, "", 3).await?.names.iter().find(|name| *name != PROPERTIES) {
+        return Err(
+            ErrorKind::NamespaceNotEmpty.with(format_args!("Namespace {namespace} is not empty: it has `{name}`"))
+        );
     } else if let Some(etag) = &etag {
         warehouse.delete(&key, etag).await?;
     }

@@ -10,6 +10,8 @@ use crate::metadata::{Numbered, Unknown};
 
 const TYPES: &str = "boolean int long float double date time timestamp timestamptz string uuid binary";
 const TYPES_OF_V3: &str = "unknown variant timestamp_ns timestamptz_ns geometry geography";
+/// LIMIT: levels of nested types. Each takes up to 3 of the 128 levels that the parser reads.
+const DEPTH_MAX: usize = 40;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -55,7 +57,7 @@ impl Schema {
     pub fn renumber(&mut self, version: u8) -> Result<BTreeMap<i32, i32>> {
         ensure!(self.root.get("type").is_some_and(|kind| kind == "struct"), "a schema must be a struct");
         let mut ids = BTreeMap::new();
-        renumber_members(&mut self.root, version, &mut ids)?;
+        renumber_members(&mut self.root, version, 0, &mut ids)?;
         self.identifier_field_ids =
             self.identifier_field_ids.iter().map(|id| new_id(&ids, *id)).collect::<Result<_>>()?;
         Ok(ids)
@@ -66,7 +68,8 @@ pub(crate) fn new_id(ids: &BTreeMap<i32, i32>, old: i32) -> Result<i32> {
     ids.get(&old).copied().ok_or_else(|| invalid(format_args!("the schema has no field {old}")))
 }
 
-fn renumber_members(nested: &mut Unknown, version: u8, ids: &mut BTreeMap<i32, i32>) -> Result<()> {
+fn renumber_members(nested: &mut Unknown, version: u8, depth: usize, ids: &mut BTreeMap<i32, i32>) -> Result<()> {
+    ensure!(depth <= DEPTH_MAX, "a column has over {DEPTH_MAX} levels of nested types");
     // The objects that describe the members, and in each the names of an ID and of its type.
     let (mut holders, required, members): (Vec<&mut Unknown>, _, &[_]) =
         match nested.get("type").and_then(Value::as_str) {
@@ -87,7 +90,7 @@ fn renumber_members(nested: &mut Unknown, version: u8, ids: &mut BTreeMap<i32, i
     for holder in holders {
         for (_, name) in members {
             match holder.get_mut(*name) {
-                Some(Value::Object(nested)) => renumber_members(nested, version, ids)?,
+                Some(Value::Object(nested)) => renumber_members(nested, version, depth + 1, ids)?,
                 Some(Value::String(primitive)) => check_primitive(primitive, version)?,
                 _ => return Err(invalid(format_args!("a field lacks `{name}`"))),
             }

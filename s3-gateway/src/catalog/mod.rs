@@ -122,11 +122,12 @@ impl<B: Backend> Exchange<'_, B> {
         }
         let route = Route::find(method.as_str(), path)?;
         self.op = route.name;
+        let purges = query.text("purgeRequested")?.map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
         let call = Call {
             parent: query.text("parent")?.unwrap_or_default(),
             page_token: query.text("pageToken")?,
             page_size: query.number("pageSize")?.map(|size| size as usize),
-            purges: query.text("purgeRequested")?.is_some_and(|text| text.eq_ignore_ascii_case("true")),
+            purges: purges.map_err(|_| ErrorKind::BadRequest.with("`purgeRequested` must be true or false"))?,
             body: &body,
         };
         let bucket = CallersBucket::open(gateway, &caller, &route.warehouse, method == Method::POST).await?;

@@ -44,7 +44,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         let bucket = gateway.bucket(&opened.request(Op::HeadBucket, "", &[], Bytes::new())?, name).await?;
         let mut rules = bucket.settings.lifecycle.iter().flat_map(|lifecycle| &lifecycle.rules);
         let reason = if bucket.layout != "FILE_SYSTEM_OPTIMIZED" {
-            "it has no directories; see `ozone iceberg create`"
+            "its layout is flat; make a new one with `ozone iceberg create`"
         } else if bucket.source.is_some() {
             "it is a link"
         } else if adds_files && rules.any(|rule| !rule.disabled && rule.expiry_ms(0).is_some()) {

@@ -247,7 +247,7 @@ impl Table {
     fn add_snapshot(&mut self, snapshot: Snapshot) -> Result<()> {
         let (id, fields) = (snapshot.snapshot_id, &snapshot.unknown);
         let number = |name: &str| {
-            let found = fields.get(name).and_then(Value::as_i64).filter(|number| *number >= 0);
+            let found = fields.get(name).and_then(Value::as_i64).filter(|number| (0..1 << 62).contains(number));
             found.ok_or_else(|| invalid(format_args!("the snapshot {id} needs a valid `{name}`")))
         };
         ensure!(id != -1 && !self.has_snapshot(id), "the snapshot ID {id} is taken");
@@ -255,6 +255,12 @@ impl Table {
             fields.get("manifest-list").is_some_and(Value::is_string) || fields.contains_key("manifests"),
             "the snapshot {id} needs a `manifest-list`"
         );
+        let is_summary = |it: &Value| it.as_object().is_some_and(|entries| entries.values().all(Value::is_string));
+        for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
+            let is_number = ["parent-snapshot-id", "schema-id", "sequence-number"].contains(&&**name);
+            let is_valid = if name == "summary" { is_summary(value) } else { !is_number || value.is_i64() };
+            ensure!(is_valid, "the snapshot {id} has an invalid `{name}`");
+        }
         if self.format_version >= 2 {
             let (own, last) = (number("sequence-number")?, self.last_sequence_number.unwrap_or(0));
             // A snapshot without a parent inherits no files, so its number orders nothing.
