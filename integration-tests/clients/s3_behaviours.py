@@ -504,7 +504,7 @@ def what_is_not_served_says_so():
         ("GET", f"/{BUCKET}", "tagging", 404, "NoSuchTagSet"),
         ("GET", f"/{BUCKET}", "versioning", 200, ""),
         ("GET", f"/{BUCKET}", "acl", 200, ""),
-        ("PUT", f"/{BUCKET}", "replication", 501, "NotImplemented"),
+        ("PUT", f"/{BUCKET}", "inventory", 501, "NotImplemented"),
         ("DELETE", f"/{BUCKET}", "inventory", 501, "NotImplemented"),
         ("DELETE", f"/{BUCKET}", "something-new", 501, "NotImplemented"),
         ("GET", f"/{BUCKET}", "inventory", 501, "NotImplemented"),

@@ -10,11 +10,11 @@ use ozone_proto::om::v1::{self as om, apply_mirror, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{CommitKey, SiteCommand};
+use crate::core::directories::tree::require_fso_layout;
 use crate::core::site::placement::{self, Step, Wanted};
 use crate::core::site::{Site, pages, rounds};
-use crate::core::{CoreError, directories::tree::require_fso_layout};
 use crate::log::Log;
-use crate::prepare::{convert, site::wanted};
+use crate::prepare::{convert, operations::Action, site::wanted};
 use crate::tables::site::IncomingRow;
 
 /// LIMIT: commands of one page in flight.
@@ -92,17 +92,27 @@ impl<L: Log> Om<L> {
     pub(super) async fn apply_mirror(&self, context: &Context<'_>, request: om::ApplyMirror) -> Result<Bytes, Error> {
         self.log.require_leader().await?;
         let (address, caller) = (convert::address(request.bucket)?, context.caller());
-        let read = self.read_blocking(move |view| match Site::find(view, &address) {
-            Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => Ok(site),
-            Err(error) if caller.admin || matches!(error, CoreError::Store(_)) => Err(error),
+        let named = address.clone();
+        let found = self.read_blocking(move |view| Site::find(view, &named)).await;
+        // The writer needs no rights in the bucket, but a volume's ACL can shut out any user.
+        let mut volumes = vec![address.volume.to_string()];
+        volumes.extend(found.iter().map(|site| site.address.volume.to_string()));
+        volumes.dedup();
+        for volume in volumes {
+            let read = om::om_request::Op::InfoVolume(om::InfoVolume { volume });
+            self.check_read_acls(&self.context(context.call, context.identity, Action::InfoVolume, &read).await?)
+                .await?;
+        }
+        let site = match found {
+            Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => site,
+            Err(error) if caller.admin || error.code != ErrorCode::BucketNotFound => return Err(error),
             _ => {
                 let user = caller.user;
                 let text =
                     format!("user `{user}` may not mirror to it; run `ozone site demote {address} --writer {user}`");
-                Err(Error::new(ErrorCode::PermissionDenied, text + " there").into())
+                return Err(Error::new(ErrorCode::PermissionDenied, text + " there"));
             }
-        });
-        let site = read.await?;
+        };
         require_fso_layout(&site.bucket, &site.address)?;
         let is_undoing = |it: &IncomingRow| it.is_promoting && !it.is_complete && it.attempt == request.attempt;
         if site.state.mirror.incoming.as_ref().is_some_and(is_undoing) {

@@ -9,8 +9,16 @@ use super::service_test::{ServiceFixture, address, gateway, setup};
 use crate::prepare::authorize::Rule;
 use crate::prepare::operations::{Action, Resource, classify};
 
-/// The operations that name a bucket but access nothing for a user: a gateway's own work, and the policy tester.
-const EXEMPT: [Action; 4] = [Action::LookupBucket, Action::GetWriteStream, Action::RewriteWork, Action::ExplainAccess];
+/// The operations that name a bucket but access nothing for a user: a gateway's own work, the policy tester, and the
+/// administration of sites.
+const EXEMPT: [Action; 6] = [
+    Action::ChangeSite,
+    Action::GetSiteStatus,
+    Action::LookupBucket,
+    Action::GetWriteStream,
+    Action::RewriteWork,
+    Action::ExplainAccess,
+];
 
 /// The operations that apply to a link itself, and not to its source.
 const ON_LINK: [Action; 7] = [
