@@ -70,6 +70,8 @@ fn try_adopt(shared: &Arc<Shared>, returned: &Arc<Replica>) -> Result<bool, Erro
     }
     let Ok(volume) = shared.volume_of(&current) else { return Ok(false) };
     {
+        // A close may be creating the replica's directory, which nothing would remove after the exchange.
+        let Some(_manifest) = current.manifest_lock.try_lock() else { return Ok(false) };
         let mut state = current.state.lock();
         let is_changing = state.moving || state.phase == Phase::Finishing || state.removal != Removal::NotRequested;
         if is_changing || state.in_flight > 0 {

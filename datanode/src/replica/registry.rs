@@ -298,7 +298,7 @@ impl Shared {
     /// Creates the replica's directory and manifest if they do not exist yet.
     ///
     /// # Errors
-    /// `DiskFull`, in which case no data is lost, or `VolumeFailed`, in which case the volume is out of use.
+    /// `DiskFull` or `Overloaded`, which lose no data, or `VolumeFailed`, in which case the volume is out of use.
     pub(crate) fn ensure_on_disk(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         if replica.state.lock().on_disk {
             return Ok(());
@@ -306,6 +306,9 @@ impl Shared {
         let _guard = replica.manifest_lock.lock();
         if replica.state.lock().on_disk {
             return Ok(());
+        }
+        if replica.state.lock().removal == Removal::EndingSegments {
+            return Err(Error::new(ErrorCode::Overloaded, "the replica is being removed or exchanged"));
         }
         let manifest = self.manifest(replica, None);
         let created =
