@@ -240,7 +240,7 @@ async fn serve<B: Backend>(
             .await;
     }
     if let Some(path) = catalog::path_of(&head) {
-        return Ok(Box::pin(catalog::serve(gateway, (head, path), network_body, peer, id)).await);
+        return Ok(op::boxed(|| catalog::serve(gateway, (head, path), network_body, peer, id)).await);
     }
     if sts::is_sts_request(&head) {
         info.is_sts = true;
