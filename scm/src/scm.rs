@@ -275,7 +275,8 @@ impl Scm {
         let is_within_timeout = self.env.clock.boot().saturating_sub(self.started) < SAFE_MODE_WAIT_MAX;
         let mut nodes = node::all(&self.log.view()).map_err(storage_error)?;
         let removed = self.removed_datanodes()?;
-        nodes.retain(|node| !removed.contains(&node.id));
+        // A replica may name a datanode that was removed long ago. No awaited container was reported by such a one.
+        nodes.retain(|node| node.has_registered() && !removed.contains(&node.id));
         let mut observed = self.observed.lock();
         let has_reported = |node: &Node| observed.nodes.get(node.id).is_some_and(|seen| seen.has_full_report);
         if !is_within_timeout || nodes.iter().all(has_reported) {
@@ -409,6 +410,27 @@ mod tests {
         assert_eq!(scm.safe_mode_reasons(), ["all rules are satisfied; waiting for the next check"]);
         scm.update_safe_mode();
         assert!(scm.safe_mode_reasons().is_empty());
+    }
+
+    #[test]
+    fn safe_mode_waits_only_for_datanodes_that_have_registered() {
+        let named = Node::unregistered(DatanodeId::from_bytes([2; 16]), 0);
+        let down = Node { host: "h2".to_owned(), ..named.clone() };
+        for (absent, waits) in [(named, false), (down, true)] {
+            let wakeups = Arc::new(Wakeups::default());
+            let log = Arc::new(LocalLog::new(wakeups.clone()));
+            let scm = Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap();
+            let mut rows = Batch::new();
+            absent.put(&mut rows);
+            scm.log.store().write(&rows).unwrap();
+            let unreported = HashSet::from([ContainerId::new(7).unwrap()]);
+            let thresholds = Thresholds { datanodes_min: 0, reported_min: 1.0 };
+            scm.observed.lock().safe_mode = SafeMode::new(thresholds, unreported);
+
+            scm.stop_awaiting_lost_containers().unwrap();
+            scm.update_safe_mode();
+            assert_eq!(scm.observed.lock().safe_mode.is_on(), waits, "{absent:?}");
+        }
     }
 
     #[test]

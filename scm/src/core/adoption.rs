@@ -1,6 +1,6 @@
 //! Writes the records of containers again after the SCM has lost state (docs/internals/adoption.md).
 
-use ozone_common::id::{ContainerId, DatanodeId, LOCAL_MAX};
+use ozone_common::id::{ContainerId, LOCAL_MAX};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::Stamp;
@@ -14,12 +14,6 @@ use crate::tables::node::{self, Node};
 use crate::tables::packing::{self, Packing};
 use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
-
-/// The host of a datanode that a replica names as a member, until that datanode registers.
-///
-/// Clients reject a location with port 0 as a whole. A TCP connection to this address fails without sending a packet,
-/// so they try the next replica.
-const UNKNOWN_HOST: &str = "255.255.255.255";
 
 /// The record that a container's reported replicas call for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,7 +91,7 @@ pub(super) fn adopt(view: &dyn Read, stamp: Stamp, adoption: Adoption) -> Result
     let (mut rows, mut changed) = (Batch::new(), vec![id]);
     for member in &after.members {
         if node::get(view, *member)?.is_none() {
-            unknown_node(*member, stamp).put(&mut rows);
+            Node::unregistered(*member, stamp.now_ms).put(&mut rows);
         }
     }
     match origin {
@@ -108,18 +102,6 @@ pub(super) fn adopt(view: &dyn Read, stamp: Stamp, adoption: Adoption) -> Result
     after.put(&mut rows, before.as_ref());
     let outcome = Outcome::success(rows, Reply::Empty).with_hint(Hint::Containers(changed)).with_hint(Hint::Deletes);
     Ok(outcome.with_hint(Hint::Packings(Vec::from_iter(origin))))
-}
-
-fn unknown_node(id: DatanodeId, stamp: Stamp) -> Node {
-    Node {
-        id,
-        host: UNKNOWN_HOST.to_owned(),
-        data_port: 1,
-        http_port: 0,
-        incarnation: [0; 16],
-        version: String::new(),
-        registered_ms: stamp.now_ms,
-    }
 }
 
 /// Moves the deletes that arrived while the container had no record to the deletion log.

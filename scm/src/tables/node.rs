@@ -13,6 +13,12 @@ use super::security::NamedRow;
 /// Datanode ID (16 bytes) → [`Node`].
 pub const NODES: Table = Table("node");
 
+/// The host of a datanode that a replica names as a member, until that datanode registers.
+///
+/// Clients reject a location with port 0 as a whole. A TCP connection to this address fails without sending a packet,
+/// so they try the next replica.
+const UNKNOWN_HOST: &str = "255.255.255.255";
+
 /// A datanode's record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
@@ -49,6 +55,16 @@ struct Stored {
 }
 
 impl Node {
+    /// Returns the record of a datanode that is known only because an adopted replica names it.
+    pub(crate) fn unregistered(id: DatanodeId, now_ms: u64) -> Self {
+        let (host, version) = (UNKNOWN_HOST.to_owned(), String::new());
+        Self { id, host, data_port: 1, http_port: 0, incarnation: [0; 16], version, registered_ms: now_ms }
+    }
+
+    pub(crate) fn has_registered(&self) -> bool {
+        self.host != UNKNOWN_HOST
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         Stored {
             host: self.host.clone(),
