@@ -15,6 +15,8 @@ from .program import Variables, attempt, output, run
 MANAGERS = ["h1", "h2", "h3"]
 DISKS = ["/data1", "/data2"]
 SETTINGS = "/etc/ozone/ozone.toml"
+# The manual's example of a backup target, and the directory that the test hosts share.
+BACKUP_TARGET = {"/var/backups/ozone": "/backup/ozone"}
 
 
 def build_artifacts(out: Path) -> None:

@@ -11,7 +11,7 @@ from harness.cluster import Cluster
 from harness.load import BUCKET, CheckedLoad, Gateways
 from harness.manual import code_block
 from harness.objects import Objects, contents
-from harness.package import DISKS, MANAGERS, PackagedHost, Site, relabel
+from harness.package import BACKUP_TARGET, DISKS, MANAGERS, PackagedHost, Site, relabel
 from harness.s3 import exported
 from harness.wait import wait_for
 
@@ -24,8 +24,7 @@ SHORT_TIMERS = {
     "OZONE__S3__DRAIN_DELAY": "0s",
     "OZONE__FS__DRAIN_DELAY": "0s",
 }
-# The manual's example of a backup target, and the directory that the test hosts share.
-TARGET = {"/var/backups/ozone": "/backup/ozone"}
+UNKNOWN_HOST = "255.255.255.255"
 # The sizes of objects that the load never changes, so that they pass through every procedure.
 OLD_SIZES = [100, 30_000, 30_000, 2_000_000]
 
@@ -132,10 +131,7 @@ class Procedures:
             self.hosts[name].wait_until_ready()
             self.load.advance()
 
-        def versions() -> set[str]:
-            return {node["version"] for node in self.cluster.admin("upgrade status")["nodes"]}
-
-        (previous,) = versions()
+        previous = self.cluster.wait_for_one_version()
         first = MANAGERS if self.is_long else ["h2"]
         for name in first:
             install(name, "current.deb")
@@ -143,14 +139,14 @@ class Procedures:
                 self.cluster.operator.fails("admin upgrade finalize --yes", "different versions")
         for name in first:
             install(name, "previous.deb")
-        # The SCM lists a gateway's old version until that gateway's next report.
-        wait_for("all roles report the previous version", lambda: versions() == {previous})
+        assert self.cluster.wait_for_one_version() == previous
         for name in MANAGERS:
             install(name, "current.deb")
         self.wait_until_healthy()
-        wait_for("all roles report the new version", lambda: len(found := versions()) == 1 and previous not in found)
+        current = self.cluster.wait_for_one_version()
+        assert current != previous
         assert "nothing is left to finalize" in self.follow("upgrading.md#Finalize")
-        assert len(versions()) == 1 and versions() != {previous}
+        assert self.cluster.wait_for_one_version() == current
 
     def lose_two_oms(self) -> None:
         # A follower may lack the last acknowledged write, so the survivor is the leader.
@@ -184,7 +180,7 @@ class Procedures:
         victim = f"victim-{is_pinned}"
         self.s3.put_object(Bucket=BUCKET, Key=victim, Body=contents((0, 50_000)))
         started = time.monotonic()
-        self.follow("backup.md#Make a backup", replace=TARGET)
+        self.follow("backup.md#Make a backup", replace=BACKUP_TARGET)
         old_load, period = self.load, (started, time.monotonic())
         for pin in [] if is_pinned else self.cluster.admin("backup pins"):
             self.hosts["h1"].run(f"admin backup unpin {pin['name']} --yes")
@@ -203,7 +199,7 @@ class Procedures:
             host.shell("systemctl stop ozone")
         self.start_load(f"restored-{is_pinned}/", is_outage=True)
         with self.load.outage():
-            self.follow("backup.md#Restore a backup", replace=TARGET, statuses={0, 5})
+            self.follow("backup.md#Restore a backup", replace=BACKUP_TARGET, statuses={0, 5})
         report = json.loads(self.hosts["h1"].attempt("admin restore report --json").stdout)
         reported = {entry["key"] for entry in report["affectedKeys"]}
         unreadable = old_load.verify(period)
@@ -217,6 +213,10 @@ class Procedures:
         self.follow("recovery.md#Release the blocks of a restore")
 
     def check(self) -> None:
+        # A rebuilt SCM lists h4 again if it adopted a replica that names h4 before all hosts had reported.
+        if UNKNOWN_HOST in self.datanodes():
+            self.cluster.run(f"admin datanode remove {UNKNOWN_HOST}")
+        assert self.datanodes() == MANAGERS
         self.follow("fsck.md#Check the cluster")
         result = self.cluster.admin("fsck")
         assert result["healthy"] and result["blocks"] > len(OLD_SIZES), result

@@ -1,6 +1,5 @@
 """Upgrades four hosts from the package of release 0.1.1 as the manual says, under a checked load."""
 
-import json
 import shutil
 from copy import deepcopy
 from random import Random
@@ -14,12 +13,10 @@ from harness.load import BUCKET, CheckedLoad, Gateways
 from harness.machine import NETWORK
 from harness.manual import code_block
 from harness.objects import Objects
-from harness.package import MANAGERS, PackagedHost, Site
+from harness.package import BACKUP_TARGET, MANAGERS, PackagedHost, Site
 from harness.s3 import exported
-from harness.wait import wait_for
 from suites.site_replication import models
 
-TARGET = {"/var/backups/ozone": "/backup/ozone"}
 # A small object, a partial stripe, and more than one stripe.
 CODED_SIZES = [30_000, 1_500_000, 2_500_000]
 
@@ -73,13 +70,6 @@ def hand_over(cluster: Cluster, host: PackagedHost) -> None:
             cluster.run(f"admin {role} transfer -n {host.name}:{port}")
 
 
-def wait_for_one_version(cluster: Cluster) -> None:
-    def count() -> int:
-        return len({node["version"] for node in cluster.admin("upgrade status")["nodes"]})
-
-    wait_for("all roles report the same version", count, expected=1)
-
-
 @pytest.mark.soak
 def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package, site: Site, cleanup):
     shutil.copy(previous_package, site.packages / "previous.deb")
@@ -88,7 +78,7 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
     data = Data(cluster.hosts, exported(site.follow("deploy.md#Check the cluster")))
     data.write_and_check()
     site.follow("backup.md#Create the backup key")
-    site.follow("backup.md#Make a backup", replace=TARGET)
+    site.follow("backup.md#Make a backup", replace=BACKUP_TARGET)
     backed_up = deepcopy((data.versions, data.tree, data.coded.stored))
     data.s3[h1].create_bucket(Bucket=BUCKET)
     load = cleanup.enter_context(CheckedLoad(Gateways(list(data.s3.values())), "upgraded/"))
@@ -108,11 +98,11 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
         assert "different versions" in host.attempt("admin upgrade finalize --yes").stderr
     install("current.deb", h4, h1, h3)
     install("previous.deb", h1, h2, h3, h4)
-    wait_for_one_version(cluster)
+    cluster.wait_for_one_version()
     assert cluster.admin("fsck")["healthy"]
 
     install("current.deb", h4, h3, h2, h1)
-    wait_for_one_version(cluster)
+    cluster.wait_for_one_version()
     finalized = site.follow("upgrading.md#Finalize")
     assert "om group uses layout version 3" in finalized and "scm group uses layout version 2" in finalized
     data.write_and_check()
@@ -121,8 +111,8 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
     assert not load.verify()
     assert cluster.admin("fsck")["healthy"]
 
-    site.follow("backup.md#Restore a backup", replace=TARGET)
-    assert json.loads(h1.run("admin restore report --json"))["affectedKeys"] == []
+    site.follow("backup.md#Restore a backup", replace=BACKUP_TARGET)
+    assert cluster.admin("restore report")["affectedKeys"] == []
     cluster.wait_until_healthy()
     data.versions, data.tree, data.coded.stored = backed_up
     data.check()
