@@ -58,7 +58,7 @@ pub(super) fn build(root: &Path) -> Result<Program> {
 
     let mut command = cargo();
     // `cargo run` describes xtask in variables. Some build scripts watch them, and would rerun after a plain build.
-    let inherited = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_ENCODED_RUSTFLAGS", "ROCKSDB_"];
+    let inherited = ["CARGO_PKG_", "CARGO_MANIFEST_", "ROCKSDB_"];
     for (name, _) in std::env::vars_os() {
         if inherited.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
