@@ -15,6 +15,7 @@ SYSTEMS = {
     "o3-remote": "O3, remote datanodes",
     "baseline-remote": "Baseline, remote datanodes",
     "o3-ec": "O3, erasure coding",
+    "minio-ec": "MinIO",
     "o3-tcp": "O3, insecure",
     "o3-secure": "O3, secure",
 }
@@ -39,6 +40,11 @@ WORKLOADS = {
     "s3-get": Workload("GET 4 KiB", "request"),
     "s3-head": Workload("HEAD", "request"),
     "s3-delete": Workload("DELETE", "request"),
+    "s3-list": Workload("LIST 1,000 keys", "request"),
+    "s3-put-128k": Workload("PUT 128 KiB", "byte"),
+    "s3-get-128k": Workload("GET 128 KiB", "byte"),
+    "s3-put-1m": Workload("PUT 1 MiB", "byte"),
+    "s3-get-1m": Workload("GET 1 MiB", "byte"),
     "s3-put-large": Workload("PUT 10 MiB", "byte"),
     "s3-get-large": Workload("GET 10 MiB", "byte"),
     "fs-create": Workload("create 4 KiB", "request"),
@@ -59,7 +65,11 @@ WORKLOADS = {
     "tpcds-queries": Workload("TPC-DS queries", "job"),
 }
 S3_SMALL = ("s3-put", "s3-get", "s3-head", "s3-delete")
+S3_MEDIUM = ("s3-put-128k", "s3-get-128k", "s3-put-1m", "s3-get-1m")
 S3_LARGE = ("s3-put-large", "s3-get-large")
+S3_REQUESTS = (*S3_SMALL, "s3-list")
+S3 = (*S3_REQUESTS, *S3_MEDIUM, *S3_LARGE)
+ERASURE = ("s3-put", "s3-get", *S3_MEDIUM, *S3_LARGE)
 SECURE = ("s3-put", "s3-get", "s3-head", *S3_LARGE)
 FILESYSTEM = ("fs-create", "fs-stat", "fs-open", "fs-list", "fs-hflush", "fs-delete")
 JOBS = ("dfsio-write", "dfsio-read", "teragen", "terasort")
@@ -104,7 +114,8 @@ class Part:
 
 PARTS = {
     "memory": Part(("o3", "baseline"), ("idle",)),
-    "s3": Part(("o3", "baseline", *S3_PEERS), (*S3_SMALL, *map(one_client, S3_SMALL), *S3_LARGE)),
+    "s3": Part(("o3", "baseline", *S3_PEERS), (*S3, *map(one_client, S3_REQUESTS))),
+    "erasure": Part(("o3-ec", "minio-ec"), ERASURE),
     "remote": Part(("o3-remote", "baseline-remote"), S3_LARGE),
     "secure": Part(("o3-tcp", "o3-secure"), SECURE),
     "filesystem": Part(("o3", "baseline", "hdfs"), (*FILESYSTEM, *map(one_client, FILESYSTEM))),

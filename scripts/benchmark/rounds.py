@@ -4,9 +4,10 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from itertools import islice
 from pathlib import Path
 
-from .catalog import ALL_PARTS, OPTIONAL_PARTS, S3_LARGE, S3_SMALL, one_client
+from .catalog import ALL_PARTS, OPTIONAL_PARTS, S3_LARGE, S3_MEDIUM, S3_SMALL, one_client
 from .loads import console, datanode, disks, om, profile, requests
 from .loads.s3 import Load, S3Client
 from .loads.security import side_by_side
@@ -35,8 +36,21 @@ def _s3(testbed: Testbed, recorder: Recorder, system: str) -> None:
         client.warm_up()
         with recorder.expecting([system], [*S3_SMALL, *map(one_client, S3_SMALL)]):
             recorder.add(system, client.small_objects())
+        with recorder.expecting([system], ["s3-list", one_client("s3-list")]):
+            recorder.add(system, client.listings())
+        with recorder.expecting([system], S3_MEDIUM):
+            recorder.add(system, client.medium_objects())
         with recorder.expecting([system], S3_LARGE):
             recorder.add(system, client.large_objects())
+
+
+def _erasure(testbed: Testbed, recorder: Recorder, system: str) -> None:
+    with testbed.cluster(system) as cluster:
+        client = S3Client(testbed.installation.programs["o3"], cluster, testbed.scale)
+        client.warm_up()
+        recorder.add(system, islice(client.small_objects(), 2))  # The requests after PUT and GET transfer no data.
+        recorder.add(system, client.medium_objects())
+        recorder.add(system, client.large_objects())
 
 
 def _remote(testbed: Testbed, recorder: Recorder, system: str) -> None:
@@ -78,6 +92,7 @@ def _jobs(testbed: Testbed, recorder: Recorder, system: str) -> None:
 TURNS: dict[str, Callable[[Testbed, Recorder, str], None]] = {
     "memory": _memory,
     "s3": _s3,
+    "erasure": _erasure,
     "remote": _remote,
     "filesystem": _filesystem,
     "jobs": _jobs,

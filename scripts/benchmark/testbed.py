@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from . import programs
-from .catalog import product
+from .catalog import DATA_SHARDS, PARITY_SHARDS, product
 from .errors import BenchmarkError
 from .loads.hadoop import HadoopClient
 from .machine import file_sizes, scratch
 from .processes import wait_for
 from .systems import hdfs, o3
 from .systems.cluster import Cluster
-from .systems.s3_peers import PEERS
+from .systems.s3_peers import PEERS, start_minio_on_drives
 
 HDFS_WARM_UP_SECONDS = 60
 HDFS_EMPTY_BYTES_MAX = 128 << 20
@@ -124,6 +124,8 @@ class Testbed:
             program = self.installation.programs[product(system)]
             if system in PEERS:
                 yield PEERS[system].start(stack, directory, program)
+            elif system == "minio-ec":
+                yield start_minio_on_drives(stack, directory, program, DATA_SHARDS + PARITY_SHARDS, PARITY_SHARDS)
             elif system.endswith("-remote"):
                 flags = ['--set=fs.simple_auth_networks=["127.0.0.1"]'] if for_hadoop else []
                 yield o3.start_remote(stack, directory, program, flags)

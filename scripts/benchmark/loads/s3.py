@@ -15,16 +15,19 @@ from ..systems.cluster import Cluster
 TIMEOUT_SECONDS = 60
 SMALL_CLIENTS, LARGE_CLIENTS = 16, 4
 LARGE_OBJECTS = 32
+LIST_PAGE_KEYS = 1000
 
 
-def parse_report(text: str) -> Sample:
-    """Reads the JSON report of `ozone freon`. A single failed request fails the workload."""
+def parse_report(text: str, keys_each: int | None = None) -> Sample:
+    """Reads the JSON report of `ozone freon`. A single failed request or short listing fails the workload."""
     report = json.loads(text)
     if report["errors"]:
         raise BenchmarkError(f"requests failed: {report['firstErrors'][0][:300]}")
     if not report["operations"]:
         raise BenchmarkError("no request finished")
     operation = report["operations"][-1]
+    if keys_each is not None and operation["items"] != keys_each * operation["count"]:
+        raise BenchmarkError(f"{operation['count']} listings returned {operation['items']} keys, not {keys_each} each")
     return Sample(
         seconds=report["seconds"],
         operations=operation["count"],
@@ -78,8 +81,8 @@ class S3Client:
         used = cpu_seconds(self.cluster.pids) - before
         if not done.stdout:
             raise BenchmarkError(last_line(done.stderr))
-        memory = resident_bytes(self.cluster.pids)
-        return replace(parse_report(done.stdout), server_cpu_seconds=used, server_memory_bytes=memory)
+        sample = parse_report(done.stdout, keys_each=load.keys if load.request == "list" else None)
+        return replace(sample, server_cpu_seconds=used, server_memory_bytes=resident_bytes(self.cluster.pids))
 
     def measure(self, load: Load) -> Sample:
         """Runs a load once the cluster is idle."""
@@ -105,9 +108,25 @@ class S3Client:
             yield name("s3-head"), self.measure(replace(load, request="head"))
             yield name("s3-delete"), self.measure(replace(load, request="delete", count=put.operations))
 
+    def listings(self) -> Iterator[tuple[str, Sample]]:
+        """Lists a prefix that fills one page, with several clients and then with one."""
+        self.send(Load("put", "listed", SMALL_CLIENTS, count=LIST_PAGE_KEYS))
+        load = Load("list", "listed", LARGE_CLIENTS, keys=LIST_PAGE_KEYS, seconds=1.5 * self.scale)
+        yield "s3-list", self.measure(load)
+        yield one_client("s3-list"), self.measure(replace(load, clients=1, seconds=self.scale))
+
+    def medium_objects(self) -> Iterator[tuple[str, Sample]]:
+        """Writes and reads objects of 128 KiB and of 1 MiB."""
+        for name, size in (("128k", "128KiB"), ("1m", "1MiB")):
+            yield from self._write_and_read(Load("put", name, SMALL_CLIENTS, size, seconds=2 * self.scale))
+
     def large_objects(self) -> Iterator[tuple[str, Sample]]:
         """Writes and reads objects of 10 MiB."""
         count = max(round(LARGE_OBJECTS * self.scale), LARGE_CLIENTS)
-        load = Load("put", "large", LARGE_CLIENTS, "10MiB", count=count)
-        yield "s3-put-large", self.measure(load)
-        yield "s3-get-large", self.measure(replace(load, request="get", keys=count, count=0, seconds=2 * self.scale))
+        yield from self._write_and_read(Load("put", "large", LARGE_CLIENTS, "10MiB", count=count))
+
+    def _write_and_read(self, load: Load) -> Iterator[tuple[str, Sample]]:
+        put = self.measure(load)
+        yield f"s3-put-{load.prefix}", put
+        get = replace(load, request="get", keys=put.operations, count=0, seconds=2 * self.scale)
+        yield f"s3-get-{load.prefix}", self.measure(get)

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ..catalog import FILESYSTEM, JOBS, LINK_WORKLOADS, PARTS, S3_LARGE, S3_SMALL, STORAGE_HOSTS, WORKLOADS, product
+from ..catalog import FILESYSTEM, JOBS, LINK_WORKLOADS, S3, STORAGE_HOSTS, WORKLOADS, product
 from ..results import Figure, Missing, Results, cpu, rate
 from . import links
-from .figures import number, server_cpu, speed, system_name, workload_name
+from .figures import number, server_cpu, speed, system_name, systems_of, workload_name
 from .peers import against_best_peer
 
 # This gray has a contrast of about 4.3 with both white and GitHub's dark background.
@@ -89,7 +89,7 @@ def _systems_chart(results: Results, workloads: Sequence[str], part: str) -> lis
         row = []
         for title, cell in ((faster, speed), ("server CPU (less is better)", server_cpu)):
             bars = []
-            for system in PARTS[part].systems:
+            for system in systems_of(results, part):
                 value, unit = cell(results, workload, system)
                 color = COLORS.get(product(system), PEER_COLOR)
                 bars.append(Bar(system_name(results, system), value, number(value, unit), color))
@@ -102,7 +102,7 @@ def _summary_chart(results: Results) -> list[list[Panel]]:
     row = []
     for title, metric in (("O3's speed ÷ the best peer's", rate), ("O3's CPU efficiency ÷ the best peer's", cpu)):
         bars = []
-        for workload in (*S3_SMALL, *S3_LARGE, *FILESYSTEM, *JOBS):
+        for workload in (*S3, *FILESYSTEM, *JOBS):
             factor, peer = against_best_peer(results, workload, metric)
             text = number(factor, f"× {system_name(results, peer)}" if peer else "")
             color = BEHIND_COLOR if isinstance(factor, Missing) or factor < 1 else COLORS["o3"]
@@ -119,7 +119,7 @@ def charts(results: Results) -> dict[str, Chart]:
         return {}
     return {
         "benchmark-summary.svg": _summary_chart(results),
-        "benchmark-s3.svg": _systems_chart(results, (*S3_SMALL, *S3_LARGE), "s3"),
+        "benchmark-s3.svg": _systems_chart(results, S3, "s3"),
         "benchmark-filesystem.svg": _systems_chart(results, FILESYSTEM, "filesystem"),
         "benchmark-jobs.svg": _systems_chart(results, JOBS, "jobs"),
     }

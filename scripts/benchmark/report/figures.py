@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterable, Sequence
 
-from ..catalog import GIB, SYSTEMS, WORKLOADS
+from ..catalog import GIB, PARTS, SYSTEMS, WORKLOADS, product
 from ..results import Figure, Missing, Results, cpu, rate, seconds, throughput
 
 
@@ -38,6 +38,11 @@ def server_cpu(results: Results, workload: str, system: str) -> tuple[Figure, st
             return per_gib, " s/GiB"
         case "job":
             return results.median(workload, system, cpu), " s"
+
+
+def systems_of(results: Results, part: str) -> list[str]:
+    """Returns the systems that a part's tables and charts show. They include the baseline only if the run had one."""
+    return [system for system in PARTS[part].systems if product(system) != "baseline" or "baseline" in results.versions]
 
 
 def system_name(results: Results, system: str) -> str:

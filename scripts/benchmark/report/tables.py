@@ -4,11 +4,11 @@ import statistics
 import textwrap
 from collections.abc import Callable, Sequence
 
-from ..catalog import FILESYSTEM, JOBS, MIB, PARTS, S3_LARGE, S3_SMALL, SECURE, TPCDS, WORKLOADS, one_client
+from ..catalog import ERASURE, FILESYSTEM, JOBS, MIB, S3, S3_LARGE, SECURE, TPCDS, WORKLOADS, one_client
 from ..results import Figure, Metric, Missing, Results, cpu, memory, rate, ratio, throughput
 from . import links
 from .cost import Prices, job_cost
-from .figures import number, server_cpu, speed, system_name, table, workload_name
+from .figures import number, server_cpu, speed, system_name, systems_of, table, workload_name
 from .peers import against_best_peer
 
 Cell = Callable[[Results, str, str], tuple[Figure, str]]
@@ -85,7 +85,7 @@ def _latency(results: Results, workloads: Sequence[str], systems: Sequence[str])
 
 
 def _requests(results: Results, workloads: Sequence[str], part: str) -> str:
-    systems = PARTS[part].systems
+    systems = systems_of(results, part)
     return f"{_speed_and_cpu(results, workloads, systems)}\n\n{_latency(results, workloads, systems)}"
 
 
@@ -103,7 +103,7 @@ def _cost(results: Results, prices: Prices) -> str:
 
 
 def _memory(results: Results) -> str:
-    systems = PARTS["s3"].systems
+    systems = systems_of(results, "s3")
     idle = [number(ratio(results.median("idle", system, memory), MIB), " MiB") for system in systems]
     busy = [number(ratio(results.median("s3-get-large", system, memory), MIB), " MiB") for system in systems]
     rows = [["Idle, all roles in one process", *idle], ["After the S3 workloads, all processes", *busy]]
@@ -161,10 +161,11 @@ def regions(results: Results, prices: Prices) -> dict[str, str]:
         return {"run": _run(results), "keys": _speed_and_cpu(results, ["om-stat"], ("o3", "baseline"))}
     return {
         "run": _run(results),
-        "s3": _requests(results, (*S3_SMALL, *S3_LARGE), "s3"),
-        "remote": _speed_and_cpu(results, S3_LARGE, PARTS["remote"].systems),
+        "s3": _requests(results, S3, "s3"),
+        "erasure": _speed_and_cpu(results, ERASURE, systems_of(results, "erasure")),
+        "remote": _speed_and_cpu(results, S3_LARGE, systems_of(results, "remote")),
         "filesystem": _requests(results, FILESYSTEM, "filesystem"),
-        "jobs": _speed_and_cpu(results, JOBS, PARTS["jobs"].systems),
+        "jobs": _speed_and_cpu(results, JOBS, systems_of(results, "jobs")),
         "cost": _cost(results, prices),
         "memory": _memory(results),
         "secure": _secure(results),

@@ -50,12 +50,9 @@ def roles(variables: dict[str, str]) -> dict[str, int]:
 
 
 def start_erasure_coded(stack: ExitStack, directory: Path, program: Path) -> Cluster:
-    """Starts a cluster whose HDFS root is an erasure-coded bucket."""
-    flags = ["--processes", f"--datanodes={ERASURE_CODE_DATANODES}", "--set=fs.root=/s3v/coded"]
-    cluster = start(stack, directory, program, flags)
-    options = ["--layout", "FILE_SYSTEM_OPTIMIZED", "--replication", ERASURE_CODE]
-    run([program, "sh", "bucket", "create", "/s3v/coded", *options], cluster.variables)
-    return cluster
+    """Starts a cluster whose buckets are erasure-coded."""
+    flags = ["--processes", f"--datanodes={ERASURE_CODE_DATANODES}", f"--set=om.replication=EC/{ERASURE_CODE}"]
+    return start(stack, directory, program, flags)
 
 
 def start_remote(stack: ExitStack, directory: Path, program: Path, flags: Sequence[str]) -> Cluster:

@@ -48,6 +48,13 @@ class FailureTest(unittest.TestCase):
         with self.assertRaisesRegex(BenchmarkError, "PUT: 503"):
             parse_report(json.dumps(report | {"errors": 1, "firstErrors": ["PUT: 503"]}))
 
+    def test_a_short_listing_fails_a_load(self) -> None:
+        operation = {"count": 3, "items": 30, "mibPerSecond": 0, "latencyMs": {"p50": 1.0, "p99": 2.0}}
+        report = json.dumps({"errors": 0, "seconds": 2.0, "loadCpuSeconds": 0.5, "operations": [operation]})
+        self.assertEqual(parse_report(report, keys_each=10).operations, 3)
+        with self.assertRaisesRegex(BenchmarkError, "3 listings returned 30 keys"):
+            parse_report(report, keys_each=11)
+
     def test_an_error_fails_only_the_workloads_that_have_no_sample(self) -> None:
         def samples() -> Iterator[tuple[str, Sample]]:
             yield "s3-put", Sample(1.0)
