@@ -215,7 +215,10 @@ class Procedures:
     def check(self) -> None:
         # A rebuilt SCM lists h4 again if it adopted a replica that names h4 before all hosts had reported.
         if UNKNOWN_HOST in self.datanodes():
+            self.load.stop()
+            wait_for("h4 is dead", lambda: self.datanode(UNKNOWN_HOST)["healthState"], 400, expected="DEAD")
             self.cluster.run(f"admin datanode remove {UNKNOWN_HOST}")
+            self.load.start()
         assert self.datanodes() == MANAGERS
         self.follow("fsck.md#Check the cluster")
         result = self.cluster.admin("fsck")
