@@ -20,6 +20,7 @@ use futures::Stream;
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
 use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, SESSION_SPAN_MAX};
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_pki::CertificateRole;
 use ozone_proto::rpc::v1::sessions_client::SessionsClient;
@@ -543,10 +544,20 @@ impl Shared {
         match first {
             Some(ReplyBatch { hello: Some(server_hello), members, .. }) => {
                 verify_server_hello(&hello, &server_hello, &self.identity, client, self.service, &self.env)?;
+                self.check_server_role(PeerRole::from_number(server_hello.role)?)?;
                 self.learn(members);
                 Ok(inbound)
             }
             _ => Err(Error::new(ErrorCode::Unavailable, "the server sent no handshake response")),
+        }
+    }
+
+    /// The OM and the SCM share a gRPC service, and each would decode the other's calls as operations of its own.
+    fn check_server_role(&self, role: PeerRole) -> Result<(), Error> {
+        match (self.server_role, role) {
+            (CertificateRole::Om, PeerRole::Scm) => Err(Error::invalid("this is the address of an SCM, not of an OM")),
+            (CertificateRole::Scm, PeerRole::Om) => Err(Error::invalid("this is the address of an OM, not of an SCM")),
+            _ => Ok(()),
         }
     }
 

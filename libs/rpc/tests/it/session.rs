@@ -147,6 +147,18 @@ async fn concurrent_calls_get_their_own_replies() {
     assert_eq!(session.call(vec![0; 16 << 20].into(), &options(60_000)).await.unwrap_err().code, ErrorCode::TooLarge);
 }
 
+#[tokio::test]
+async fn sends_no_call_to_the_other_kind_of_manager() {
+    for (service, role, text) in [(SERVICE, PeerRole::Scm, "of an SCM,"), ("scm.Sessions", PeerRole::Om, "of an OM,")] {
+        let server = serve(|config| (config.role, config.allow_clients) = (role, true)).await;
+        let (addresses, user) = (vec![server.address.clone()], Identity::User("ann".into()));
+        let session = SessionClient::connect(service, addresses, user, Env::system(), Default::default()).unwrap();
+        let error = session.call("x".into(), &options(60_000)).await.unwrap_err();
+        assert!(error.code == ErrorCode::InvalidArgument && error.to_string().contains(text), "{error}");
+        assert_eq!(server.fake.executed.load(Ordering::SeqCst), 0);
+    }
+}
+
 /// Starts a proxy to `target`. Notifying the returned handle breaks all its current connections.
 async fn proxy(target: String) -> (String, Arc<tokio::sync::Notify>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
