@@ -61,6 +61,8 @@ impl ConnectionInfo {
             ("AWS_ACCESS_KEY_ID", shell_quote(&self.access_key)),
             ("AWS_SECRET_ACCESS_KEY", shell_quote(&self.secret_key)),
             ("AWS_REGION", shell_quote(&self.region)),
+            // boto3 and version 1 of the AWS CLI read only this name.
+            ("AWS_DEFAULT_REGION", shell_quote(&self.region)),
             ("OZONE_PIDS", format!("\"{}\"", self.pids)),
             ("OZONE_DATA", shell_quote(&self.data)),
         ];
@@ -154,7 +156,8 @@ mod tests {
         let script = format!(
             ". '{}'; sh -c 'printf \"%s\\n\" \"$OZONE_S3_ENDPOINT\" \"$OZONE_OM_ADDRESS\" \"$OZONE_SCM_ADDRESS\" \
              \"$AWS_ACCESS_KEY_ID\" \"$AWS_SECRET_ACCESS_KEY\" \"$AWS_REGION\" \"$OZONE_PIDS\" \"$OZONE_DATA\" \
-             \"$OZONE_S3_TLS_ENDPOINT\" \"$AWS_CA_BUNDLE\" \"$OZONE_WEBHDFS_ENDPOINT\" \"$OZONE_HDFS_URI\" \"$OZONE_OFS_URI\"'",
+             \"$OZONE_S3_TLS_ENDPOINT\" \"$AWS_CA_BUNDLE\" \"$OZONE_WEBHDFS_ENDPOINT\" \"$OZONE_HDFS_URI\" \
+             \"$OZONE_OFS_URI\" \"$AWS_DEFAULT_REGION\"'",
             path.display()
         );
         let output = std::process::Command::new("sh").args(["-euc", &script]).output().unwrap();
@@ -173,6 +176,7 @@ mod tests {
             &info.webhdfs_endpoint,
             &info.hdfs_uri,
             &info.ofs_uri,
+            &info.region,
         ];
         assert_eq!(stdout.lines().collect::<Vec<_>>(), expected, "{}", String::from_utf8_lossy(&output.stderr));
     }
