@@ -12,8 +12,8 @@
 //! - *Snapshots*: a directory that has snapshots is snapshottable and reachable, and its bucket records their sequence
 //!   numbers.
 //! - *Versions*: if a key has versions but no current row, its latest version is a delete marker.
-//! - *Tree*: every directory is reachable from the bucket's root or is waiting to be freed. No implicit directory is
-//!   empty.
+//! - *Tree*: every directory is reachable from the bucket's root or is waiting to be freed. No reachable implicit
+//!   directory is empty.
 //! - *Inodes*: every row of the inode index names the entry that has its ID, and every entry of an indexed bucket is in
 //!   the index.
 //! - *No orphans*: every part row belongs to an upload in progress, a completed key or a queued delete. Every inline
@@ -557,7 +557,8 @@ impl Checker {
             if row != counted && !self.is_detached(id) {
                 self.violations.push(format!("usage of {id:?}: {row:?} recorded, {counted:?} counted"));
             }
-            if row.is_empty() && self.implicit.contains(&id) {
+            // A mirror can move the last entry out of a directory before it detaches that directory.
+            if row.is_empty() && self.implicit.contains(&id) && !self.is_detached(id) {
                 self.violations.push(format!("directory {id:?} is implicit and empty"));
             }
         }

@@ -15,7 +15,7 @@ use crate::core::directories::{path, times};
 use crate::core::queries::walk::Walk;
 use crate::core::test_support::{delete, directory, name, put, seeds};
 use crate::prepare::{convert, site::wanted};
-use crate::tables::value;
+use crate::tables::{inode, value};
 
 /// The data and the metadata of each path.
 type Tree = BTreeMap<Bytes, (Bytes, String)>;
@@ -248,6 +248,23 @@ fn renames_and_resumed_rounds_copy_no_data_again() {
     source.command(SiteCommand::SetRules(data(), None, None)).unwrap();
     source.advance();
     assert_eq!((source.site().bucket.site, source.site().bucket.last_snapshot), (None, 0));
+}
+
+#[test]
+fn an_implicit_directory_that_a_round_empties_and_deletes_is_freed() {
+    let (mut source, mut mirror) = pair(1);
+    source.put("a/1").unwrap();
+    source.send_all(&mut mirror).unwrap();
+    let directory = path::find(&mirror.core.view(), &mirror.site().bucket, b"a/", None).unwrap().unwrap().row;
+    assert!(directory.implicit);
+    source.run(rename(b"a/1", b"1")).unwrap();
+    source.run(remove(b"a")).unwrap();
+    assert_eq!(source.send_all(&mut mirror), Ok(0));
+    for _ in 0..10 {
+        mirror.check();
+        mirror.reclaim();
+    }
+    assert!(inode::get(&mirror.core.view(), directory.inode()).unwrap().is_none());
 }
 
 #[test]
