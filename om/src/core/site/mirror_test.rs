@@ -189,6 +189,8 @@ fn a_promoted_mirror_has_the_tree_of_one_moment_and_the_old_primary_keeps_its_ow
     for seed in seeds(10) {
         let (mut source, mut mirror) = pair(seed);
         source.change_randomly();
+        // An empty tree replaces another one only by force.
+        source.put("never-empty").unwrap();
         source.send_all(&mut mirror).unwrap();
         let (mut consistent, mut stranded) = (mirror.tree(""), None);
         for _ in 0..25 {
@@ -265,6 +267,18 @@ fn an_implicit_directory_that_a_round_empties_and_deletes_is_freed() {
         mirror.reclaim();
     }
     assert!(inode::get(&mirror.core.view(), directory.inode()).unwrap().is_none());
+}
+
+#[test]
+fn rounds_of_two_sites_have_different_names_at_the_same_time_and_sequence_number() {
+    let (mut source, mut mirror) = pair(1);
+    source.put("a").unwrap();
+    source.send_all(&mut mirror).unwrap();
+    mirror.take_over();
+    mirror.put("b").unwrap();
+    let round = mirror.round().unwrap();
+    let [first, second] = [&round.base, &round.snapshot].map(|name| name.rsplitn(3, '-').nth(2).unwrap());
+    assert_ne!(first, second, "{round:?}");
 }
 
 #[test]

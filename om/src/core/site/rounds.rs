@@ -109,7 +109,9 @@ pub(super) fn advance(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError>
         Some(Task::Forget(index)) => drop(site.state.mirror.kept.remove(index)),
         Some(Task::Delete(name)) => drop(snapshot::delete(tx, &site.address, &tx.caller.clone(), &name)?),
         Some(Task::Start) => {
-            let (snapshot, is_empty) = (create_snapshot(tx, site, PREFIX)?, is_empty(tx.view, site)?);
+            // The other site may have used this time and sequence number, but in an earlier epoch.
+            let prefix = format!("{PREFIX}{}-", site.role.epoch);
+            let (snapshot, is_empty) = (create_snapshot(tx, site, &prefix)?, is_empty(tx.view, site)?);
             let (mirror, created_ms) = (&mut site.state.mirror, tx.stamp.now_ms);
             let (base, is_full) = (mirror.base.clone(), mirror.is_full_due);
             mirror.outgoing = Some(om::MirrorRound { snapshot, created_ms, base, epoch: 0, is_empty, is_full });
