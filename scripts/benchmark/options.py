@@ -11,7 +11,6 @@ from .programs import DEFAULT_BASELINE
 from .report.cost import DEFAULT_PRICES
 
 PRODUCTS = list(dict.fromkeys(map(product, SYSTEMS)))
-PUBLISHED_PRODUCTS = [name for name in PRODUCTS if name != "baseline"]
 ROUNDS, FULL_ROUNDS_MIN = 3, 2
 TPCDS_QUERIES = range(1, 100)
 LINK_MBIT = 20  # Faster links would let two cores set the rate of 12 hosts.
@@ -46,7 +45,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         prog="scripts/benchmark.sh", description="Measure O3. The default command is `run`; see docs/benchmarks.md."
     )
     commands = parser.add_subparsers(dest="command", required=True)
-    run = commands.add_parser("run", help="Compare O3 with other stores; a full run updates the docs")
+    run = commands.add_parser("run", help="Compare O3 with the baseline and the peers; a full run updates the docs")
     render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
     counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
     links = commands.add_parser("links", help="Scale from 3 to 12 hosts on limited links; a full run updates the docs")
@@ -60,7 +59,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         add("--data", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR", help="Keep the stores' data here")
     for command in (run, counts, keys):
         add = command.add_argument
-        add("--baseline", metavar="COMMIT", help="Compare with this commit [0.1.0]")
+        add("--baseline", default=DEFAULT_BASELINE, metavar="COMMIT", help="Compare with this commit [0.1.0]")
         add("--baseline-program", type=Path, metavar="FILE", help="Use this build of the baseline")
     for command in (run, render, links, tpcds, keys):
         command.set_defaults(prices=DEFAULT_PRICES)
@@ -77,8 +76,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     add = run.add_argument
     only = f"Run some of {','.join(PARTS)}, or of the optional {','.join(OPTIONAL_PARTS)}"
     add("--only", type=_names(ALL_PARTS), default=list(PARTS), metavar="PARTS", help=only)
-    some = f"Run some of {','.join(PRODUCTS)} [all, but the baseline only if an option names one]"
-    add("--systems", type=_names(PRODUCTS), metavar="NAMES", help=some)
+    add("--systems", type=_names(PRODUCTS), default=PRODUCTS, metavar="NAMES", help=f"Run some of {','.join(PRODUCTS)}")
     add("--rounds", type=_positive(int), default=ROUNDS, metavar="COUNT", help="Run this many rounds [%(default)s]")
     time_limit = "Leave out parts of later rounds that would end after this time [%(default)s]"
     add("--time-limit", type=_positive(float), default=19, metavar="MINUTES", help=time_limit)
@@ -100,10 +98,6 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.command != "render" and not options.program and (options.program_commit or options.program_note):
         parser.error("--program-commit and --program-note need --program")
-    if options.command == "run" and not options.systems:
-        options.systems = PRODUCTS if options.baseline or options.baseline_program else PUBLISHED_PRODUCTS
-    if "baseline" in options:
-        options.baseline = options.baseline or DEFAULT_BASELINE
     return options
 
 
@@ -126,5 +120,5 @@ def is_full(options: argparse.Namespace) -> bool:
         return bool(has_all and options.scale == 1 and options.mbit == LINK_MBIT)
     if options.command == "keys":
         return False
-    has_all = set(options.only) == set(PARTS) and set(options.systems) >= set(PUBLISHED_PRODUCTS)
+    has_all = set(options.only) == set(PARTS) and {*options.systems, "baseline"} == set(PRODUCTS)
     return bool(has_all and options.scale == 1 and options.rounds >= FULL_ROUNDS_MIN)

@@ -33,12 +33,9 @@ class SelectionTest(unittest.TestCase):
             self.assertFalse(is_full(parse(["links", *words.split()])), words)
         self.assertFalse(is_full(parse(["keys", "--cgroup=x"])))
 
-    def test_the_baseline_runs_only_on_request(self) -> None:
-        self.assertNotIn("baseline", parse([]).systems)
-        for words, commit in (("--baseline x", "x"), ("--baseline-program x", ""), ("--systems baseline", "")):
-            options = parse(words.split())
-            self.assertIn("baseline", options.systems)
-            self.assertEqual(options.baseline, commit or programs.DEFAULT_BASELINE)
+    def test_the_baseline_runs_by_default_but_a_full_run_does_not_need_it(self) -> None:
+        self.assertIn("baseline", parse([]).systems)
+        self.assertTrue(is_full(parse(["--systems=o3,minio,garage,seaweedfs,hdfs"])))
 
     def test_optional_parts_run_only_on_request_and_never_change_the_docs(self) -> None:
         self.assertEqual(set(OPTIONAL_LOADS), set(OPTIONAL_PARTS))
