@@ -56,11 +56,14 @@ class Cluster:
         self.operator.wait_for_voters(len(self.managers), timeout)
         wait_for("all datanodes are healthy", health, timeout, ["HEALTHY"] * len(self.hosts_with("datanode")))
 
+    def versions(self) -> set[str]:
+        return {node["version"] for node in self.admin("upgrade status")["nodes"]}
+
     def wait_for_one_version(self) -> str:
         """Returns the version that all roles report. The SCM lists a gateway's old version until its next report."""
 
         def sole_version() -> str | None:
-            versions = {node["version"] for node in self.admin("upgrade status")["nodes"]}
+            versions = self.versions()
             return versions.pop() if len(versions) == 1 else None
 
         return wait_for("all roles report the same version", sole_version)

@@ -131,7 +131,7 @@ class Procedures:
             self.hosts[name].wait_until_ready()
             self.load.advance()
 
-        previous = self.cluster.wait_for_one_version()
+        (previous,) = self.cluster.versions()
         first = MANAGERS if self.is_long else ["h2"]
         for name in first:
             install(name, "current.deb")
@@ -146,7 +146,7 @@ class Procedures:
         current = self.cluster.wait_for_one_version()
         assert current != previous
         assert "nothing is left to finalize" in self.follow("upgrading.md#Finalize")
-        assert self.cluster.wait_for_one_version() == current
+        assert self.cluster.versions() == {current}
 
     def lose_two_oms(self) -> None:
         # A follower may lack the last acknowledged write, so the survivor is the leader.
