@@ -189,6 +189,16 @@ impl Reserve {
         }
     }
 
+    /// Works like [`Self::ensure_free`], but keeps the last slice, on which the owner can restart.
+    pub fn ensure_free_keeping_slice(&mut self, bytes: u64) -> bool {
+        // If the free space is unknown, the next check logs the error.
+        let available = self.disk.space(&self.directory).map_or(0, |space| space.available);
+        let missing = bytes.saturating_sub(available);
+        let releasable = self.reserved_bytes.saturating_sub(self.slice_bytes());
+        self.release(missing.min(releasable));
+        missing <= releasable
+    }
+
     /// Former name of [`Self::ensure_free`].
     #[deprecated(note = "renamed to `ensure_free`")]
     pub fn make_room(&mut self, bytes: u64) -> bool {
@@ -286,6 +296,19 @@ mod tests {
             assert!(after_restart.release_slice(), "remaining slice {slice} should be released");
         }
         assert!(!after_restart.release_slice(), "the reserve should be exhausted");
+    }
+
+    #[test]
+    fn last_slice_can_be_kept() {
+        let disk = MemDisk::new();
+        disk.create_dir_all("/om".as_ref()).unwrap();
+        let (mut reserve, mut now) = (Reserve::new(Arc::new(disk.clone()), "/om".into(), 100), Duration::ZERO);
+        check_with_free_space(&disk, &mut reserve, &mut now, 1000);
+        disk.faults.set_available(10);
+        for (bytes, is_enough, free) in [(5, true, 10), (40, true, 40), (u64::MAX, false, 85), (86, false, 85)] {
+            assert_eq!(reserve.ensure_free_keeping_slice(bytes), is_enough);
+            assert_eq!(disk.space("/".as_ref()).unwrap().available, free);
+        }
     }
 
     #[test]

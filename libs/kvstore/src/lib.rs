@@ -31,7 +31,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-/// A store error. All variants are fatal: the caller must stop using the store.
+/// A store error. The store may refuse all writes afterwards. After a full disk, it still serves reads.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The disk failed or is full.

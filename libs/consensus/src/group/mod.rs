@@ -31,6 +31,8 @@ mod crash_test;
 #[cfg(test)]
 mod group_test;
 #[cfg(test)]
+mod rebuild_test;
+#[cfg(test)]
 mod test_support;
 #[cfg(test)]
 mod time_test;
@@ -428,7 +430,7 @@ impl<E: Executor> Group<E> {
     }
 
     /// Returns the store with the applied rows. Call this again for each request, because installing a snapshot
-    /// replaces the store.
+    /// replaces the store, as does recovering from a flush that ran out of space.
     pub fn store(&self) -> Arc<dyn Store> {
         self.store.read().clone()
     }
@@ -631,8 +633,8 @@ impl<E: Executor> Group<E> {
     /// calls to `close` return immediately.
     ///
     /// # Errors
-    /// Fails if the member had already stopped or the flush failed. No acknowledged data is lost, because it is in the
-    /// log.
+    /// Fails if the member had already stopped or the flush failed for another reason than a full disk. No
+    /// acknowledged data is lost, because it is in the log.
     pub async fn close(&self) -> Result<(), Error> {
         self.inbox.shutdown(Shutdown::Graceful);
         let thread = self.thread.lock().take();

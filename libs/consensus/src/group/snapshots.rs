@@ -5,7 +5,7 @@
 //!  BEGUN                 marks that a log existed; if the log is missing, votes and acknowledged entries are lost
 //!  log/                  the log's files
 //!  store, store.1, …     the last one is in use; each has a new name because readers may still use the previous one
-//!  store.new             a copy of a snapshot that is about to become the store
+//!  store.new             a copy of a snapshot, or a rebuilt store, that is about to become the store
 //!  snapshots/00…index/   a checkpoint of the store, with META: the log position up to which it is complete
 //!  snapshots/new         a snapshot that is being written
 //!  snapshots/from-…/     a snapshot that is being fetched from that member
@@ -364,10 +364,17 @@ impl GroupDirs {
     /// Makes a copy of a snapshot the current store. The previous store stays for readers that still have it open, and
     /// is removed at the next start at the latest.
     pub fn restore(&self, position: &Position) -> Result<(), StopReason> {
-        let next = self.generations()?.pop().map_or(0, |last| last + 1);
-        let (from, new, store) = (self.snapshot(position), self.store_new(), self.generation(next));
+        self.stage_store(Some(position))?;
+        self.publish_staged_store()
+    }
+
+    /// Returns the directory of a future store, with a copy of the snapshot at `position` if there is one. A restart
+    /// discards it unless it was published.
+    pub fn stage_store(&self, position: Option<&Position>) -> Result<PathBuf, StopReason> {
+        let new = self.store_new();
         self.remove(&new)?;
         self.disk.create_dir_all(&new).map_err(self.disk_error("create directory", &new))?;
+        let Some(from) = position.map(|position| self.snapshot(position)) else { return Ok(new) };
         for name in self.disk.list(&from).map_err(self.disk_error("list", &from))? {
             let (from, to) = (from.join(&name), new.join(&name));
             if is_immutable_file(&name) {
@@ -376,6 +383,18 @@ impl GroupDirs {
                 self.copy(&from, &to)?;
             }
         }
+        Ok(new)
+    }
+
+    /// Removes the staged store, which must not be open.
+    pub fn discard_staged_store(&self) -> Result<(), StopReason> {
+        self.remove(&self.store_new())
+    }
+
+    /// Makes the staged store, which must not be open, the current store.
+    pub fn publish_staged_store(&self) -> Result<(), StopReason> {
+        let next = self.generations()?.pop().map_or(0, |last| last + 1);
+        let (new, store) = (self.store_new(), self.generation(next));
         self.disk.sync_dir(&new).map_err(self.disk_error("sync directory", &new))?;
         self.disk.rename(&new, &store).map_err(self.disk_error("rename the store to", &store))?;
         self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))

@@ -105,6 +105,10 @@ pub(super) fn allows_rollback(group: Group) -> bool {
 
 /// Examines a batch that a member is about to apply.
 pub(super) fn observe(group: Group, store: &OpenStore, batch: &Batch) -> anyhow::Result<()> {
+    // With an empty batch, a member tests whether its store accepts writes.
+    if batch.is_empty() {
+        return Ok(());
+    }
     let mut history = history(group).lock();
     let mut rows_hash = history.rows_hashes.get(&store.id).copied().map_or_else(|| hash_all_rows(store), Ok)?;
     let changes = final_values(&store.rows, batch)?;

@@ -10,7 +10,9 @@
 //! - The overlay contains exactly the rows of `pending`. Both are cleared when leadership is lost.
 
 mod admin;
+mod apply;
 mod monitor;
+mod rebuild;
 mod retention;
 mod snapshot;
 mod space;
@@ -27,7 +29,6 @@ use ozone_common::limits::RPC_MESSAGE_MAX;
 use ozone_common::reserve::Reserve;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Batch, Store, Table, TableOptions};
-use ozone_rpc::batching::defer_wakeups;
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
@@ -39,9 +40,7 @@ use super::sessions::{self, Admission, Sessions};
 use super::snapshots::GroupDirs;
 use super::time::ClockReading;
 use super::{Limits, OpenStore, SharedState, StopReason};
-use crate::core::{
-    Entry, EntryId, HardState, Index, MemberId, Payload, Raft, ReadId, ReadLog, ReadOutcome, Role, Term,
-};
+use crate::core::{Entry, EntryId, HardState, Index, MemberId, Raft, ReadId, ReadLog, ReadOutcome, Role, Term};
 use crate::executor::{Effects, Executor, Stamp};
 use crate::log_store::{LogError, LogStore};
 use crate::overlay::{Overlay, View};
@@ -162,7 +161,7 @@ pub(super) struct Parts<E: Executor> {
     pub raft: Raft,
     pub log: LogStore,
     pub store: Arc<dyn Store>,
-    /// The same store, shared with the handles. Installing a snapshot replaces both.
+    /// The same store, shared with the handles. A snapshot or a rebuild replaces both.
     pub shared_store: Arc<RwLock<Arc<dyn Store>>>,
     pub opener: Arc<dyn OpenStore>,
     pub tables: Vec<(Table, TableOptions)>,
@@ -203,7 +202,7 @@ pub(super) struct Member<E: Executor> {
     snapshot_thread: Option<JoinHandle<()>>,
     /// A description of corruption that the role found in the store.
     corruption: Option<String>,
-    /// Stores that were replaced by a snapshot, with their directories. They are deleted once they have no readers.
+    /// Stores that were replaced, with their directories. They are deleted once they have no readers.
     retired: Vec<(Arc<dyn Store>, PathBuf)>,
 }
 
@@ -253,7 +252,7 @@ impl<E: Executor> Member<E> {
         &self.parts.log
     }
 
-    /// Returns the shared reference to the current store, which is updated when a snapshot is installed.
+    /// Returns the shared reference to the current store, which is updated when the store is replaced.
     pub fn shared_store(&self) -> &Arc<RwLock<Arc<dyn Store>>> {
         &self.parts.shared_store
     }
@@ -311,8 +310,13 @@ impl<E: Executor> Member<E> {
             self.run_iteration(Inputs::default())?;
         }
         // Without space for a flush, the next start replays the log.
-        if self.make_room_for_flush() {
-            self.parts.store.flush()?;
+        if self.make_room_for_flush()
+            && let Err(error) = self.parts.store.flush().map_err(StopReason::from)
+        {
+            if !error.is_disk_full() {
+                return Err(error);
+            }
+            tracing::warn!(group = self.parts.name, %error, "stopping without a flush");
         }
         Ok(())
     }
@@ -647,103 +651,6 @@ impl<E: Executor> Member<E> {
             leadership.ready_at = ready_at;
             leadership.state = None;
         }
-    }
-
-    /// Applies committed entries to the store. Returns whether there were any.
-    fn apply(&mut self) -> Result<bool, StopReason> {
-        let entries = self.parts.raft.take_committed(APPLY_BYTES_MAX, &LogReader(&self.parts.log))?;
-        let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(false) };
-        let started = self.parts.clock.boot();
-        let mut store_batch = Batch::new();
-        let mut completed = Vec::new();
-        for entry in entries {
-            self.bytes_since_snapshot += entry.payload.size_bytes() as u64;
-            if entry.id.index != self.parts.position.index().next() {
-                let text = format!(
-                    "entry {} does not directly follow the last applied entry {}",
-                    entry.id, self.parts.position.last
-                );
-                return Err(StopReason::Invariant(text));
-            }
-            self.parts.position.last = entry.id;
-            match entry.payload {
-                Payload::Noop => {}
-                Payload::Members(members) => {
-                    self.parts.position.members = members;
-                    self.notify_admin_waiters(entry.id);
-                }
-                Payload::Layout(version) => {
-                    let supported = self.parts.layout;
-                    if version > supported {
-                        return Err(StopReason::Layout { found: version, known: supported });
-                    }
-                    self.parts.position.layout = version;
-                    self.notify_admin_waiters(entry.id);
-                }
-                Payload::Data(bytes) => {
-                    let own_entry = self.pending.pop_front_if(|pending| pending.id == entry.id);
-                    let (fence, rows, digest) = match own_entry {
-                        Some(mut own_entry) => {
-                            let executed = (own_entry.fence, std::mem::take(&mut own_entry.batch), own_entry.digest);
-                            self.pending_bytes -= own_entry.bytes;
-                            completed.push(own_entry);
-                            executed
-                        }
-                        None => {
-                            let (fence, rows) = batch_entry::decode(&bytes, &self.parts.tables)
-                                .map_err(|detail| StopReason::Entry { id: entry.id, detail })?;
-                            (fence, rows, batch_entry::digest_after(fence.digest, &bytes))
-                        }
-                    };
-                    if self.check_fence(entry.id, &fence)? {
-                        self.parts.position.sequence += fence.commands;
-                        self.parts.position.now_ms = fence.now_ms;
-                        self.parts.position.digest = digest;
-                        store_batch.extend(rows);
-                        self.notify_admin_waiters(entry.id);
-                    } else if completed.last().is_some_and(|own_entry| own_entry.id == entry.id) {
-                        return Err(StopReason::Invariant(format!(
-                            "entry {} of this leader's own term is void",
-                            entry.id
-                        )));
-                    }
-                }
-            }
-        }
-        // ORDER: write the rows and the position in one batch, so that a replay starts right after these entries.
-        self.parts.position.write(&mut store_batch);
-        self.parts.store.write(&store_batch)?;
-        if !completed.is_empty() {
-            self.overlay.remove_applied(last.0, &store_batch);
-        }
-        self.parts.metrics.apply_seconds.record(self.seconds_since(started));
-        for pending in completed {
-            defer_wakeups(|| pending.waiters.into_iter().for_each(Waiter::complete));
-            pending.hints.into_iter().for_each(&self.parts.on_hint);
-        }
-        self.become_ready()?;
-        Ok(true)
-    }
-
-    /// Replies to the admin requests that were waiting for this entry to be applied.
-    fn notify_admin_waiters(&mut self, id: EntryId) {
-        for (_, reply_tx) in self.admin_waiters.extract_if(.., |(awaited, _)| *awaited == id) {
-            let _ignored = reply_tx.send(Ok(()));
-        }
-    }
-
-    /// Returns whether an entry's rows are valid: they were executed in the entry's own term, directly after the last
-    /// applied command. Fails if the leader's digest at that point differs from this member's.
-    fn check_fence(&self, id: EntryId, fence: &Fence) -> Result<bool, StopReason> {
-        let position = &self.parts.position;
-        if fence.term != id.term || fence.first_sequence != position.sequence + 1 {
-            tracing::info!(group = self.parts.name, entry = %id, "skipped a void entry of a former leader");
-            return Ok(false);
-        }
-        if fence.digest != position.digest {
-            return Err(StopReason::Diverged { id, ours: position.digest, leaders: fence.digest });
-        }
-        Ok(true)
     }
 
     /// Lets a leader start executing commands once it has applied all entries of earlier terms.

@@ -30,6 +30,10 @@ impl<E: Executor> Member<E> {
             self.space.postpone_snapshot(now);
             return Ok(());
         }
+        // A member with a full disk may get no writes that would reveal a failed flush.
+        if self.parts.reserve.is_low_on_space() && !self.ensure_writable()? {
+            return Ok(());
+        }
         let is_requested = std::mem::take(&mut self.snapshot_requested) || self.has_follower_awaiting_snapshot(now);
         let is_needed = self.seal_log_if_full()? || grown || is_requested;
         let cleanup = cleans_up.then(|| self.start_cleanup(now));
@@ -144,20 +148,32 @@ impl<E: Executor> Member<E> {
     pub(super) fn install(&mut self, mark: &SnapshotMark) -> Result<(), StopReason> {
         // That thread removes older snapshots too.
         self.join_snapshot_thread();
-        let old_dir = self.parts.dirs.store()?;
         // ORDER: once the log is reset, a restart also uses the fetched snapshot.
         self.parts.log.reset(mark.last)?;
         self.parts.dirs.finish_install(mark.last)?;
         let position = self.parts.dirs.latest_snapshot()?.filter(|position| position.last == mark.last);
         let missing = || StopReason::Invariant(format!("snapshot {} was never fetched", mark.last));
-        self.parts.dirs.restore(&position.ok_or_else(missing)?)?;
-        let store = self.parts.opener.open(&self.parts.dirs.store()?, &self.parts.tables)?;
-        self.parts.position = Position::read(&*store)?.ok_or_else(missing)?;
+        self.parts.dirs.stage_store(Some(&position.ok_or_else(missing)?))?;
+        self.switch_to_staged_store()?;
+        self.parts.position = Position::read(&*self.parts.store)?.ok_or_else(missing)?;
+        self.bytes_since_snapshot = self.parts.log.disk_bytes();
+        tracing::info!(group = self.parts.name, entry = %mark.last, "installed a Raft snapshot");
+        Ok(())
+    }
+
+    /// Makes the staged store the current one. Readers may finish with the previous one.
+    pub(super) fn switch_to_staged_store(&mut self) -> Result<(), StopReason> {
+        let old_dir = self.parts.dirs.store()?;
+        self.parts.dirs.publish_staged_store()?;
+        let store = loop {
+            match self.parts.opener.open(&self.parts.dirs.store()?, &self.parts.tables).map_err(StopReason::from) {
+                Err(error) if error.is_disk_full() && self.parts.reserve.release_slice() => {}
+                result => break result?,
+            }
+        };
         *self.parts.shared_store.write() = store.clone();
         let old = std::mem::replace(&mut self.parts.store, store);
         self.retired.push((old, old_dir));
-        self.bytes_since_snapshot = self.parts.log.disk_bytes();
-        tracing::info!(group = self.parts.name, entry = %mark.last, "installed a Raft snapshot");
         Ok(())
     }
 

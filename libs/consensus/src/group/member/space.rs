@@ -85,7 +85,7 @@ pub(super) struct Cleanup {
 impl Cleanup {
     /// Compacts the store. Returns the outcome, and whether a new snapshot would free space.
     pub fn run(&self, store: &dyn Store, dirs: &GroupDirs) -> (Compaction, bool) {
-        // A store that cannot continue also fails its next write, which stops the member.
+        // A store that cannot continue also fails its next write, which replaces it or stops the member.
         let outcome = store.compact_garbage(self.urgency, self.free_bytes).unwrap_or_else(|error| {
             static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
             if let Some(suppressed) = WARNINGS.pass() {
