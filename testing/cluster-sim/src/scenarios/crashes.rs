@@ -1,5 +1,6 @@
 //! Scenarios in which processes die or hosts lose power.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -52,6 +53,37 @@ pub async fn kill_random_roles(context: &Context) -> Result<()> {
         node.kill();
         sleep(context.random.duration(Duration::from_secs(1)..=Duration::from_secs(5))).await;
         restart(&context.cluster, &node).await?;
+        probe.expect(&format!("without {node}"), FAILOVER).await?;
+    }
+    probe.finish().await
+}
+
+/// The OMs' stores refuse writes. Each member rebuilds its store without a restart, and survives a power loss in that.
+pub async fn store_rebuild(context: &Context) -> Result<()> {
+    let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
+    let store_of = |node: &Node| {
+        let store = crate::store::open_stores().into_iter().find(|store| Some(store.process) == node.process());
+        store.with_context(|| format!("{node} has no open store"))
+    };
+    let (leader, followers) = members(context, Group::Om).await?;
+    for node in [leader].iter().chain(&followers) {
+        let process = node.process();
+        store_of(node)?.refuses_writes.store(true, Ordering::Relaxed);
+        within(RESTART, "replace the store", async || {
+            ensure!(!store_of(node)?.refuses_writes.load(Ordering::Relaxed), "{node} still has its old store");
+            Ok(())
+        })
+        .await?;
+        ensure!(node.process() == process, "{node} has restarted");
+        probe.expect(&format!("while {node} rebuilds its store"), FAILOVER).await?;
+
+        let (device, victim) = (node.disk().device(&node.data_directory()), node.clone());
+        store_of(node)?.refuses_writes.store(true, Ordering::Relaxed);
+        device.on_change(context.random.below(50), move || victim.power_off());
+        wait(2).await;
+        device.heal();
+        node.power_off();
+        restart(&context.cluster, node).await?;
         probe.expect(&format!("without {node}"), FAILOVER).await?;
     }
     probe.finish().await

@@ -87,6 +87,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("all-replicas-vanish", basic, idle_cost::no_workload, crashes::all_replicas_vanish),
     scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
     scenario!("shard-loss", seven_datanodes, crashes::shard_loss),
+    scenario!("store-rebuild", basic, crashes::store_rebuild),
     scenario!("failed-sync-on-leader", basic, disks::failed_sync_on_leader),
     scenario!("failed-sync-of-a-call", basic, disks::failed_sync_of_a_call),
     scenario!("failed-sync-on-datanode", basic, disks::failed_sync_on_datanode),

@@ -9,7 +9,7 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use ozone_common::env::Disk;
@@ -36,6 +36,8 @@ pub struct OpenStore {
     pub tables: Vec<Table>,
     /// The current rows, which checks must not change.
     pub rows: MemStore,
+    /// If set, writes and flushes fail, as after a flush that ran out of space on a disk that stays nearly full.
+    pub refuses_writes: Arc<AtomicBool>,
 }
 
 /// Is called before a batch is applied to a store. It must not block.
@@ -80,6 +82,7 @@ impl Engine for SimEngine {
             path: path.to_path_buf(),
             tables,
             rows: store.rows(),
+            refuses_writes: store.refuses_writes(),
         };
         let open = Arc::new(open);
         OPEN.lock().push(Arc::downgrade(&open));

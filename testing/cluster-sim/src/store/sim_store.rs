@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,6 +66,7 @@ struct Shared {
     files: Mutex<Files>,
     /// The device's damage count when the files were last found intact.
     verified_damage: AtomicU64,
+    refuses_writes: Arc<AtomicBool>,
 }
 
 pub(super) struct SimStore {
@@ -93,6 +94,7 @@ impl SimStore {
             random,
             rows: MemStore::new(Arc::new(disk.clone()), tables),
             memtable: Mutex::default(),
+            refuses_writes: Arc::default(),
             files: Mutex::new(Files { manifest: Manifest::default(), is_closed: false }),
             disk,
         };
@@ -103,6 +105,11 @@ impl SimStore {
     /// Returns a handle to the current rows.
     pub fn rows(&self) -> MemStore {
         self.shared.rows.clone()
+    }
+
+    /// Returns the switch for [`super::OpenStore::refuses_writes`].
+    pub fn refuses_writes(&self) -> Arc<AtomicBool> {
+        self.shared.refuses_writes.clone()
     }
 
     /// Sets the function that sees each batch just before it is applied.
@@ -234,6 +241,9 @@ impl Shared {
     }
 
     fn check_writable(&self) -> Result<()> {
+        if self.refuses_writes.load(Ordering::Relaxed) {
+            return Err(io_error("write to store", &self.path)(io::ErrorKind::StorageFull.into()));
+        }
         let mut memtable = self.memtable.lock();
         let Some(failure) = memtable.failure.clone() else { return Ok(()) };
         let attempted = format!("write to store `{}`", self.path.display());
