@@ -633,7 +633,7 @@ impl<E: Executor> Group<E> {
     /// calls to `close` return immediately.
     ///
     /// # Errors
-    /// Fails if the member had already stopped or the flush failed for another reason than a full disk. No
+    /// Fails if the member had already stopped or the flush failed for a reason other than a full disk. No
     /// acknowledged data is lost, because it is in the log.
     pub async fn close(&self) -> Result<(), Error> {
         self.inbox.shutdown(Shutdown::Graceful);

@@ -58,7 +58,8 @@ pub async fn kill_random_roles(context: &Context) -> Result<()> {
     probe.finish().await
 }
 
-/// The OMs' stores refuse writes. Each member rebuilds its store without a restart, and survives a power loss in that.
+/// The OMs' stores refuse writes. Each member rebuilds its store without a restart, and survives a power loss
+/// during a second rebuild.
 pub async fn store_rebuild(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
     let store_of = |node: &Node| {

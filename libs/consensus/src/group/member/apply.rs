@@ -18,7 +18,7 @@ impl<E: Executor> Member<E> {
         let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(false) };
         let started = self.parts.clock.boot();
         let mut store_batch = Batch::new();
-        let (mut completed, mut awaited) = (Vec::new(), Vec::new());
+        let (mut completed, mut admin_waiters) = (Vec::new(), Vec::new());
         for entry in entries {
             let id = entry.id;
             self.bytes_since_snapshot += entry.payload.size_bytes() as u64;
@@ -32,7 +32,7 @@ impl<E: Executor> Member<E> {
             match advance(&mut self.parts.position, entry, executed, &self.parts.tables)? {
                 Some(rows) => {
                     store_batch.extend(rows);
-                    awaited.extend(self.admin_waiters.extract_if(.., |(entry, _)| *entry == id));
+                    admin_waiters.extend(self.admin_waiters.extract_if(.., |(entry, _)| *entry == id));
                 }
                 None if own_entry.is_some() => {
                     return Err(StopReason::Invariant(format!("entry {id} of this leader's own term is void")));
@@ -50,12 +50,12 @@ impl<E: Executor> Member<E> {
             let text = format!("this member of the {} group has stopped: {reason}", self.parts.name);
             let error = Error::new(ErrorCode::Unavailable, text);
             completed.into_iter().flat_map(|pending| pending.waiters).for_each(|waiter| waiter.fail(&error));
-            for (_, reply_tx) in awaited {
+            for (_, reply_tx) in admin_waiters {
                 let _ignored = reply_tx.send(Err(error.clone()));
             }
             return Err(reason);
         }
-        for (_, reply_tx) in awaited {
+        for (_, reply_tx) in admin_waiters {
             let _ignored = reply_tx.send(Ok(()));
         }
         if !completed.is_empty() {

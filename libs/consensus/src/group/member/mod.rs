@@ -161,7 +161,7 @@ pub(super) struct Parts<E: Executor> {
     pub raft: Raft,
     pub log: LogStore,
     pub store: Arc<dyn Store>,
-    /// The same store, shared with the handles. A snapshot or a rebuild replaces both.
+    /// The same store, shared with the handles. Installing a snapshot or rebuilding the store replaces both.
     pub shared_store: Arc<RwLock<Arc<dyn Store>>>,
     pub opener: Arc<dyn OpenStore>,
     pub tables: Vec<(Table, TableOptions)>,

@@ -14,11 +14,12 @@ use crate::executor::Executor;
 use crate::group::StopReason;
 use crate::group::position::Position;
 
-/// The pause after a failed rebuild for which no write waits. Each attempt blocks the member's thread.
+/// How long an idle member waits after a failed rebuild. Each attempt blocks the member's thread.
 const REBUILD_PAUSE: Duration = Duration::from_secs(60);
 
 impl<E: Executor> Member<E> {
-    /// Writes the batch that brings the store to the member's position, or replaces the store with one at it.
+    /// Writes `batch`, or rebuilds a store that refuses it. The member's position must already include the batch's
+    /// entries, because a rebuild reads them from the log.
     pub(super) fn write_or_rebuild(&mut self, batch: &Batch) -> Result<(), StopReason> {
         if !self.try_write_or_rebuild(batch)? {
             // The released space may have let the old store resume.
