@@ -154,7 +154,9 @@ def load() -> None:
 
 
 def volumes() -> list[Path]:
-    return sorted(identity.parent for identity in DATA.glob("**/VOLUME"))
+    found = sorted(identity.parent for identity in DATA.glob("dn*/*/VOLUME"))
+    assert found
+    return found
 
 
 def affected(result: Any) -> list[tuple[str, str, str]]:
@@ -218,7 +220,7 @@ def find_damage() -> None:
     put("single", "only")
     ozone("sh snapshot create /s3v/single first")
     [single] = wait_for("the replica is reported", lambda: containers("RATIS/ONE"))
-    [replica] = DATA.glob(f"**/containers/{single:010x}")
+    [replica] = DATA.glob(f"dn*/*/containers/{single:010x}")
     volume, role = replica.parents[1], replica.relative_to(DATA).parts[0]
     packed_keys = report(f"admin container keys {containers('EC-PACKED')[0]}")
     assert [key["key"] for key in packed_keys] == [f"dir/kept{number}" for number in range(8)], packed_keys

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from .files import find
+
 LINES = 10
 # Deeper directories hold the servers' data, where RocksDB's write-ahead logs have the same suffix.
 PATTERNS = ("*.log", "*/*.log", "*/log/*.log")
@@ -27,7 +29,7 @@ def scratch_directory() -> Iterator[Path]:
 
 
 def _paths() -> list[Path]:
-    found = (path for directory in _directories for pattern in PATTERNS for path in directory.glob(pattern))
+    found = (path for directory in _directories for pattern in PATTERNS for path in find(directory, pattern))
     return sorted(path for path in found if path.is_file())
 
 

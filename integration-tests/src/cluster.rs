@@ -410,6 +410,18 @@ impl Cluster {
         signal(self.pid(role), Signal::STOP);
     }
 
+    /// Waits until all threads of a paused role have stopped. Until then, one may still rename or remove a file.
+    ///
+    /// # Panics
+    /// If the role is not running.
+    pub fn wait_until_paused(&self, role: &str) {
+        let tasks = format!("/proc/{}/task", self.pid(role));
+        wait_until(PROCESS_TIMEOUT, &format!("{role} has stopped"), || {
+            let threads = std::fs::read_dir(&tasks).expect("the role should be running").flatten();
+            threads.filter_map(|thread| state(&thread.path())).all(|state| state == 'T').then_some(())
+        });
+    }
+
     /// Sends SIGCONT to a paused role.
     pub fn resume_role(&self, role: &str) {
         signal(self.pid(role), Signal::CONT);
@@ -516,10 +528,14 @@ fn signal(pid: u32, signal: Signal) {
     let _ = kill_process(pid, signal);
 }
 
+/// Returns the state of a process or thread, given its directory in `/proc`, or `None` if it no longer exists.
+fn state(directory: &Path) -> Option<char> {
+    std::fs::read_to_string(directory.join("stat")).ok()?.rsplit(") ").next()?.chars().next()
+}
+
 fn wait_for_exit(pid: u32) {
     wait_until(PROCESS_TIMEOUT, &format!("process {pid} has exited"), || {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-        let is_alive = stat.is_some_and(|stat| !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')));
+        let is_alive = state(Path::new(&format!("/proc/{pid}"))).is_some_and(|state| state != 'Z');
         // The ports stay bound while any other thread of the process is still blocked on disk I/O.
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         (!is_alive && threads <= 1).then_some(())

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::clients::run;
 use crate::cluster::{Cluster, Options, RoleInfo};
 use crate::disks::Disk;
+use crate::files::files;
 use crate::link::{End, Link};
 use crate::load::Load;
 use crate::random::Random;
@@ -415,10 +416,4 @@ fn corrupt_segments(directory: &Path, rng: &mut Random) {
         file.read_exact_at(&mut byte, offset).expect("failed to read the segment");
         file.write_all_at(&[byte[0] ^ 1 << rng.below(8)], offset).expect("failed to corrupt the segment");
     }
-}
-
-/// Returns all files under a directory, recursively.
-pub fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

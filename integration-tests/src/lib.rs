@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod datanode_faults;
 mod disks;
+mod files;
 mod kdc;
 mod kill_rounds;
 mod linearizability;
@@ -24,8 +25,9 @@ mod wait;
 
 pub use clients::{aws, client, python, python_with, run, sha256, shell};
 pub use cluster::{Cluster, Options, RoleInfo, Security, wait_until_ready};
-pub use datanode_faults::{DatanodeFaults, files};
+pub use datanode_faults::DatanodeFaults;
 pub use disks::Disk;
+pub use files::{files, files_containing};
 pub use kdc::{Kdc, REALM};
 pub use kill_rounds::{Inline, KillRounds};
 pub use linearizability::{LinearizabilityTest, check_history, go};

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::clients::run;
 use crate::cluster::{Cluster, Options};
-use crate::datanode_faults::files;
+use crate::files::files;
 use crate::managers::Group;
 use crate::wait::wait_until_ok;
 
@@ -70,6 +70,7 @@ impl RollbackFixture {
         let roles =
             [Role::Manager(Group::Om), Role::Manager(Group::Scm), Role::Datanode].map(|role| fixture.members(role));
         roles.iter().flatten().for_each(|name| fixture.cluster.pause_role(name));
+        roles.iter().flatten().for_each(|name| fixture.cluster.wait_until_paused(name));
         roles.iter().flatten().for_each(|name| copy(&fixture.directory(name), &fixture.backup_path(name, "older")));
         roles.iter().flatten().for_each(|name| fixture.cluster.resume_role(name));
 

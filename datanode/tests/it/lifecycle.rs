@@ -1,6 +1,6 @@
 //! Tests of startup, shutdown and kills, of directories with another owner, and of the HTTP endpoints.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use ozone_common::ErrorCode;
@@ -10,7 +10,7 @@ use ozone_rpc::Credentials;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fake_scm::FakeScm;
-use crate::node::{Node, WINDOW, assert_error, block, bytes, config, secret, start};
+use crate::node::{Node, WINDOW, assert_error, block, bytes, config, secret, segments, start};
 
 #[tokio::test]
 async fn restart_keeps_blocks_and_stops_writes_to_old_containers() {
@@ -134,14 +134,8 @@ async fn places_replicas_on_the_requested_media() {
     handle.join().await.unwrap();
 }
 
-fn size(dir: &PathBuf) -> u64 {
-    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
-    entries
-        .map(|entry| match entry.metadata().unwrap() {
-            data if data.is_dir() => size(&entry.path()),
-            data => data.len(),
-        })
-        .sum()
+fn size(dir: &Path) -> u64 {
+    segments(dir).iter().map(|path| path.metadata().unwrap().len()).sum()
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! A datanode under test, and a low-level client that sends exactly the requests that a test specifies.
 
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -303,24 +304,32 @@ pub fn assert_error<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: Err
     }
 }
 
-/// Finds the first file that contains `payload`, and flips a bit in byte `at` of the payload.
+/// Returns `None` if the running datanode has removed the file or directory since it was listed.
+pub fn unless_removed<T>(result: std::io::Result<T>) -> Option<T> {
+    result.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::NotFound, "{error}")).ok()
+}
+
+/// Returns the segment files below `path`, sorted. The datanode replaces its other files in the background.
+pub fn segments(path: &Path) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        let is_segment = path.extension().is_some_and(|extension| extension == "small" || extension == "bulk");
+        return Vec::from_iter(is_segment.then(|| path.to_owned()));
+    }
+    let entries = unless_removed(std::fs::read_dir(path)).into_iter().flatten();
+    let mut found: Vec<_> = entries.flat_map(|entry| segments(&entry.unwrap().path())).collect();
+    found.sort();
+    found
+}
+
+/// Finds the first segment that contains `payload`, and flips a bit in byte `at` of the payload.
 pub fn corrupt_on_disk(dir: &Path, payload: &Bytes, at: usize) {
-    let mut folders = vec![dir.to_owned()];
-    while let Some(dir) = folders.pop() {
-        let mut entries: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-        entries.sort();
-        for path in entries {
-            if path.is_dir() {
-                folders.push(path);
-                continue;
-            }
-            let content = std::fs::read(&path).unwrap();
-            if let Some(found) = content.windows(64).position(|bytes| bytes == &payload[at..at + 64]) {
-                let file = Env::system().disk.open(&path, false).unwrap();
-                file.write_all_at(&mut [std::io::IoSlice::new(&[content[found] ^ 1])], found as u64).unwrap();
-                return;
-            }
+    for path in segments(dir) {
+        let Some(content) = unless_removed(std::fs::read(&path)) else { continue };
+        if let Some(found) = content.windows(64).position(|bytes| bytes == &payload[at..at + 64]) {
+            let file = Env::system().disk.open(&path, false).unwrap();
+            file.write_all_at(&mut [std::io::IoSlice::new(&[content[found] ^ 1])], found as u64).unwrap();
+            return;
         }
     }
-    panic!("no file contains the payload");
+    panic!("no segment contains the payload");
 }

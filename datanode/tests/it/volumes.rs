@@ -14,7 +14,7 @@ use ozone_proto::scm::v1::{
 };
 
 use crate::fake_scm::FakeScm;
-use crate::node::{Node, block, bytes, config, secret};
+use crate::node::{Node, block, bytes, config, secret, segments, unless_removed};
 
 /// Starts a datanode with a new SCM. `volumes` are the subdirectories of `dir` that the settings list.
 async fn start(dir: Arc<tempfile::TempDir>, volumes: &[&str]) -> (Node, FakeScm) {
@@ -100,11 +100,7 @@ async fn unlisted_volume_stays_in_use_until_a_command_removes_it() {
 
 /// Returns the space that the file system has allocated to the segments below `path`.
 fn allocated(path: &Path) -> u64 {
-    if let Ok(entries) = fs::read_dir(path) {
-        return entries.flatten().map(|entry| allocated(&entry.path())).sum();
-    }
-    let is_segment = path.extension().is_some_and(|extension| extension == "small" || extension == "bulk");
-    path.metadata().ok().filter(|_| is_segment).map_or(0, |file| file.blocks() * 512)
+    segments(path).iter().filter_map(|path| unless_removed(path.metadata())).map(|file| file.blocks() * 512).sum()
 }
 
 #[tokio::test]

@@ -102,7 +102,7 @@ def test_package_is_installed_upgraded_and_purged(dist, systemd, boot, directory
     host.run("grep -q edited /etc/ozone/ozone.toml; ozone health")
     assert set(host.run("cat /run/systemctl").splitlines()) == {"--system daemon-reload"}
 
-    host.run("find /var/lib/ozone -name '*.pem' >/run/kept; test -s /run/kept; dpkg --purge ozone")
+    host.run("find /var/lib/ozone -ignore_readdir_race -name '*.pem' >/run/kept; test -s /run/kept; dpkg --purge ozone")
     assert "--system stop ozone.service ozone@*.service" in host.run("cat /run/systemctl")
     host.run("xargs ls </run/kept; id ozone; test ! -e /usr/bin/ozone; test ! -e /etc/ozone/ozone.toml")
 

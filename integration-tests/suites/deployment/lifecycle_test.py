@@ -5,6 +5,7 @@ import os
 import socket
 from pathlib import Path
 
+from harness.files import open_files
 from harness.host import Host
 from harness.load import Load
 from harness.objects import Objects
@@ -98,8 +99,7 @@ def connections(host: Host, role: str, peer: str, port: int) -> set[str]:
     remote = f"{socket.inet_aton(peer)[::-1].hex().upper()}:{port:04X}"
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
     established = {f"socket:[{row[9]}]" for row in rows if row[2:4] == [remote, "01"]}
-    descriptors = Path(f"/proc/{host.pid(role)}/fd").iterdir()
-    return established & {os.path.basename(os.path.realpath(descriptor)) for descriptor in descriptors}
+    return established & open_files(host.pid(role))
 
 
 def revoke_datanode(cluster: RoleCluster, host: Host) -> None:

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from harness.files import find
 from harness.objects import Objects
 from harness.program import IS_ROOT, run
 from harness.server import SETTINGS, form_cluster, is_running, join_command
@@ -45,7 +46,7 @@ def test_hosts_are_set_up_with_one_command_each(servers):
     wait_for("three datanodes are healthy", lambda: h3.run("admin datanode list").count("HEALTHY") == 3)
     objects = Objects.create(h1.s3(), ServerSideEncryption="AES256")
     h2.wait_for_voters(3)
-    assert {path.stat().st_uid for path in h2.data.rglob("*.pem")} == {h2.data.stat().st_uid}
+    assert {path.stat().st_uid for path in find(h2.data, "**/*.pem")} == {h2.data.stat().st_uid}
 
     h4.fails(join, "has already been used")
     join_host = h2.run("admin token create --role host").strip()

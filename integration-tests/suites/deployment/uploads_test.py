@@ -16,6 +16,7 @@ from clients.hdfs_writers import NameNode, write_block
 
 from harness import s3
 from harness.dev import dev_cluster
+from harness.files import contents, find
 from harness.program import assert_failed, attempt, program
 from harness.wait import TIMEOUT, wait_for
 
@@ -123,8 +124,8 @@ def test_uploads_are_checked_before_their_data(directory):
             file.write(bytes(5 * MIB) + (marker := b"the end of a refused upload"))
         put = [program(), "sh", "key", "put", "/s3v/box/new", large]
         assert_failed(attempt(put, cluster.environment), "QUOTA_EXCEEDED")
-        files = [path for path in cluster.data.glob("dn*/**/*") if path.is_file() and path.name != "reserve"]
-        assert files and not any(marker in path.read_bytes() for path in files)
+        files = [path for path in find(cluster.data, "dn*/**/*") if path.is_file() and path.name != "reserve"]
+        assert files and not any(marker in content for content in contents(files))
 
         def audited_refusals():
             lines = (cluster.data / "log/audit.log").read_text().splitlines()

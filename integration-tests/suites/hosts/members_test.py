@@ -190,7 +190,11 @@ def test_another_host_does_not_take_a_datanode_over(site):
     h1, h2 = install(site, "h1"), install(site, "h2")
     h1.run(f"init {disks(2)}")
     start(h1)
-    h1.shell("cp -a /data2/ozone /backup/copy")
+    # The datanodes are paused, because `cp` fails if a file disappears.
+    pids = h1.shell("pgrep -d ' ' -f '^[^ ]+ datanode'").strip()
+    h1.shell(f"kill -STOP {pids}")
+    wait_for("they have stopped", lambda: set(h1.shell(f"ps -L -o state= -p '{pids}'").split()), expected={"T"})
+    h1.shell(f"cp -a /data2/ozone /backup/copy; kill -CONT {pids}")
     h2.shell("cp -a /backup/copy/. /data1/ozone")
     h2.run(f"{h1.run('admin token create --role host')} {disks(1)}")
     h2.shell("systemctl start ozone")

@@ -2,11 +2,12 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from harness.files import find
 from harness.program import attempt, run
 
 DISK_BYTES = 8 << 30
@@ -44,8 +45,9 @@ class Disk:
 
     def evict(self) -> None:
         """Drops the stored blocks from the page cache, so that reads reach the device."""
-        for path in [*self.path.rglob("*.small"), *self.path.rglob("*.bulk")]:
-            with path.open("rb") as file:
+        for path in find(self.path, "**/*.small") + find(self.path, "**/*.bulk"):
+            # The datanode may have just deleted or compacted the segment.
+            with suppress(FileNotFoundError), path.open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 

@@ -103,7 +103,8 @@ class Procedures:
 
     def replace_disk(self) -> None:
         host = self.hosts["h2"]
-        disk = max(DISKS, key=lambda disk: int(host.shell(f"du -s {disk}/ozone/containers").split()[0]))
+        blocks = "find {}/ozone/containers -ignore_readdir_race -printf '%b '"
+        disk = max(DISKS, key=lambda disk: sum(map(int, host.shell(blocks.format(disk)).split())))
         assert host.shell(f"ls {disk}/ozone/containers"), "the disk has no replica"
         processes = host.shell("pgrep -x ozone")
         host.shell(f"umount --lazy {disk}")

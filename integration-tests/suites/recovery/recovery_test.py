@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from harness.files import find
 from harness.objects import Objects, read
 from harness.server import Server, form_cluster
 from harness.wait import wait_for
@@ -123,7 +124,7 @@ def names_in(directory: Path) -> set[Path]:
 
 def wait_for_marks(host: Server) -> None:
     """Waits until the host's datanode has stored a high-water mark that covers all earlier changes of the OM."""
-    (path,) = host.data.rglob("MARKS")
+    (path,) = find(host.data, "**/MARKS")
     versions, quotas = set(), itertools.count(1000)
 
     def has_saved_twice() -> bool:

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use ozone_common::env::RealDisk;
 use ozone_integration_tests::{Cluster, Group, Options, eventually, python, root, run};
 use serde_json::Value;
 
@@ -50,7 +51,7 @@ fn admins_manage_tokens_certificates_and_keys() {
     let cluster = Cluster::single();
     // The servers may run as another user, whose private files the command line does not accept.
     let scm = cluster.scratch().join("scm");
-    run(Command::new("cp").arg("-r").arg(cluster.data().join("cluster.certificates/scm")).arg(&scm));
+    RealDisk.copy_directory(&cluster.data().join("cluster.certificates/scm"), &scm).unwrap();
     let (bob, carol) = (cluster.scratch().join("bob"), cluster.scratch().join("carol"));
 
     let token = run(&mut admin(&cluster, "token create --role datanode --uses 2"));

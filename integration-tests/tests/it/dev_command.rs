@@ -191,7 +191,7 @@ fn starts_quickly_and_idles_cheaply() {
 
 /// Returns the paths under `directory` that the group or other users may access.
 fn exposed_paths(directory: &Path) -> String {
-    run(Command::new("find").arg(directory).args(["-perm", "/077", "-not", "-type", "l"]))
+    run(Command::new("find").arg(directory).args(["-ignore_readdir_race", "-perm", "/077", "-not", "-type", "l"]))
 }
 
 #[test]

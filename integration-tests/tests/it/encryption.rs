@@ -9,7 +9,7 @@ use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::{CallContext, Client};
-use ozone_integration_tests::{Cluster, Options, python, root, run, shell};
+use ozone_integration_tests::{Cluster, Options, files_containing, python, root, run};
 use ozone_object_store::Bucket;
 
 use crate::encryption_model::read_to_end;
@@ -30,10 +30,7 @@ fn disks_hold_no_plaintext_of_encrypted_objects() {
     cluster.give_to_servers(temp_dir.path());
     cluster.assert_no_secrets_in_logs(&run(&mut python(&cluster, "s3_encryption.py")));
 
-    let files_with = |text: &str| {
-        let line = format!("grep -rlaF '{text}' '{}' || true", cluster.data().display());
-        run(&mut shell(&cluster, &line))
-    };
+    let files_with = |text: &str| files_containing(&cluster.data(), text.as_bytes());
     for storage in ["inline", "small", "large", "parts"] {
         assert_ne!(
             files_with(&format!("open in {storage}, open in")),
@@ -61,8 +58,7 @@ pub fn content(length: usize) -> Vec<u8> {
 
 /// Returns the names of the cluster's files that contain some of [`content`], one per line.
 pub fn files_with_plaintext(cluster: &Cluster) -> String {
-    let line = format!("LC_ALL=C grep -rlaF 'confidential 0' '{}' || test $? = 1", cluster.data().display());
-    run(&mut shell(cluster, &line))
+    files_containing(&cluster.data(), b"confidential 0")
 }
 
 /// Each client writes the files `WRITER-LENGTH` into both buckets, and then reads all files.

@@ -54,6 +54,7 @@ fn members_restored_from_older_copies_catch_up() {
     wait_until_healthy(&cluster);
     for role in MEMBERS {
         cluster.pause_role(role);
+        cluster.wait_until_paused(role);
         copy(&cluster.data().join(role), &cluster.scratch().join(role));
         cluster.resume_role(role);
     }

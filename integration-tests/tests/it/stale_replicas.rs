@@ -41,6 +41,7 @@ fn copy(from: &Path, to: &Path) {
 /// Copies the directory of a running datanode, like a snapshot of its virtual machine.
 fn snapshot(cluster: &mut Cluster, role: &str, name: &str) {
     cluster.pause_role(role);
+    cluster.wait_until_paused(role);
     copy(&cluster.data().join(role), &cluster.scratch().join(format!("{role}-{name}")));
     cluster.resume_role(role);
 }

@@ -14,7 +14,7 @@ use ozone_client::tls::{Tls, read_certificates};
 use ozone_client::{Authentication, CallContext, Client, Config, Identity, UserCredential, credentials};
 use ozone_common::ErrorCode;
 use ozone_common::env::{Clock, Env, Rng, SystemClock};
-use ozone_integration_tests::{Cluster, Kdc, Options, eventually, run};
+use ozone_integration_tests::{Cluster, Kdc, Options, eventually, files_containing, run};
 use ozone_object_store::Bucket;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
@@ -91,16 +91,6 @@ fn connect(cluster: &Cluster, credential: UserCredential, env: Env) -> Client {
 
 fn context() -> CallContext {
     CallContext::new("test", None, Duration::from_secs(30))
-}
-
-/// Returns whether any file below `directory` contains `bytes`.
-fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
-    // The pattern cannot contain a line break, so search for the longest part without one.
-    let part = bytes.split(|byte| *byte == b'\n').max_by_key(|part| part.len()).unwrap();
-    let pattern: String = part.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-    let output = Command::new("grep").env("LC_ALL", "C").args(["-rlaP", &pattern]).arg(directory).output().unwrap();
-    assert!(output.stderr.is_empty(), "{output:?}");
-    output.status.success()
 }
 
 /// A clock that stands still and an RNG that repeats itself, with which all clients choose the same client ID.
@@ -197,10 +187,10 @@ fn users_work_with_their_own_keys_and_tokens() {
     assert_eq!(user_of(&bob_client).unwrap().user, "bob");
 
     let om = cluster.data().join("om");
-    assert!(any_file_contains(&om, second[0].as_bytes()), "the search must be able to find what the OM stores");
+    assert_ne!(files_containing(&om, second[0].as_bytes()), "", "the search must be able to find what the OM stores");
     let secrets = [&alice_key[1], &bob_key[1], &second[1], "chosen-by-alice"].map(str::as_bytes);
     for secret in secrets.into_iter().chain([&token.secret[..]]) {
-        assert!(!any_file_contains(&om, secret) && !any_file_contains(&log, secret));
+        assert_eq!([&om, &log].map(|directory| files_containing(directory, secret)), ["", ""]);
     }
 }
 

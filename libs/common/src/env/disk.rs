@@ -159,17 +159,21 @@ pub struct RealDisk;
 impl RealDisk {
     /// Recursively copies a directory, creating the destination if necessary.
     ///
-    /// Files that are being written are copied in their current state. A copy of a running role's directory therefore
-    /// resembles the state after a kill, which recovery tests use as their starting point.
+    /// Files that are being written are copied in their current state, and a file that disappears before its turn is
+    /// left out. A copy of a running role's directory therefore resembles the state after a kill, which recovery tests
+    /// use as their starting point.
     pub fn copy_directory(self, from: &Path, to: &Path) -> io::Result<()> {
         self.create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let target = to.join(entry.file_name());
-            if entry.file_type()?.is_dir() {
+            let (target, kind) = (to.join(entry.file_name()), entry.file_type()?);
+            if kind.is_dir() {
                 self.copy_directory(&entry.path(), &target)?;
-            } else {
-                fs::copy(entry.path(), target)?;
+            } else if let Err(error) = fs::copy(entry.path(), target) {
+                let has_disappeared = error.kind() == io::ErrorKind::NotFound && kind.is_file() && to.exists();
+                if !has_disappeared {
+                    return Err(error);
+                }
             }
         }
         Ok(())
@@ -445,6 +449,28 @@ mod tests {
         for name in ["a", "a/b", "a/b/opened", "a/b/written", "a/b/LOCK"] {
             assert_eq!(fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
         }
+    }
+
+    #[test]
+    fn copies_a_directory_while_a_file_is_replaced() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let write = |name: &str| RealDisk.write_atomic(&from.path().join(name), name.as_bytes()).unwrap();
+        let kept = ["a", "b", "c", "d"];
+        kept.into_iter().for_each(write);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (0..100).for_each(|number| write(&format!("replaced{}", number % 4))));
+            loop {
+                RealDisk.copy_directory(from.path(), to.path()).unwrap();
+                if writer.is_finished() {
+                    break;
+                }
+            }
+        });
+        for name in kept {
+            assert_eq!(fs::read_to_string(to.path().join(name)).unwrap(), name);
+        }
+        std::os::unix::fs::symlink("missing", from.path().join("link")).unwrap();
+        assert_eq!(RealDisk.copy_directory(from.path(), to.path()).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
