@@ -1,9 +1,10 @@
 """Runs a server in the background."""
 
+import atexit
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 from .program import Command, Variables, spawn
@@ -11,9 +12,16 @@ from .wait import wait_for
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns distinct loopback ports that are free at the time of the call."""
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    """Returns distinct loopback ports, which the kernel gives to no other socket until this process ends.
+
+    Each port stays bound to a socket that never listens. A server can still bind it, because it sets SO_REUSEADDR.
+    """
+    reservations = [socket.socket() for _ in range(count)]
+    for reservation in reservations:
+        atexit.register(reservation.close)
+        reservation.bind(("127.0.0.1", 0))
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    return [reservation.getsockname()[1] for reservation in reservations]
 
 
 def is_listening(*ports: int) -> bool:

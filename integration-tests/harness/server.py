@@ -97,8 +97,10 @@ class Server(Host):
 
 
 def is_running(pid: int) -> bool:
+    """Returns whether any thread is left. The main thread can be a zombie while another still holds the file locks."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
+        state = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0]
+        return state != "Z" or len(os.listdir(f"/proc/{pid}/task")) > 1
     except OSError:
         return False
 

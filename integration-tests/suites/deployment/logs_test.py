@@ -36,7 +36,7 @@ def test_server_logs_only_json_and_changes_its_level_at_run_time(servers):
     fields = commits[0]["fields"]
     assert (fields["user"], fields["resource"], fields["protocol"]) == ("alice", f"/s3v/kept/{HOSTILE}", "s3")
     assert (audit.stat().st_mode & 0o777, audit.parent.stat().st_mode & 0o777) == (0o600, 0o700)
-    assert objects(host.data / "audit/scm.log")
+    wait_for("the SCM has audited a call", lambda: objects(host.data / "audit/scm.log"))
     assert not any(line["level"] == "DEBUG" or line["target"] == "audit" for line in objects(log))
 
     host.config.write_text(settings + 'log_filter = "info,ozone_datanode=debug"\n')

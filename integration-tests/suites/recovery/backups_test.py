@@ -67,7 +67,7 @@ def test_backup_restores_a_host_that_lost_its_managers_and_keys(one_host, direct
     assert len(report(cluster, "pins")) == 2
     report(cluster, "delete --yes", first["id"], target)
     assert [pin["name"] for pin in report(cluster, "pins")] == [f"backup/{made['id']}"]
-    assert "CREATE_CHECKPOINT" in (host.directory / "scm.audit").read_text()
+    wait_for("the backup is audited", lambda: "CREATE_CHECKPOINT" in (host.directory / "scm.audit").read_text())
     for name in ENCRYPTIONS:
         objects.s3.delete_object(Bucket="data", Key=name)
     objects.s3.put_object(Bucket="data", Key="later", Body=bytes(SIZE))
@@ -163,7 +163,8 @@ def test_backup_schedule_warns_and_expires_backups_in_s3(one_host, directory):
     write_private(host.directory / "s3.keys", "".join(f"{name} = {value}\n" for name, value in keys.items()))
     wait_for("a backup has expired", lambda: "deleted an expired backup" in host.log("scm"))
     wait_for("the metric is set", lambda: host.metric("scm", "ozone_scm_backup_last_success_timestamp_seconds"))
-    assert any(backup["state"] == "COMPLETE" and backup["expires"] for backup in report(cluster, "list"))
+    # The only complete backup can expire while the command lists it.
+    wait_for("one is listed", lambda: any(b["state"] == "COMPLETE" and b["expires"] for b in report(cluster, "list")))
     manual = report(cluster, "create --no-pin")
     deleted = host.log("scm").count("deleted an expired backup")
     wait_for("more have expired", lambda: host.log("scm").count("deleted an expired backup") > deleted + 2)
