@@ -1,7 +1,7 @@
 //! Tests that bad input of every kind is rejected, leaves one line in the audit log or the log, and writes nothing to
 //! disk.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -13,15 +13,10 @@ use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions};
 use tokio::time::Instant;
 
 use crate::log_capture;
-use crate::node::{DEADLINE, Node, WINDOW, block, bytes, chunk, claims, sign, token};
+use crate::node::{DEADLINE, Node, WINDOW, block, bytes, chunk, claims, files, sign, size, token};
 
 async fn assert_audited_once(request_id: &str) {
     log_capture::assert_logged_once(&["target=audit", &format!("request_id={request_id:?}")]).await;
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 #[tokio::test]
@@ -64,10 +59,9 @@ async fn bad_input_is_rejected_audited_once_and_not_written() {
     let replayed = Request { request_id: "again".into(), op: Some(put(sign(&good))) };
     let call = |payload: &Bytes| connection.call(&replayed, payload.clone(), Instant::now() + DEADLINE);
     call(&payload).await.unwrap();
-    let size = || files(&containers).iter().map(|path| path.metadata().unwrap().len()).sum::<u64>();
-    let written = size();
+    let written = size(&containers);
     assert_eq!(call(&payload).await.map(drop).unwrap_err().code, ErrorCode::InvalidBlock);
-    assert_eq!(size(), written);
+    assert_eq!(size(&containers), written);
     assert_audited_once("again").await;
     client.assert_block(id, &payload).await;
     node.stop().await;

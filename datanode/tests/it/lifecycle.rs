@@ -1,6 +1,5 @@
 //! Tests of startup, shutdown and kills, of directories with another owner, and of the HTTP endpoints.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use ozone_common::ErrorCode;
@@ -10,7 +9,7 @@ use ozone_rpc::Credentials;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fake_scm::FakeScm;
-use crate::node::{Node, WINDOW, assert_error, block, bytes, config, secret, segments, start};
+use crate::node::{Node, WINDOW, assert_error, block, bytes, config, secret, size, start};
 
 #[tokio::test]
 async fn restart_keeps_blocks_and_stops_writes_to_old_containers() {
@@ -125,17 +124,14 @@ async fn places_replicas_on_the_requested_media() {
             client.call(request::Op::PutSmall(put), payload.clone()).await.unwrap();
         }
         let after = sizes();
-        let grown = (after.0 - before.0, after.1 - before.1);
+        // The earlier size may include a temporary file.
+        let grown = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
         let (requested, other) = if media == Media::Ssd { grown } else { (grown.1, grown.0) };
         assert!(requested >= 400_000 && other < 100_000, "{media:?}: {grown:?}");
     }
     client.pool.close();
     shutdown.cancel();
     handle.join().await.unwrap();
-}
-
-fn size(dir: &Path) -> u64 {
-    segments(dir).iter().map(|path| path.metadata().unwrap().len()).sum()
 }
 
 #[tokio::test]

@@ -309,16 +309,32 @@ pub fn unless_removed<T>(result: std::io::Result<T>) -> Option<T> {
     result.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::NotFound, "{error}")).ok()
 }
 
-/// Returns the segment files below `path`, sorted. The datanode replaces its other files in the background.
-pub fn segments(path: &Path) -> Vec<PathBuf> {
-    if !path.is_dir() {
-        let is_segment = path.extension().is_some_and(|extension| extension == "small" || extension == "bulk");
-        return Vec::from_iter(is_segment.then(|| path.to_owned()));
+/// Returns all files below `dir`, sorted. Only `dir` itself must exist throughout.
+pub fn files(dir: &Path) -> Vec<PathBuf> {
+    let (mut found, mut listings) = (Vec::new(), vec![std::fs::read_dir(dir).unwrap()]);
+    while let Some(listing) = listings.pop() {
+        for path in listing.map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                listings.extend(unless_removed(std::fs::read_dir(path)));
+            } else {
+                found.push(path);
+            }
+        }
     }
-    let entries = unless_removed(std::fs::read_dir(path)).into_iter().flatten();
-    let mut found: Vec<_> = entries.flat_map(|entry| segments(&entry.unwrap().path())).collect();
     found.sort();
     found
+}
+
+/// Returns the total length of the files below `dir`.
+pub fn size(dir: &Path) -> u64 {
+    files(dir).iter().filter_map(|path| unless_removed(path.metadata())).map(|file| file.len()).sum()
+}
+
+/// Returns the segment files below `dir`, sorted.
+pub fn segments(dir: &Path) -> Vec<PathBuf> {
+    let is_segment =
+        |path: &PathBuf| path.extension().is_some_and(|extension| extension == "small" || extension == "bulk");
+    files(dir).into_iter().filter(is_segment).collect()
 }
 
 /// Finds the first segment that contains `payload`, and flips a bit in byte `at` of the payload.

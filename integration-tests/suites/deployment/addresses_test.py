@@ -116,7 +116,8 @@ def test_workers_follow_the_sole_manager_to_another_host(directory, network, cle
     for file in ("datanode/known-managers.toml", "httpfs-known-managers.toml"):
         path = h4.directory / file
         wait_for(f"{file} lists h5", lambda p=path: p.exists() and 'members = ["h5:9860"]' in p.read_text())
-    wait_for("the gateway has stored the new OM", lambda: '"h5:9862"' in path.read_text())
+    gateway_file = h4.directory / "httpfs-known-managers.toml"
+    wait_for("the gateway has stored the new OM", lambda: '"h5:9862"' in gateway_file.read_text())
     h2.kill()
     h4.kill()
     site.start(h4, *WORKERS)

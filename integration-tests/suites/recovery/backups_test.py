@@ -163,8 +163,7 @@ def test_backup_schedule_warns_and_expires_backups_in_s3(one_host, directory):
     write_private(host.directory / "s3.keys", "".join(f"{name} = {value}\n" for name, value in keys.items()))
     wait_for("a backup has expired", lambda: "deleted an expired backup" in host.log("scm"))
     wait_for("the metric is set", lambda: host.metric("scm", "ozone_scm_backup_last_success_timestamp_seconds"))
-    # The only complete backup can expire while the command lists it.
-    wait_for("one is listed", lambda: any(b["state"] == "COMPLETE" and b["expires"] for b in report(cluster, "list")))
+    assert any(backup["state"] == "COMPLETE" and backup["expires"] for backup in report(cluster, "list"))
     manual = report(cluster, "create --no-pin")
     deleted = host.log("scm").count("deleted an expired backup")
     wait_for("more have expired", lambda: host.log("scm").count("deleted an expired backup") > deleted + 2)

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Load, Options, aws, eventually, run, wait_until, wait_until_ready};
+use ozone_integration_tests::{Cluster, Load, Options, aws, eventually, files, run, wait_until, wait_until_ready};
 use serde_json::Value;
 
 const DATANODES: u32 = 4;
@@ -99,11 +99,8 @@ fn corrupt_replica_is_bypassed_and_reported() {
 
 /// Appends the file and offset of every occurrence of `bytes` under `directory` to `locations`.
 fn find_occurrences(directory: &Path, bytes: &[u8], locations: &mut Vec<(PathBuf, u64)>) {
-    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            find_occurrences(&path, bytes, locations);
-        } else if let Ok(content) = std::fs::read(&path) {
+    for path in files(directory) {
+        if let Ok(content) = std::fs::read(&path) {
             let windows = content.windows(bytes.len()).enumerate();
             locations.extend(
                 windows.filter(|(_, window)| *window == bytes).map(|(offset, _)| (path.clone(), offset as u64)),
