@@ -226,9 +226,11 @@ async fn new_leader_waits_for_the_other_scms_before_it_refuses_a_revocation() {
     let cluster = TestCluster::start().await;
     let mut first = Member::new(&cluster.address, cluster.tls.clone());
     first.sync().await;
-    cluster.scm.security.polls.lock().clear();
-    let (running, _) = tokio::join!(super::trust::running_scms(&cluster.scm, "scm2", 1), first.sync());
-    assert_eq!(running.unwrap(), ["scm1"]);
+    for needed in [1, 2] {
+        cluster.scm.security.polls.lock().clear();
+        let (running, _) = tokio::join!(super::trust::running_scms(&cluster.scm, "scm2", needed), first.sync());
+        assert_eq!(running.unwrap(), ["scm1"]);
+    }
     drop(first);
     cluster.stop().await;
 }

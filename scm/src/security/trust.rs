@@ -138,7 +138,7 @@ pub(super) fn live_nodes(scm: &Scm, view: &dyn Read, secrets: &Secrets) -> Resul
 }
 
 /// Returns the unrevoked IDs of the SCMs other than `leaving` that have polled this member within `scm.stale_after`.
-/// A new leader first gives them time to find it, unless `needed` of them have, or there are not that many.
+/// A new leader first gives them time to find it, unless `needed` or all of them have.
 pub(super) async fn running_scms(scm: &Scm, leaving: &str, needed: usize) -> Result<Vec<String>> {
     let others = read(scm, |view| {
         let mut others = Vec::new();
@@ -155,7 +155,7 @@ pub(super) async fn running_scms(scm: &Scm, leaving: &str, needed: usize) -> Res
         let is_recent = |poll: &Poll| now.saturating_sub(poll.at) < timeout;
         let is_running = |id: &&String| scm.security.polls.lock().get(*id).is_some_and(is_recent);
         let running: Vec<String> = others.iter().filter(is_running).cloned().collect();
-        if running.len() >= needed || others.len() < needed || Instant::now() >= deadline {
+        if running.len() >= needed.min(others.len()) || Instant::now() >= deadline {
             return Ok(running);
         }
         sleep_until(deadline.min(Instant::now() + interval(scm) / 4)).await;
