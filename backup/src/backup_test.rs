@@ -155,6 +155,20 @@ async fn selects_the_newest_finished_backup_of_a_single_cluster() {
 }
 
 #[tokio::test]
+async fn listing_omits_a_backup_that_expires_meanwhile() {
+    let root = tempfile::tempdir().unwrap();
+    let target = open(root.path());
+    let expired = write(&target, manifest(1), &[1]).await.manifest.id;
+    let newer = write(&target, manifest(2), &[1]).await.manifest.id;
+    target.delete(expired).await.unwrap();
+    for listed in [vec![expired], vec![expired, newer]] {
+        let entries = target.list_from(listed, None).await.unwrap();
+        let found: Vec<_> = entries.iter().map(|entry| (entry.id, entry.manifest().is_some())).collect();
+        assert_eq!(found, [(newer, true)]);
+    }
+}
+
+#[tokio::test]
 async fn backup_from_the_future_is_not_taken_for_the_newest() {
     let root = tempfile::tempdir().unwrap();
     let target = open(root.path());

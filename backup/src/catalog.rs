@@ -41,8 +41,29 @@ impl Target {
     /// # Errors
     /// Fails if the target cannot be listed.
     pub async fn list(&self, key: Option<&Key>) -> Result<Vec<Entry>> {
+        self.list_from(self.ids().await?, key).await
+    }
+
+    /// Reads the backups `ids`, except those that were deleted after they were listed. If no finished one is left,
+    /// reads the backups that replaced them.
+    pub(crate) async fn list_from(&self, mut ids: Vec<BackupId>, key: Option<&Key>) -> Result<Vec<Entry>> {
+        loop {
+            let mut entries = self.read_manifests(&ids, key).await;
+            if !entries.iter().any(|entry| matches!(entry.state, State::Incomplete)) {
+                return Ok(entries);
+            }
+            let current = self.ids().await?;
+            entries.retain(|entry| current.contains(&entry.id));
+            if current == ids || entries.iter().any(|entry| !matches!(entry.state, State::Incomplete)) {
+                return Ok(entries);
+            }
+            ids = current;
+        }
+    }
+
+    async fn read_manifests(&self, ids: &[BackupId], key: Option<&Key>) -> Vec<Entry> {
         let mut entries = Vec::new();
-        for id in self.ids().await? {
+        for &id in ids {
             let state = match self.child(id).manifest(key).await {
                 Ok(Some(manifest)) if manifest.id == id => State::Complete(manifest),
                 Ok(Some(other)) => State::Unreadable(corrupt(format!("its manifest is that of backup {}", other.id))),
@@ -51,7 +72,7 @@ impl Target {
             };
             entries.push(Entry { id, state });
         }
-        Ok(entries)
+        entries
     }
 
     /// Returns the backup whose directory this is, or else the newest finished backup in this target. An unreadable
