@@ -5,6 +5,7 @@ import time
 import pytest
 
 from harness.objects import Objects
+from harness.roles import CERTIFICATES
 from harness.server import SETTINGS, form_cluster
 from harness.wait import wait_for
 
@@ -14,8 +15,14 @@ EXPIRY = "ozone_node_certificate_expiry_timestamp_seconds"
 @pytest.mark.soak
 def test_roles_renew_their_certificates_and_recover_from_expiry(three_hosts, directory):
     cluster = three_hosts
-    cluster.init_certificates(scm='certificate_lifetime = "9s"')
+    cluster.init_certificates()
     cluster.start_with_tokens()
+    # Nothing renews a certificate between `init` and the role's start, so only running roles get short ones.
+    cluster.configure(CERTIFICATES, 'certificate_lifetime = "9s"')
+    for host in cluster.managers:
+        host.kill("scm")
+    cluster.start_group("scm")
+    cluster.wait_until_ready()
     objects = Objects.create(cluster.s3(), ServerSideEncryption="AES256")
     # The first seed is of no use after this, so the SCMs must have stored the new one.
     for line in ("rotate-ca --wait", "renew", "retire-ca --wait"):
