@@ -65,6 +65,12 @@ fn remaining_packed_deletes() -> anyhow::Result<Vec<String>> {
     Ok(found.into_iter().collect())
 }
 
+/// Returns the deletes that are on their way from the OM to the datanodes.
+pub(super) fn queued_deletes() -> anyhow::Result<Vec<String>> {
+    let in_om = remaining_rows(Group::Om, &[om::deleted::TABLE, om::deleted::PARTS, om::deleted::DIRECTORIES])?;
+    Ok([in_om, remaining_rows(Group::Scm, &[deleted_block::DELETED_BLOCKS])?].concat())
+}
+
 /// Returns the rows and blocks that have yet to be deleted.
 pub(super) fn remaining_blocks(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut found = [remaining_rows(Group::Om, OM_TABLES)?, remaining_rows(Group::Scm, SCM_TABLES)?].concat();

@@ -119,6 +119,8 @@ pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
 /// Waits until only the blocks that a pin may hold are left after all keys were deleted.
 pub async fn await_only_pinned(cluster: &Cluster) -> anyhow::Result<()> {
     await_freed(cluster, "I8: data that no backup contains remains", async || pins::unpinned_blocks(cluster)).await?;
+    // A restore or the end of the pin would hide a wrong delete that has not reached a datanode yet.
+    await_freed(cluster, "I8: a pin delays the deletes of other blocks", async || empty::queued_deletes()).await?;
     rows::Checker::default().check()
 }
 
