@@ -25,6 +25,11 @@ use crate::tables::{self, PIN_WINDOWS_LAYOUT, encode};
 /// The birth of blocks of unknown age, which every existing pin holds.
 pub(crate) const UNKNOWN_BIRTH: u64 = 0;
 
+/// Returns the birth of a slice, which is `row_birth` unless it has its own.
+pub(crate) const fn birth(slice: &Slice, row_birth: u64) -> u64 {
+    if slice.committed == 0 { row_birth } else { slice.committed }
+}
+
 /// The blocks that a command has freed so far.
 #[derive(Default)]
 pub(super) struct Freed {
@@ -87,7 +92,7 @@ impl Tx<'_> {
 
     fn free_committed(&mut self, slices: &[Slice], row_length: u64, replication: Replication, row_birth: u64) {
         for slice in slices {
-            let born = if slice.committed == 0 { row_birth } else { slice.committed };
+            let born = birth(slice, row_birth);
             let length = if slice.sealed_length == 0 { row_length } else { slice.sealed_length };
             let blocks = self.freed.by_birth.entry(born).or_default();
             blocks.bytes = blocks.bytes.saturating_add(replication.stored(length));

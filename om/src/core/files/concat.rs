@@ -1,9 +1,9 @@
 //! Concatenates files by moving their blocks.
 //!
 //! A block has one owner, so a source that a snapshot may show cannot give up its blocks. A backup can still refer to
-//! them, so they keep a birth that is no later than before ([`crate::core::freed`]). For the target, this is an append.
+//! them, so each keeps its birth ([`crate::core::freed`]). For the target, this is an append.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
@@ -14,6 +14,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use crate::core::CoreError;
 use crate::core::command::Address;
 use crate::core::directories::path::{Entry, find};
+use crate::core::freed::{UNKNOWN_BIRTH, birth};
 use crate::core::grants::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::keys::encryption;
 use crate::core::keys::key::AppendedBlocks;
@@ -22,7 +23,7 @@ use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::decode;
-use crate::tables::key::KeyRow;
+use crate::tables::key::{KeyRow, Slice};
 use crate::tables::part::{self, PartRow};
 
 /// Arguments of [`Command::ConcatFiles`](crate::core::command::Command::ConcatFiles).
@@ -56,14 +57,15 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         return Ok(Op::ConcatResult(om::ConcatResult { is_done: false, inline_files }));
     }
 
-    let mut born = tx.stamp.sequence;
+    let mut births = BTreeMap::new();
     for source in &sources {
-        born = born.min(remove_source(tx, id, source)?);
+        remove_source(tx, id, source, &mut births)?;
     }
     let appended = AppendedBlocks {
         blocks: &blocks,
         length: sources.iter().map(|source| source.row.length).sum(),
-        born,
+        // In the target's row, 0 would mean the target's generation instead of an unknown birth.
+        born: &|block| births.get(&block).copied().unwrap_or(UNKNOWN_BIRTH).max(1),
         modified_ms: tx.stamp.now_ms,
         checksum: None,
         replaced_blocks: 0,
@@ -115,18 +117,22 @@ fn find_movable(
     Ok(Some((target, sources)))
 }
 
-/// Deletes the rows of a source without freeing its blocks, and returns their earliest birth.
-fn remove_source(tx: &mut Tx<'_>, id: BucketId, Entry { location, row }: &Entry) -> Result<u64, CoreError> {
-    let recorded = row.slices.iter().map(|slice| slice.committed).filter(|born| *born != 0);
-    let (view, mut born) = (tx.view, recorded.fold(row.generation, u64::min));
+/// Deletes the rows of a source without freeing its blocks, and adds their births to `births` by block ID.
+fn remove_source(
+    tx: &mut Tx<'_>,
+    id: BucketId,
+    Entry { location, row }: &Entry,
+    births: &mut BTreeMap<u64, u64>,
+) -> Result<(), CoreError> {
+    let view = tx.view;
+    let mut record = |slices: &[Slice], row_birth| {
+        births.extend(slices.iter().map(|slice| (slice.block, birth(slice, row_birth))));
+    };
+    record(&row.slices, row.generation);
     if let Some(upload) = row.upload_id()? {
         for entry in view.scan_prefix(part::TABLE, &part::prefix(id, upload), Bound::Unbounded)? {
             let (row_key, value) = entry?;
-            // In a part, 0 is an unknown birth. In the target's row, it would mean the target's generation.
-            born = decode::<PartRow>(part::TABLE, value)?
-                .slices
-                .iter()
-                .fold(born, |born, it| born.min(it.committed.max(1)));
+            record(&decode::<PartRow>(part::TABLE, value)?.slices, UNKNOWN_BIRTH);
             tx.batch.delete(part::TABLE, row_key);
         }
         tx.unindex_parts(id, upload)?;
@@ -134,7 +140,7 @@ fn remove_source(tx: &mut Tx<'_>, id: BucketId, Entry { location, row }: &Entry)
     tx.delete_entry(id, location, row)?;
     tx.count_entry(id, location, row, Sign::Subtract)?;
     tx.handle_empty_ancestors(id, &location.ancestors, EmptyDirectoryPolicy::Keep)?;
-    Ok(born)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -195,6 +201,33 @@ mod tests {
             test.reclaim();
             assert_eq!((test.count(deleted::TABLE), test.count(part::TABLE)), (0, 0));
             assert_ne!(test.count(pinned::TABLE), 0);
+        }
+    }
+
+    #[test]
+    fn a_pin_holds_only_the_moved_blocks_that_its_backup_contains() {
+        // The larger count moves slices into parts.
+        for count in [1, 40] {
+            let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
+            test.put("old");
+            for _ in 0..count {
+                test.append("old", 1);
+            }
+            test.run(Command::ChangePins(PinChange::Pin { backup: "b".into(), ttl_ms: 600_000 }));
+            test.run(Command::ChangePins(PinChange::Narrow { backup: "b".into() }));
+            test.put("target");
+            upload(&mut test, "new", false);
+            let mut later: BTreeSet<u64> = blocks(&test, "new").iter().map(|(id, _)| *id).collect();
+            later.extend((0..count).map(|_| test.append("old", 1).id));
+
+            assert!(concat(&mut test, "target", &["old", "new"]));
+            test.delete("target", "");
+            test.reclaim();
+            let rows = test.fixture.store.scan_prefix(deleted::TABLE, &[], Bound::Unbounded).unwrap();
+            let spans =
+                rows.flat_map(|row| decode::<deleted::DeletedRow>(deleted::TABLE, row.unwrap().1).unwrap().ranges);
+            let freed: BTreeSet<u64> = spans.flat_map(|span| span.first..span.first + span.count()).collect();
+            assert_eq!(freed, later);
         }
     }
 

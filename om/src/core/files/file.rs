@@ -290,8 +290,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 return Err(Error::invalid(message).into());
             }
             let has_fallback = claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
-            let (length, born) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
-            let (blocks, checksum) = (&blocks[..], None);
+            let (length, birth) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
+            let (blocks, born, checksum) = (&blocks[..], &|_| birth, None);
             let appended =
                 AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback };
             row = tx.append(id, &location, &old_row, appended)?;

@@ -176,11 +176,11 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     let id = BucketId(bucket.id);
     let has_fallback = claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
     let checksum = commit.metadata.checksum.as_ref();
-    let (length, born, segments) = (commit.length, tx.stamp.sequence, Vec::new());
+    let (length, sequence, segments) = (commit.length, tx.stamp.sequence, Vec::new());
     let appended = AppendedBlocks {
         blocks: &blocks,
         length,
-        born,
+        born: &|_| sequence,
         modified_ms: tx.stamp.now_ms,
         checksum,
         replaced_blocks: 0,
@@ -200,8 +200,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub blocks: &'a [Block],
     /// The total length of the new blocks in bytes.
     pub length: u64,
-    /// The first command after which a row may have referred to the new blocks.
-    pub born: u64,
+    /// Returns the first command after which a row may have referred to the new block with an ID.
+    pub born: &'a dyn Fn(u64) -> u64,
     /// The key's new modification time.
     pub modified_ms: u64,
     /// The checksum of the new data.
@@ -260,7 +260,9 @@ impl Tx<'_> {
         };
         let kept = row.slices.len();
         row.append(blocks, length);
-        self.mark_born(&mut row.slices[kept..], born);
+        if self.tracks_blocks() {
+            row.slices[kept..].iter_mut().for_each(|slice| slice.committed = born(slice.block));
+        }
         encryption::set_segments(&mut row.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
