@@ -67,8 +67,12 @@ fn remaining_packed_deletes() -> anyhow::Result<Vec<String>> {
 
 /// Returns the deletes that are on their way from the OM to the datanodes.
 pub(super) fn queued_deletes() -> anyhow::Result<Vec<String>> {
-    let in_om = remaining_rows(Group::Om, &[om::deleted::TABLE, om::deleted::PARTS, om::deleted::DIRECTORIES])?;
-    Ok([in_om, remaining_rows(Group::Scm, &[deleted_block::DELETED_BLOCKS])?].concat())
+    let queues = [om::deleted::TABLE, om::deleted::PARTS, om::deleted::DIRECTORIES, om::snapshot::DELETED];
+    let mut found = remaining_rows(Group::Om, &queues)?;
+    let ended = om::pinned::first_ended(&members::current(Group::Om)?)?;
+    found.extend(ended.map(|(owner, _)| format!("the ended pin of command {owner} still has blocks")));
+    found.extend(remaining_rows(Group::Scm, &[deleted_block::DELETED_BLOCKS])?);
+    Ok(found)
 }
 
 /// Returns the rows and blocks that have yet to be deleted.
