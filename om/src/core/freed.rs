@@ -62,13 +62,13 @@ impl Tx<'_> {
 
     /// Records this command as the birth of the slices that it adds to a part, or to a key of an earlier generation.
     pub fn mark_committed(&self, slices: &mut [Slice]) {
-        self.mark_born(slices, self.stamp.sequence);
+        self.mark_born(slices, |_| self.stamp.sequence);
     }
 
-    /// Records the command `born` as the birth of slices.
-    pub fn mark_born(&self, slices: &mut [Slice], born: u64) {
+    /// Records the birth of each slice, which `born` returns for its block's ID.
+    pub fn mark_born(&self, slices: &mut [Slice], born: impl Fn(u64) -> u64) {
         if self.tracks_blocks() {
-            slices.iter_mut().for_each(|slice| slice.committed = born);
+            slices.iter_mut().for_each(|slice| slice.committed = born(slice.block));
         }
     }
 

@@ -223,6 +223,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         (Some(_), Data::Blocks { grants, .. }) => grants.iter().map(|grant| grant.get()).min(),
         _ => None,
     };
+    // No later sync commits the block of an earlier epoch's stream: its writer is fenced, or its offset is stale.
     if open.stream.as_ref().is_some_and(|stream| stream.epoch < sync.epoch) {
         tx.batch.put(open::TABLE, open::key(id, sync.lease), encode(&OpenRow { stream: None, ..open }));
     }
@@ -260,7 +261,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             let StoredData { mut slices, inline_copies, inline_crc32c, has_fallback } =
                 tx.store_data(&bucket, replication, sync.holder, sync.data, sync.length, sync.members)?;
             if let Some(born) = streamed_from {
-                tx.mark_born(&mut slices, born);
+                tx.mark_born(&mut slices, |_| born);
             }
             let (generation, upload) = (tx.stamp.sequence, Bytes::new());
             row = KeyRow {

@@ -11,6 +11,7 @@ use ozone_common::id::BucketId;
 use ozone_kvstore::{Direction, Read};
 
 use crate::core::CoreError;
+use crate::core::freed::birth;
 use crate::core::multipart::index::PartStart;
 use crate::core::transaction::Tx;
 use crate::tables::key::{KeyRow, Slice};
@@ -52,8 +53,8 @@ impl Tx<'_> {
         };
         let offset = row.parts_length()?;
         // A part has no generation from which the birth of a slice would follow.
-        for slice in row.slices[..count].iter_mut().filter(|slice| slice.committed == 0) {
-            slice.committed = row.generation;
+        for slice in &mut row.slices[..count] {
+            slice.committed = birth(slice, row.generation);
         }
         let to_part = |slices: &[Slice]| PartRow {
             length: slices.iter().map(|slice| slice.sealed_length).sum(),

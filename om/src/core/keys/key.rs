@@ -260,9 +260,7 @@ impl Tx<'_> {
         };
         let kept = row.slices.len();
         row.append(blocks, length);
-        if self.tracks_blocks() {
-            row.slices[kept..].iter_mut().for_each(|slice| slice.committed = born(slice.block));
-        }
+        self.mark_born(&mut row.slices[kept..], born);
         encryption::set_segments(&mut row.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
