@@ -154,18 +154,31 @@ async fn selects_the_newest_finished_backup_of_a_single_cluster() {
     assert_eq!(RealDisk.list(root.path()).unwrap(), ["photos"]);
 }
 
-#[tokio::test]
-async fn listing_omits_a_backup_that_expires_meanwhile() {
+/// Lists a target that has the complete backups 1 and 3, but whose directory shows each of `listings` in turn. Returns
+/// the time of each entry, and whether it is complete.
+async fn list_changing(listings: impl IntoIterator<Item = Vec<u64>>) -> ozone_common::Result<Vec<(u64, bool)>> {
     let root = tempfile::tempdir().unwrap();
     let target = open(root.path());
-    let expired = write(&target, manifest(1), &[1]).await.manifest.id;
-    let newer = write(&target, manifest(2), &[1]).await.manifest.id;
-    target.delete(expired).await.unwrap();
-    for listed in [vec![expired], vec![expired, newer]] {
-        let entries = target.list_from(listed, None).await.unwrap();
-        let found: Vec<_> = entries.iter().map(|entry| (entry.id, entry.manifest().is_some())).collect();
-        assert_eq!(found, [(newer, true)]);
+    for created_ms in [1, 3] {
+        write(&target, manifest(created_ms), &[1]).await;
     }
+    let mut listings = listings.into_iter().map(|times| times.into_iter().map(|time| manifest(time).id).collect());
+    let entries = target.list_from(|| std::future::ready(Ok(listings.next().unwrap())), None).await?;
+    Ok(entries.iter().map(|entry| (entry.id.created_ms, entry.manifest().is_some())).collect())
+}
+
+#[tokio::test]
+async fn listing_omits_a_backup_that_expires_meanwhile_and_finds_its_successor() {
+    assert_eq!(list_changing([vec![2], vec![3]]).await.unwrap(), [(3, true)]);
+    assert_eq!(list_changing([vec![2, 3], vec![3]]).await.unwrap(), [(3, true)]);
+    assert_eq!(list_changing([vec![1, 2], vec![1, 3]]).await.unwrap(), [(1, true), (3, true)]);
+}
+
+#[tokio::test]
+async fn listing_fails_if_the_backups_change_during_ten_passes() {
+    let changing = |changes: u64| list_changing((0..=10_u64).map(move |pass| vec![1, 100 + pass.min(changes)]));
+    assert_eq!(changing(9).await.unwrap(), [(1, true), (109, false)]);
+    assert!(changing(10).await.unwrap_err().message.contains("changed during each of 10 listings"));
 }
 
 #[tokio::test]

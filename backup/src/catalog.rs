@@ -1,12 +1,15 @@
 //! Lists the backups in a target, and selects one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_common::env::{Clock, SystemClock};
 use ozone_common::{Error, ErrorCode, Result};
 
 use crate::target::FILE_BYTES_MAX;
 use crate::{Backup, BackupId, Key, Manifest, Target, corrupt, manifest};
+
+/// LIMIT: the passes of one listing over a target whose backups keep changing.
+const LIST_PASSES_MAX: usize = 10;
 
 /// A backup in a target.
 #[derive(Clone, Debug)]
@@ -39,40 +42,48 @@ impl Target {
     /// Returns all backups, oldest first. Without a `key`, the manifests are not authenticated.
     ///
     /// # Errors
-    /// Fails if the target cannot be listed.
+    /// Fails if the target cannot be listed, or if its backups change faster than they can be read.
     pub async fn list(&self, key: Option<&Key>) -> Result<Vec<Entry>> {
-        self.list_from(self.ids().await?, key).await
+        self.list_from(|| self.ids(), key).await
     }
 
-    /// Reads the backups `ids`, except those that were deleted after they were listed. If no finished one is left,
-    /// reads the backups that replaced them.
-    pub(crate) async fn list_from(&self, mut ids: Vec<BackupId>, key: Option<&Key>) -> Result<Vec<Entry>> {
-        loop {
-            let mut entries = self.read_manifests(&ids, key).await;
+    /// Reads the backups that `list_ids` returns. A manifest may be missing because a newer backup has replaced it
+    /// since. If the IDs have changed then, another pass reads the manifests that are not known yet.
+    pub(crate) async fn list_from<F: Future<Output = Result<Vec<BackupId>>>>(
+        &self,
+        mut list_ids: impl FnMut() -> F,
+        key: Option<&Key>,
+    ) -> Result<Vec<Entry>> {
+        let (mut ids, mut known) = (list_ids().await?, BTreeMap::new());
+        for _ in 0..LIST_PASSES_MAX {
+            let mut entries = Vec::new();
+            for &id in &ids {
+                let state = match known.remove(&id) {
+                    None | Some(State::Incomplete) => self.read_state(id, key).await,
+                    Some(state) => state,
+                };
+                entries.push(Entry { id, state });
+            }
             if !entries.iter().any(|entry| matches!(entry.state, State::Incomplete)) {
                 return Ok(entries);
             }
-            let current = self.ids().await?;
-            entries.retain(|entry| current.contains(&entry.id));
-            if current == ids || entries.iter().any(|entry| !matches!(entry.state, State::Incomplete)) {
+            let current = list_ids().await?;
+            if current == ids {
                 return Ok(entries);
             }
-            ids = current;
+            (ids, known) = (current, entries.into_iter().map(|entry| (entry.id, entry.state)).collect());
         }
+        let text = format!("the backups in `{self}` changed during each of {LIST_PASSES_MAX} listings; try again");
+        Err(Error::new(ErrorCode::Unavailable, text))
     }
 
-    async fn read_manifests(&self, ids: &[BackupId], key: Option<&Key>) -> Vec<Entry> {
-        let mut entries = Vec::new();
-        for &id in ids {
-            let state = match self.child(id).manifest(key).await {
-                Ok(Some(manifest)) if manifest.id == id => State::Complete(manifest),
-                Ok(Some(other)) => State::Unreadable(corrupt(format!("its manifest is that of backup {}", other.id))),
-                Ok(None) => State::Incomplete,
-                Err(error) => State::Unreadable(error),
-            };
-            entries.push(Entry { id, state });
+    async fn read_state(&self, id: BackupId, key: Option<&Key>) -> State {
+        match self.child(id).manifest(key).await {
+            Ok(Some(manifest)) if manifest.id == id => State::Complete(manifest),
+            Ok(Some(other)) => State::Unreadable(corrupt(format!("its manifest is that of backup {}", other.id))),
+            Ok(None) => State::Incomplete,
+            Err(error) => State::Unreadable(error),
         }
-        entries
     }
 
     /// Returns the backup whose directory this is, or else the newest finished backup in this target. An unreadable
