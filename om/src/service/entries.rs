@@ -63,14 +63,14 @@ impl<L: Log> Om<L> {
         // Encoding a page takes too long for the task that serves all calls of the session.
         if !with_blocks {
             let page = self.read_blocking_checked(context, move |view, _| {
-                entries::encoded_response(view, &address, path.as_ref(), (&start_after, limit)).map(Bytes::from)
+                Ok(reply(Op::Entries(entries::list(view, &address, path.as_ref(), (&start_after, limit), None)?.list)))
             });
             return page.await;
         }
         let rights = self.caller_rights(context).await?;
         let page = self.read_blocking_checked(context, move |view, _| {
             let may_read = |key: &KeyName| may_look_up(view, &rights, bucket.as_ref(), key);
-            entries::list(view, &address, path.as_ref(), (&start_after, limit), &may_read)
+            entries::list(view, &address, path.as_ref(), (&start_after, limit), Some(&may_read))
         });
         let page = page.await?;
         let locations = Box::pin(self.locate_containers(&page.blocks)).await;

@@ -5,7 +5,6 @@ use ozone_common::name::{KeyName, POSIX_ACL};
 use ozone_common::replication::Replication;
 use ozone_proto::inode;
 use ozone_proto::om::v1 as om;
-use prost::Message;
 
 use super::stat::{self, Child};
 use crate::core::command::Address;
@@ -26,18 +25,21 @@ pub(crate) struct Entries {
     pub blocks: Vec<BlockId>,
 }
 
-/// Returns the same entries as [`stat::list`], with the blocks of the files that `may_read` accepts. Ends the page
-/// before it would exceed [`BLOCKS_MAX`].
+/// Returns the same entries as [`stat::list`]. With `may_read`, includes the blocks of the files that it accepts, and
+/// ends the page before it would exceed [`BLOCKS_MAX`].
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
     path: Option<&KeyName>,
     (after, limit): (&[u8], u32),
-    may_read: ReadFilter<'_>,
+    may_read: Option<ReadFilter<'_>>,
 ) -> Result<Entries, CoreError> {
     let (mut entries, mut ids, mut replications) = (Vec::new(), Vec::new(), Vec::new());
     let truncated = stat::visit_page(view, address, path, (after, limit), &mut |child| {
-        let blocks = readable_blocks(view, path, &child, may_read)?;
+        let blocks = match may_read {
+            Some(may_read) => readable_blocks(view, path, &child, may_read)?,
+            None => Vec::new(),
+        };
         if ids.len() + blocks.len() > BLOCKS_MAX {
             return Ok(false);
         }
@@ -49,29 +51,6 @@ pub(crate) fn list(
     })?;
     let replications = replications.iter().map(Replication::to_string).collect();
     Ok(Entries { list: om::EntryList { entries, truncated, replications, datanodes: Vec::new() }, blocks: ids })
-}
-
-/// Returns an encoded [`om::OmResponse`] with the same entries as [`list`], without blocks. Each entry is encoded when
-/// it is read. Encoding a whole response would hold all entries, and compute their lengths for each enclosing message.
-pub(crate) fn encoded_response(
-    view: &NamespaceView<'_>,
-    address: &Address,
-    path: Option<&KeyName>,
-    (after, limit): (&[u8], u32),
-) -> Result<Vec<u8>, CoreError> {
-    const RESPONSE_ENTRIES_TAG: u32 = 360;
-    const LIST_ENTRIES_TAG: u32 = 1;
-    let (mut list, mut replications, mut response) = (Vec::new(), Vec::new(), Vec::new());
-    let truncated = stat::visit_page(view, address, path, (after, limit), &mut |child| {
-        let replication_index = index_of(&mut replications, child.row.replication());
-        let entry = om::DirectoryEntry { replication_index, ..to_entry(child) };
-        prost::encoding::message::encode(LIST_ENTRIES_TAG, &entry, &mut list);
-        Ok(true)
-    })?;
-    let replications = replications.iter().map(Replication::to_string).collect();
-    list.extend(om::EntryList { truncated, replications, ..Default::default() }.encode_to_vec());
-    prost::encoding::bytes::encode(RESPONSE_ENTRIES_TAG, &list, &mut response);
-    Ok(response)
 }
 
 /// Returns the index of `replication` in `distinct`, and appends it first if it is missing.
