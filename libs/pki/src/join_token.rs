@@ -50,7 +50,9 @@ impl FromStr for JoinToken {
             Some(Self { root: root.parse().ok()?, secret })
         };
         parse().ok_or_else(|| {
-            Error::invalid("invalid join token: copy all of the text that `ozone admin token create` printed")
+            Error::invalid(format!(
+                "invalid join token: copy the whole word that starts with `{PREFIX}` from `ozone admin token create`"
+            ))
         })
     }
 }
@@ -117,6 +119,8 @@ mod tests {
         for length in 0..text.len() {
             assert!(!text[..length].parse::<JoinToken>().unwrap_err().message.contains("abab"));
         }
+        let in_command = format!("ozone join h1 {text}").parse::<JoinToken>().unwrap_err();
+        assert!(in_command.message.contains("word that starts with `o3join-`"), "{in_command}");
         assert!(!format!("{token:?}").contains("abab"));
     }
 }
