@@ -180,6 +180,15 @@ impl HdfsError {
         Self::new(Exception::FileAlreadyExists, text)
     }
 
+    /// Converts the error of creating a file or directory. Names a missing volume, which the user may not have the
+    /// right to create.
+    pub fn of_create(error: Error, path: &str) -> Self {
+        match error.code {
+            ErrorCode::VolumeNotFound => Self::not_found(&format!("{path} ({})", error.message)),
+            _ => Self::with_path(error, path),
+        }
+    }
+
     /// Converts the error of opening a file for appending.
     pub fn of_append(error: Error, path: &str) -> Self {
         if error.code == ErrorCode::NotAFile { Self::append_to_directory(path) } else { Self::with_path(error, path) }

@@ -29,7 +29,7 @@ pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
         }
         Err(error) => {
             let modes = (Some(masked.perm), unmasked.map(|unmasked| unmasked.perm & MODE_MASK));
-            Err(creation_failed(call, &location, modes, HdfsError::with_path(error, &src)).await)
+            Err(creation_failed(call, &location, modes, HdfsError::of_create(error, &src)).await)
         }
     }
 }

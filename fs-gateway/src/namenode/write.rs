@@ -68,7 +68,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     let opened = match fs.open_new(&call.ctx, &location, creation, client_name, call.id).await {
         Ok(opened) => opened,
         Err(error) => {
-            return Err(creation_failed(call, &location, (None, None), HdfsError::with_path(error, &src)).await);
+            return Err(creation_failed(call, &location, (None, None), HdfsError::of_create(error, &src)).await);
         }
     };
     let status = Inode::from(opened.info.unwrap_or_default());

@@ -148,7 +148,7 @@ async fn create_file(req: &WebRequest) -> HdfsResult<(FileWriter, Flow)> {
     match fs.create(&req.call.ctx, &location, creation).await {
         Ok(writer) => Ok((writer, flow)),
         Err(error) => {
-            Err(creation_failed(&req.call, &location, (None, None), HdfsError::with_path(error, &req.path)).await)
+            Err(creation_failed(&req.call, &location, (None, None), HdfsError::of_create(error, &req.path)).await)
         }
     }
 }

@@ -238,6 +238,17 @@ fn recursive_delete_of_missing_bucket_returns_false() {
 }
 
 #[test]
+fn creation_names_a_missing_volume_that_the_user_may_not_create() {
+    let cluster = Cluster::start(Options { set: vec!["om.acl_enabled=true".into()], ..Options::default() });
+    let address = cluster.variable("OZONE_OFS_URI").trim_start_matches("ofs://");
+    let mkdirs = [field(1, b"/tmp"), field(2, &[8, 0]), vec![0x18, 1]].concat();
+    for request in [call_with_id(1, "mkdirs", mkdirs), call_with_id(2, "create", create_request(b"/tmp/a"))] {
+        let response = send(address, &request);
+        assert!(response.contains("(volume `tmp` does not exist)"), "{response:?}");
+    }
+}
+
+#[test]
 fn ofs_has_a_tmp_for_each_user_and_creates_missing_buckets() {
     let cluster = Cluster::single();
     let address = cluster.variable("OZONE_OFS_URI").trim_start_matches("ofs://");
