@@ -34,6 +34,11 @@ def secret_keys(values: Any) -> dict[str, set[str] | None]:
     return keys
 
 
+def test_image_may_come_from_a_registry_with_a_port():
+    pod = pods({"image": {"repository": "localhost:5000/ozone", "tag": "1.0"}})["manager"]
+    assert pod["containers"][0]["image"] == "localhost:5000/ozone:1.0"
+
+
 def test_pods_mount_only_the_secrets_of_their_roles():
     bootstrap = {"bootstrap-secret"}
     assert secret_keys({}) == {"manager": None, "datanode": bootstrap, "gateway": bootstrap}
