@@ -29,7 +29,7 @@ pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
         }
         Err(error) => {
             let modes = (Some(masked.perm), unmasked.map(|unmasked| unmasked.perm & MODE_MASK));
-            Err(creation_failed(call, &location, modes, HdfsError::of_create(error, &src)).await)
+            Err(creation_failed(call, &src, &location, modes, error).await)
         }
     }
 }
@@ -38,11 +38,12 @@ pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
 /// only a name quota, although the OM has one code for both quotas of a bucket.
 pub(crate) async fn creation_failed(
     call: &Call,
+    path: &str,
     location: &ResolvedPath,
     modes: (Option<u32>, Option<u32>),
-    error: HdfsError,
+    error: Error,
 ) -> HdfsError {
-    let error = error.replace(Exception::QuotaExceeded, Exception::NameQuotaExceeded);
+    let error = HdfsError::of_create(error, path).replace(Exception::QuotaExceeded, Exception::NameQuotaExceeded);
     if error.exception == Exception::NameQuotaExceeded
         && let Err(error) = Box::pin(create_parents(call, location, modes)).await
     {

@@ -67,9 +67,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     let _active = call.gateway.group_commit.client(&call.user, &client_name).join(Step::Create).await;
     let opened = match fs.open_new(&call.ctx, &location, creation, client_name, call.id).await {
         Ok(opened) => opened,
-        Err(error) => {
-            return Err(creation_failed(call, &location, (None, None), HdfsError::of_create(error, &src)).await);
-        }
+        Err(error) => return Err(creation_failed(call, &src, &location, (None, None), error).await),
     };
     let status = Inode::from(opened.info.unwrap_or_default());
     // An OM of release 0.1 ignores both policies.

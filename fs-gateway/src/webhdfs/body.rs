@@ -147,9 +147,7 @@ async fn create_file(req: &WebRequest) -> HdfsResult<(FileWriter, Flow)> {
     let flow = req.upload_flow().await?;
     match fs.create(&req.call.ctx, &location, creation).await {
         Ok(writer) => Ok((writer, flow)),
-        Err(error) => {
-            Err(creation_failed(&req.call, &location, (None, None), HdfsError::of_create(error, &req.path)).await)
-        }
+        Err(error) => Err(creation_failed(&req.call, &req.path, &location, (None, None), error).await),
     }
 }
 
