@@ -163,6 +163,7 @@ def test_chart_refuses_invalid_values(release):
         output(release.helm("lint", "--strict", CHART, values=values))
     release.refuses({"secretName": "ozone"}, "set image.repository")
     release.refuses(HA | {"image": {"repository": "localhost:5000/ozone:1.0"}}, "move it to image.tag")
+    release.refuses(HA | {"image": {"repository": f"localhost/ozone@sha256:{'0' * 64}"}}, "TAG@DIGEST")
     release.refuses({"image": REQUIRED["image"]}, "set secretName")
     release.refuses(HA | {"datanodes": {"replicas": 4}}, "datanodes")
     release.refuses(HA | {"manager": {"replicas": 2}}, "replicas")

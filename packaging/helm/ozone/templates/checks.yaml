@@ -1,7 +1,7 @@
 {{- /* Refuses values and upgrades that would take data offline. `lookup` finds nothing under `helm template`. */ -}}
 {{- $_ := required "set image.repository to the image that you built" .Values.image.repository -}}
 {{- if regexMatch ":[^/@]*$" .Values.image.repository -}}
-  {{- fail "image.repository ends with a tag; move it to image.tag" -}}
+  {{- fail "image.repository ends with a tag or a digest; move it to image.tag, as TAG or TAG@DIGEST" -}}
 {{- end -}}
 {{- $_ := required "set secretName to an existing Secret; values.yaml lists its keys" .Values.secretName -}}
 {{- if and .Values.backup.target .Values.backup.claimName -}}
