@@ -80,13 +80,20 @@ pub(crate) fn block(id: u64, local: u32) -> BlockId {
     container(id).block(local).expect("a valid local ID")
 }
 
-/// Returns test data that differs between blocks and between offsets.
+/// Returns test data that differs between blocks and between offsets. The golden files contain it.
 pub(crate) fn content(block: BlockId, length: usize) -> Bytes {
-    let seed = block.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (0..length)
-        .map(|i| (seed.wrapping_add(i as u64 / 7).wrapping_mul(i as u64 | 1) >> 16) as u8)
-        .collect::<Vec<u8>>()
-        .into()
+    let mut factor = block.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut content = vec![0; length];
+    // Tests are not optimized, so an iterator or a division here would take much of their time.
+    let (bytes, mut offset, mut next_factor_at) = (content.as_mut_slice(), 0, 7);
+    while offset < length {
+        bytes[offset] = (factor.wrapping_mul(offset as u64 | 1) >> 16) as u8;
+        offset += 1;
+        if offset == next_factor_at {
+            (factor, next_factor_at) = (factor.wrapping_add(1), offset + 7);
+        }
+    }
+    content.into()
 }
 
 impl Fixture {
