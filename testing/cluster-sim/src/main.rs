@@ -55,6 +55,10 @@ enum Command {
         /// Names of the scenarios [default: all]
         #[arg(value_parser = scenarios::parse_name)]
         names: Vec<String>,
+        /// Run all scenarios but these
+        #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "names")]
+        #[arg(value_parser = scenarios::parse_name)]
+        except: Vec<String>,
         /// The first seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -102,9 +106,10 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Run { seed, count, variant, options } => {
             runner::run_all(seeds(seed, count)?.map(|seed| Case { seed, scenario: None, variant }), &options)?
         }
-        Command::Scenario { mut names, seed, count, variant, options } => {
+        Command::Scenario { mut names, except, seed, count, variant, options } => {
             if names.is_empty() {
                 names = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).collect();
+                names.retain(|name| !except.contains(name));
             }
             let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), variant };
             let cases = seeds(seed, count)?.flat_map(|seed| names.iter().map(move |name| case(seed, name)));
