@@ -28,12 +28,11 @@ class Step:
     report: Path | None = None
     parse: Callable[[str], Results] | None = None
     in_background: bool = False
-    """Whether the step uses the CPU time that later steps leave. It must have no tools, report or real timers."""
+    """Whether the step uses the CPU time that later steps leave. It must have no optional tools, report or timers."""
 
     def run(self) -> Results:
-        for tool in self.needs:
-            if reason := tools.install(tool):
-                return _not_run(self.name, reason)
+        if reason := self._install():
+            return _not_run(self.name, reason)
         results, filters = Results(), [f"({self.tests})"] if self.tests else []
         for tool in self.optional:
             if reason := tools.install(tool):
@@ -46,8 +45,15 @@ class Step:
     @contextmanager
     def start(self) -> Iterator[Callable[[], Results]]:
         """Starts the step in the background, and yields a function that waits for its results."""
+        if reason := self._install():
+            yield lambda: _not_run(self.name, reason)
+            return
         with process.in_background(["bash", "-c", self.command]) as finish:
             yield lambda: self._results(*finish())
+
+    def _install(self) -> str | None:
+        """Installs the tools that the step needs. If that fails, returns the reason."""
+        return next(filter(None, map(tools.install, self.needs)), None)
 
     def _execute(self, command: str) -> Results:
         if self.report:

@@ -62,6 +62,8 @@ class StepTest(unittest.TestCase):
         tool, reason = Tool("X", "echo no package >&2; false", "x::"), "failed to install X: no package"
         with mock.patch.dict(os.environ, CI="true"):
             self.assertEqual(Step("a", "true", [tool]).run(), Results(failed=[("a", reason)]))
+            with Step("a", "true", [tool]).start() as finish:
+                self.assertEqual(finish(), Results(failed=[("a", reason)]))
         with mock.patch.dict(os.environ, CI=""):
             self.assertEqual(Step("a", "false", [tool]).run(), Results(skipped=[("a", reason)]))
             step = Step("a", 'runs() { [ "$*" = "-E (y) & not test(/^(x::)/)" ]; }; runs', optional=[tool], tests="y")
