@@ -50,7 +50,7 @@ LINTS = [
     Step("lint of shell scripts", "scripts/lint.sh shell", [SHELLCHECK]),
     Step("lint of Go", "scripts/lint.sh go", [GO]),
     Step("lint of Java", "scripts/lint.sh java", [JDK]),
-    Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM]),
+    Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM], in_background=True),
     Step("tests of the benchmark", "scripts/benchmark.sh test", [VENV]),
     Step("tests of this runner", "python3 -m unittest discover -q -t scripts -s scripts/test_runner -p '*_test.py'"),
     Step("mutations of the simulator apply", "scripts/simulate-mutations.sh --check"),
@@ -59,10 +59,29 @@ LINTS = [
 UNIT = [Step("tidy", f"{PROGRAMS}/xtask tidy"), _nextest("unit", is_end_to_end=False)]
 QUICK = [*LINTS, BUILD, *UNIT]
 
+# These run only in the soak. A scenario that catches a mutation does not belong here.
+SLOW_SCENARIOS = [
+    "bad-datanode-under-load",
+    "cluster-starts-with-wrong-clocks",
+    "deleted-bytes-leave",
+    "expiry-at-midnight",
+    "full-links",
+    "key-and-certificate-rotation",
+    "kill-random-roles",
+    "late-mount",
+    "one-way-partition",
+    "partial-partition",
+    "rack-briefly-offline",
+    "rack-stays-offline",
+    "scm-failover-during-repair",
+    "stall-ends-in-error",
+    "storage-stall",
+    "wiped-datanode",
+]
 FULL = [
     *LINTS,
     BUILD,
-    _simulate("simulated scenarios", f"scenario {SEED}", in_background=True),
+    _simulate("simulated scenarios", f"scenario {SEED} --except {','.join(SLOW_SCENARIOS)}", in_background=True),
     _simulate("simulated seeds, each twice", f"run {SEED} --count 2 --check-determinism", in_background=True),
     *UNIT,
     # Only the names of doc examples contain this text. With --doc, Cargo would compile most libraries again.

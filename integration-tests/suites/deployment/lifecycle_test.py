@@ -5,6 +5,8 @@ import os
 import socket
 from pathlib import Path
 
+import pytest
+
 from harness.files import open_files
 from harness.host import Host
 from harness.load import Load
@@ -14,6 +16,7 @@ from harness.s3 import temporary_keys
 from harness.wait import wait_for
 
 
+@pytest.mark.soak
 def test_nodes_join_rotate_under_load_and_are_revoked(hosts):
     *members, spare = hosts(4)
     cluster = RoleCluster(members, managers=3)

@@ -86,6 +86,7 @@ def assert_audited(caller: Caller, *fields: str) -> None:
     )
 
 
+@pytest.mark.soak
 def test_grpcurl_manages_a_cluster_by_reflection_alone(one_host):
     cluster = one_host
     cluster.init_certificates()
