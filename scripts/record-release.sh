@@ -21,6 +21,7 @@ trap 'rm -rf "$work"' EXIT
 # Runs Cargo on the released source, without optimization.
 released_cargo() {
     local package options=(--config profile.dev.debug=false --config profile.dev.incremental=false)
+    options+=(--config profile.dev.opt-level=0)
     while read -r package; do
         options+=(--config "profile.dev.package.$package.opt-level=0")
     done < <(sed -n 's/^\[profile\.dev\.package\.\(.*\)\]$/\1/p' "$build/src/Cargo.toml")
