@@ -28,7 +28,7 @@ class Step:
     report: Path | None = None
     parse: Callable[[str], Results] | None = None
     in_background: bool = False
-    """Whether the step uses the CPU time that later steps leave. It must have no optional tools, report or timers."""
+    """Whether it uses the CPU time that later steps leave. It must have no optional tools, report or real timers."""
 
     def run(self) -> Results:
         if reason := self._install():

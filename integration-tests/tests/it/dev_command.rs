@@ -170,7 +170,7 @@ fn send_signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("failed to send the signal");
 }
 
-/// The bounds allow for an unoptimized build on a busy machine. See docs/benchmarks.md for measured values.
+/// The bounds allow for a debug build on a busy machine. See docs/benchmarks.md for measured values.
 #[test]
 fn starts_quickly_and_idles_cheaply() {
     let started = Instant::now();

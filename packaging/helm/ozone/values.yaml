@@ -7,7 +7,7 @@ mode: single
 image:
   # Required. Build the image from packaging/container/Containerfile, and push it to your registry.
   repository: ""
-  # Defaults to the chart's appVersion.
+  # TAG or TAG@DIGEST. Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []

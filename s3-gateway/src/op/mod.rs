@@ -411,13 +411,13 @@ pub(crate) async fn serve<B: Backend>(
     form_volume: &mut Option<Arc<str>>,
 ) -> S3Result<Response> {
     let (details, is_replica_write) = (ErrorDetails::of(&request), replica::is_requested(&request));
-    // The future of all operations is large. Unboxed, each caller would copy it on the stack, which a debug build
-    // overflows.
+    // The future of all operations is large. Unboxed, each caller would copy it on the stack, which an unoptimized
+    // build overflows.
     let response = boxed(|| dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))?;
     Ok(replica::announce(response, is_replica_write))
 }
 
-/// Creates a future in a frame of its own. A debug build reserves stack for every future that a function creates.
+/// Creates a future in a frame of its own. Unoptimized code reserves stack for every future that a function creates.
 pub(crate) fn boxed<F: Future>(create: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
     Box::pin(create())
 }

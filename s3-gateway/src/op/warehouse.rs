@@ -84,7 +84,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         self.spawn(self.request(op, key, fields, data)?).await
     }
 
-    /// In a debug build, the frames of the catalog and of an operation together would overflow the stack.
+    /// In an unoptimized build, the frames of the catalog and of an operation together would overflow the stack.
     fn spawn(&self, request: Request) -> impl Future<Output = S3Result<Response>> + use<B> {
         let gateway = self.gateway.clone();
         let task =
