@@ -3,6 +3,7 @@
 mod bad_input;
 mod fake_scm;
 mod fuzz;
+mod half_full_disk;
 mod heartbeat;
 mod lifecycle;
 mod log_capture;

@@ -25,6 +25,8 @@ use ozone_rpc::data::{Connection, ConnectionClass, DataClient, DataOptions, Targ
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::half_full_disk::HalfFullDisk;
+
 pub const DEADLINE: Duration = Duration::from_secs(20);
 pub const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 /// The maximum block length that the tests' tokens allow.
@@ -63,7 +65,8 @@ pub fn config(dir: &Path, scm: Option<&str>) -> Config {
 
 pub async fn start(config: Config) -> Result<(Handle, CancellationToken), Error> {
     let shutdown = CancellationToken::new();
-    let handle = ozone_datanode::start(config, secret(), Env::system(), shutdown.clone()).await?;
+    let env = Env { disk: Arc::new(HalfFullDisk), ..Env::system() };
+    let handle = ozone_datanode::start(config, secret(), env, shutdown.clone()).await?;
     Ok((handle, shutdown))
 }
 
