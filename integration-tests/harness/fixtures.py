@@ -1,6 +1,7 @@
 """The pytest fixtures that provide hosts and clusters."""
 
 import os
+import shutil
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -9,10 +10,12 @@ from pathlib import Path
 import pytest
 
 from .host import Host, reserve_loopback_network
+from .isolation import can_isolate
 from .logs import scratch_directory
-from .machine import Network, private_namespaces
+from .machine import Network, mount_tmpfs, private_namespaces
 from .package import Site, build_artifacts
-from .program import IS_ROOT, attempt, run, unprivileged
+from .phases import run_directory
+from .program import attempt, run, unprivileged
 from .roles import RoleCluster
 from .server import Server
 from .tools import tool
@@ -79,15 +82,24 @@ def servers(directory: Path, cleanup: ExitStack, loopback: str) -> Callable[[int
 @pytest.fixture(scope="session")
 def privileges() -> None:
     """Skips the test unless it can create namespaces."""
-    if not IS_ROOT or attempt(["unshare", "--net", "--mount", "true"]).returncode != 0:
+    if not can_isolate():
         pytest.skip("this test needs root, and permission to create network and mount namespaces")
-    tool("ip", "iproute2")
 
 
 @pytest.fixture
 def namespaces(privileges: None, cleanup: ExitStack) -> None:
-    """Gives the test private mounts and a private network. It must get its tools from session fixtures, beforehand."""
+    """Gives the test private mounts and a private network."""
     cleanup.enter_context(private_namespaces())
+
+
+@pytest.fixture
+def free_space(directory: Path, cleanup: ExitStack) -> None:
+    """Makes `directory` an empty filesystem, for a test that fails on a nearly full one. That needs root."""
+    if can_isolate():
+        cleanup.enter_context(private_namespaces())
+        mount_tmpfs(directory, "8G")
+    elif (usage := shutil.disk_usage(directory)).free < 0.15 * usage.total:
+        pytest.skip(f"this test needs root, or 15 % of free space on the filesystem of {directory}")
 
 
 @pytest.fixture
@@ -104,16 +116,19 @@ def network(namespaces: None, directory: Path, cleanup: ExitStack) -> Network:
 
 
 @pytest.fixture(scope="session")
-def dist(privileges: None) -> Iterator[Path]:
+def dist(privileges: None) -> Path:
     """The output of `cargo xtask dist` in $OZONE_DIST, or else the artifacts of the program under test."""
     for need in ("dpkg-shlibdeps:dpkg-dev", "adduser:adduser", "ps:procps", "/usr/bin/python3:python3"):
         tool(*need.split(":"))
     if given := os.environ.get("OZONE_DIST"):
-        yield Path(given).resolve()
-    else:
-        with scratch_directory() as out:
-            build_artifacts(out)
-            yield out
+        return Path(given).resolve()
+    build_artifacts(out := run_directory() / "dist")
+    return out
+
+
+@pytest.fixture(scope="session")
+def prometheus_installed() -> None:
+    tool("prometheus")
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from .isolation import require_isolation
 from .program import attempt, output, run
 
 # An address range that is reserved for documentation.
@@ -62,8 +63,9 @@ def private_namespaces() -> Iterator[None]:
     """Gives the calling thread, and the threads and processes that it starts, a private network and private mounts.
 
     The network has only a loopback interface. All mounts and interfaces disappear with the last of those processes.
-    Earlier threads stay outside, so run a client with a process-wide thread pool in a new process.
+    Earlier threads cannot reach this network, so run a client with a process-wide thread pool in a new process.
     """
+    require_isolation()
     with open("/proc/thread-self/ns/net") as network, open("/proc/thread-self/ns/mnt") as mounts:
         working_directory = os.getcwd()
         _call_libc("unshare", CLONE_NEWNET | CLONE_NEWNS)
@@ -150,6 +152,7 @@ class Network:
     """The bridge and its machines, which `cleanup` powers off. The test is on the bridge too."""
 
     def __init__(self, directory: Path, cleanup: ExitStack) -> None:
+        require_isolation()
         assert not ip("route"), "this is not a new network namespace"
         self.machines: dict[str, Machine] = {}
         self._directory, self._cleanup, self._booted = directory, cleanup, 0

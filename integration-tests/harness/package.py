@@ -6,11 +6,11 @@ import shlex
 import shutil
 from pathlib import Path
 
-from . import ROOT
 from .host import Host
 from .machine import Machine, Network
 from .manual import Operator
-from .program import Variables, attempt, output, run
+from .program import Variables, run
+from .tools import build
 
 MANAGERS = ["h1", "h2", "h3"]
 DISKS = ["/data1", "/data2"]
@@ -22,7 +22,7 @@ BACKUP_TARGET = {"/var/backups/ozone": "/backup/ozone"}
 def build_artifacts(out: Path) -> None:
     """Packages the program under test as it is, with the `xtask` beside it."""
     programs = Path(os.environ["OZONE_PROGRAM"]).resolve().parent
-    output(attempt([programs / "xtask", "dist", "--programs", programs, "--out", out], cwd=ROOT, base=os.environ))
+    build(programs / "xtask", "dist", "--programs", programs, "--out", out)
 
 
 def artifact(dist: Path, pattern: str) -> Path:
@@ -46,10 +46,12 @@ class PackagedHost(Host):
         self.shell("echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/test; rm -f /var/lib/man-db/auto-update")
         for disk in DISKS:
             self.insert_disk(disk)
+        # On the root filesystem, the status would warn if the real machine's disk is nearly full.
+        self.insert_disk("/var/lib/ozone", "size=8G,mode=750")
 
-    def insert_disk(self, path: str) -> None:
+    def insert_disk(self, path: str, options: str = "size=2G,mode=755") -> None:
         """Mounts an empty filesystem."""
-        self.shell(f"mkdir -p {path} && mount -t tmpfs -o size=2G,mode=755 disk {path}")
+        self.shell(f"mkdir -p {path} && mount -t tmpfs -o {options} disk {path}")
 
     def roles(self) -> list[str]:
         return ["datanode", "s3g", "httpfs", *(["om", "scm"] if self.name in MANAGERS else [])]

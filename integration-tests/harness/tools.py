@@ -1,14 +1,17 @@
 """Installs and runs the third-party programs that tests need."""
 
 import functools
+import hashlib
+import json
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from . import ROOT
-from .program import attempt, run
+from . import ROOT, phases
+from .program import attempt, output, run
 
 
 def install(name: str, script: str) -> str:
@@ -16,7 +19,7 @@ def install(name: str, script: str) -> str:
 
     If the command fails, the calling test is skipped, or fails if CI=true.
     """
-    result = _install_once(script)
+    result = _run_once(script, timeout=1800)
     if result.returncode != 0:
         reason = f"failed to install {name}: {''.join(result.stderr.strip().splitlines()[-1:])}"
         if os.environ.get("CI") == "true":
@@ -25,9 +28,27 @@ def install(name: str, script: str) -> str:
     return result.stdout.strip()
 
 
+def build(*command: str | Path) -> str:
+    """Runs a build in the repository's root, and returns its stdout. The build may download, and must succeed."""
+    return output(_run_once(shlex.join(map(str, command)), timeout=None)).strip()
+
+
 @functools.cache
-def _install_once(script: str) -> subprocess.CompletedProcess[str]:
-    return attempt(["bash", "-c", f". scripts/install.sh && {script}"], timeout=1800, cwd=ROOT, base=os.environ)
+def _run_once(script: str, timeout: float | None) -> subprocess.CompletedProcess[str]:
+    """Runs a command that may download. An isolated test gets the result from the download phase instead."""
+    if phases.current() == phases.ISOLATED:
+        # Running the command here would succeed with a full cache, and fail only on a fresh machine.
+        if not _result_file(script).exists():
+            pytest.fail(f"`{script}` did not run before the test lost its network; call it from a session fixture")
+        return subprocess.CompletedProcess(script, *json.loads(_result_file(script).read_text()))
+    result = attempt(["bash", "-c", f". scripts/install.sh && {script}"], timeout=timeout, cwd=ROOT, base=os.environ)
+    if phases.current() == phases.DOWNLOAD:
+        _result_file(script).write_text(json.dumps([result.returncode, result.stdout, result.stderr]))
+    return result
+
+
+def _result_file(script: str) -> Path:
+    return phases.run_directory() / f"{hashlib.sha256(script.encode()).hexdigest()}.json"
 
 
 def tool(name: str, package: str | None = None) -> Path:

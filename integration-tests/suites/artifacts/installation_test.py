@@ -12,9 +12,10 @@ from harness.machine import MACHINE_ENVIRONMENT, NETWORK, Machine
 from harness.manual import code_block
 from harness.objects import Objects
 from harness.package import artifact
-from harness.program import attempt, output, run, spawn
+from harness.phases import run_directory
+from harness.program import run, spawn
 from harness.s3 import client
-from harness.tools import tool
+from harness.tools import build, tool
 from suites.artifacts.root_user import ROOT_KEYS, ROOT_VARIABLES
 
 pytestmark = pytest.mark.soak
@@ -34,11 +35,11 @@ def systemd(privileges):
 
 
 @pytest.fixture(scope="session")
-def cargo_installation(privileges, tmp_path_factory):
+def cargo_installation(privileges):
     if not os.environ.get("OZONE_TEST_CARGO_INSTALL"):
         pytest.skip("a release build with RocksDB from source takes too long; set OZONE_TEST_CARGO_INSTALL=1")
-    root = tmp_path_factory.mktemp("install")
-    output(attempt([Path(__file__).with_name("cargo-install.sh"), root], timeout=None, cwd=ROOT, base=os.environ))
+    (root := run_directory() / "cargo-install").mkdir(exist_ok=True)
+    build(Path(__file__).with_name("cargo-install.sh"), root)
     return root
 
 

@@ -3,6 +3,7 @@
 import json
 from typing import Any
 
+import pytest
 import yaml
 
 from harness import ROOT
@@ -12,6 +13,11 @@ from suites.deployment.monitoring_files import MONITORING, promtool
 
 HA = {"image": {"repository": "localhost/ozone"}, "secretName": "ozone", "mode": "ha"}
 SECRETS = "/run/secrets/ozone"
+
+
+@pytest.fixture(scope="session", autouse=True)
+def helm_installed():
+    tool("helm")
 
 
 def render(kind: str, values: Any, release: str = "a") -> list[Any]:
@@ -100,7 +106,7 @@ def target_labels(release: str, relabelings: list[Any]) -> dict[str, dict[str, s
     return targets
 
 
-def test_alerts_tell_roles_and_releases_apart(tmp_path):
+def test_alerts_tell_roles_and_releases_apart(prometheus_installed, tmp_path):
     """Release `a` has lost its OMs and its SCMs' quorum, and its datanodes cannot be scheduled. `b` is healthy."""
     broken = target_labels("a", [])
     healthy = target_labels("b", [])

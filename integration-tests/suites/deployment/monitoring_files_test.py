@@ -23,7 +23,7 @@ def anchors(text: str) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_alert_rules_are_valid_documented_and_tested():
+def test_alert_rules_are_valid_documented_and_tested(prometheus_installed):
     promtool("check", "config", MONITORING / "prometheus.yml")
     promtool("check", "rules", MONITORING / "alerts.yml")
     promtool("test", "rules", MONITORING / "alerts_test.yml")

@@ -17,18 +17,13 @@ from harness.host import STATUS_PORTS, fetch
 from harness.machine import mount_tmpfs
 from harness.objects import Objects
 from harness.roles import RoleCluster
-from harness.tools import self_signed_certificate, tool
+from harness.tools import self_signed_certificate
 from harness.wait import wait_for
 from suites.deployment.monitoring_files import catalog, dashboards, load, metrics_in, promtool, queries, rules
 from suites.deployment.prometheus import METRICS_TOKEN, Prometheus, scrape
 
 BODY = random.Random(1).randbytes(200_000)
 DISK_BYTES = 512 << 20
-
-
-@pytest.fixture(scope="session")
-def prometheus_installed(privileges):
-    tool("prometheus")
 
 
 def start(cluster: RoleCluster, directory: Path) -> None:

@@ -24,7 +24,7 @@ SERVICES = {"om": "ozone.om.v1.OzoneManager", "scm": "ozone.scm.v1.StorageContai
 BUCKET = {"volume": "s3v", "bucket": "photos"}
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(scope="session", autouse=True)
 def grpcurl():
     """Skips a test without grpcurl before it starts a cluster."""
     tool("grpcurl")

@@ -12,8 +12,13 @@ from harness.program import run
 pytestmark = pytest.mark.soak
 
 
-def test_catalog_and_view_tests_pass(lake, directory):
-    path = f"{directory}:{class_path('iceberg')}"
+@pytest.fixture(scope="session")
+def iceberg_jars() -> str:
+    return class_path("iceberg")
+
+
+def test_catalog_and_view_tests_pass(iceberg_jars, lake, directory):
+    path = f"{directory}:{iceberg_jars}"
     run(["javac", "-proc:none", "-cp", path, "-d", directory, *(CLIENTS / "iceberg").glob("*.java")])
     variables = {"CATALOG_URI": lake.uri, "CATALOG_CREDENTIAL": f"alice:{lake.alice.secret_key}"}
     variables |= s3.key_pair("alice", lake.alice.secret_key) | {"AWS_ENDPOINT_URL": lake.endpoint}

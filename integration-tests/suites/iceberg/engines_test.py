@@ -23,10 +23,16 @@ SELECT * FROM o3.shop.total;
 """
 
 
-def test_three_engines_share_a_table(lake, directory):
+@pytest.fixture(scope="session")
+def spark() -> tuple[str, str]:
+    """The directory of Spark's programs, and the class path of Iceberg's runtime."""
+    return install("Spark", "scripts/clients.sh spark/requirements.txt"), class_path("iceberg/spark")
+
+
+def test_three_engines_share_a_table(spark, lake, directory):
     endpoint, ca_file = (lake.cluster.environment[name] for name in ("OZONE_S3_TLS_ENDPOINT", "AWS_CA_BUNDLE"))
     settings = lake.settings(f"--endpoint={endpoint}")
-    programs, jars = install("Spark", "scripts/clients.sh spark/requirements.txt"), class_path("iceberg/spark")
+    programs, jars = spark
     store, properties = directory / "trusted", directory / "spark.conf"
     run(["keytool", "-importcert", "-noprompt", "-file", ca_file, "-keystore", store, "-storepass", "public"])
     properties.write_text(f"{settings['spark']}\nspark.ui.enabled false\nspark.sql.catalogImplementation in-memory")
