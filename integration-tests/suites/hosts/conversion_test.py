@@ -13,7 +13,8 @@ from harness.dev import dev_cluster
 from harness.program import attempt, program
 from harness.wait import wait_for
 
-pytestmark = pytest.mark.soak
+# A conversion does not use the last 5 % of the capacity.
+pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("free_space")]
 
 MIB = 1 << 20
 BUCKET, ADDRESS = "photos", "/s3v/photos"

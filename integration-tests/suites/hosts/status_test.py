@@ -10,7 +10,7 @@ from harness.s3 import client
 from harness.tools import self_signed_certificate
 from harness.wait import wait_for
 
-pytestmark = pytest.mark.soak
+pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("free_space")]
 
 
 def wait_for_warnings(cluster, *codes):
@@ -20,8 +20,7 @@ def wait_for_warnings(cluster, *codes):
     def warnings():
         status = json.loads(attempt([program(), "admin", "status", "--json"], cluster.environment).stdout)
         found.clear()
-        # The cluster shares the machine's disk, which may be nearly full.
-        problems = [it for it in status["problems"] if it["severity"] != "INFO" and not it["code"].endswith("_FULL")]
+        problems = [it for it in status["problems"] if it["severity"] != "INFO"]
         found.update({it["code"]: it["message"] for it in problems})
         return sorted(found)
 
