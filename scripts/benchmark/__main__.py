@@ -111,11 +111,11 @@ def _links(options: Namespace) -> int:
 
 
 def _tpcds(options: Namespace) -> int:
-    from .loads import tpcds  # Only this subcommand's environment has Spark and DuckDB.
-
     machine.check_space(options.data, DATA_BYTES * options.scale + RESERVE_BYTES)
     installation = _install(options, {"o3", "hdfs"}, needs_hadoop=True)
     network.isolate()  # Without the privilege, the servers use the machine's loopback.
+    # Only this subcommand's environment has Spark and DuckDB, whose import starts threads.
+    from .loads import tpcds
 
     def work(testbed: Testbed, results: Results, _: Path) -> None:
         start = time.monotonic()

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from .errors import BenchmarkError
 from .processes import Server, run, wait_for
 
 CLONE_NEWNET = 0x40000000
@@ -27,6 +28,9 @@ def isolate() -> str | None:
             return f"`{program}` is not installed"
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) != 0:
         return f"a network namespace needs root ({os.strerror(ctypes.get_errno())})"
+    # Only this thread has moved. Another one would send its packets for a test host to the real network.
+    if len(os.listdir("/proc/self/task")) > 1:
+        raise BenchmarkError("failed to isolate the run: another thread has started; import its library later")
     run(["ip", "link", "set", "lo", "up"])
     return None
 
