@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints the Python, shell, Go, Java, JavaScript and TypeScript files, and type-checks those that are not tests.
-# Arguments select the languages.
+# Also lints the GitHub workflows. Arguments select the languages.
 # Files in scripts/lint/exempt.txt are skipped. A language's tools are installed only if it has a file to check.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -109,7 +109,15 @@ lint_typescript() {
     scripts/console.sh check-dist
 }
 
-[ $# -gt 0 ] || set -- python shell go java javascript typescript
+# actionlint checks the steps' scripts only if it finds ShellCheck.
+lint_workflows() {
+    local actionlint
+    require shellcheck shellcheck
+    actionlint=$(scripts/program.sh actionlint)
+    "$actionlint" "${files[@]}"
+}
+
+[ $# -gt 0 ] || set -- python shell go java javascript typescript workflows
 for language; do
     case $language in
         python) if select_files '*.py'; then lint_python; fi ;;
@@ -118,6 +126,7 @@ for language; do
         java) if select_files '*.java'; then lint_java; fi ;;
         javascript) if select_files '*.js' '*.mjs' '*.cjs' ':!console/web'; then lint_javascript; fi ;;
         typescript) if select_files '*.ts' '*.tsx'; then lint_typescript; fi ;;
-        *) echo "usage: scripts/lint.sh [python|shell|go|java|javascript|typescript]..." >&2 && exit 2 ;;
+        workflows) if select_files '.github/workflows/*.yml'; then lint_workflows; fi ;;
+        *) echo "usage: scripts/lint.sh [python|shell|go|java|javascript|typescript|workflows]..." >&2 && exit 2 ;;
     esac
 done

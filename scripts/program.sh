@@ -2,7 +2,7 @@
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
 # Usage: scripts/program.sh NAME
 # Names: cargo-nextest aws registry restic nginx krb5kdc prometheus mc minio grpcurl tofu helm kube-apiserver
-#        docker-compose
+#        docker-compose actionlint
 # Names for the benchmark: garage weed
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
@@ -74,6 +74,7 @@ case $name in
     helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
     docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
+    actionlint) path=bin/actionlint install=(install_conda actionlint) ;;
     minio) path=bin/minio install=(install_conda minio-server) ;;
     garage) path=bin/garage install=(install_conda garage) ;;
     weed) path=bin/weed install=(install_conda seaweedfs) ;;

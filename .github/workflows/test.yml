@@ -50,11 +50,12 @@ jobs:
             ~/.cargo/registry
             ~/.m2/repository
           key: test-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
-      - if: matrix.mode == ''
-        run: ./test
-      # The tests with disks and network namespaces need root.
-      - if: matrix.mode != ''
-        run: sudo -E env "PATH=$PATH" ./test ${{ matrix.mode }}
+      # The tests with disks and network namespaces need root. Maven ignores HOME, and would miss the cache.
+      - run: sudo -E env "PATH=$PATH" "MAVEN_OPTS=-Dmaven.repo.local=$HOME/.m2/repository" ./test ${{ matrix.mode }}
+      - name: Let the cache action read root's files
+        run: |
+          sudo mkdir -p ~/.m2
+          sudo chown -R "$USER" ~/.cache/ozone ~/.cargo ~/.m2
 
   dependencies:
     runs-on: ubuntu-24.04
