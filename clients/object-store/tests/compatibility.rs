@@ -16,3 +16,8 @@ fn bucket(client: Client, volume: impl Into<String>, bucket: impl Into<String>) 
 mod release_c9a61cb1 {
     include!("../../../cli/testdata/c9a61cb1/items-object-store.txt");
 }
+
+#[allow(unused_imports, clippy::all, reason = "the list is generated and only has to compile")]
+mod release_7a78f328 {
+    include!("../../../cli/testdata/7a78f328/items-object-store.txt");
+}

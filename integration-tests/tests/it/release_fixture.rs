@@ -46,9 +46,11 @@ impl Fixture {
     }
 }
 
-fn opens_and_modifies(release: &str) {
-    let mut fixture = Fixture::open(release, Security::Off);
-    fixture.step("change");
+/// The releases that predate the OM's layout version 3 and the SCM's version 2.
+const BEFORE_LAYOUT_3: [&str; 2] = ["d36e603", "c9a61cb1"];
+
+/// Checks that strict access rules and stored settings wait for the finalization, and then enables the rules.
+fn finalize_layout_3(fixture: &Fixture) {
     let opt_in = "admin om strict-access --enable --yes --as fixture";
     let refused = fixture.cluster.ozone(&opt_in.split(' ').collect::<Vec<_>>()).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
@@ -61,6 +63,16 @@ fn opens_and_modifies(release: &str) {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
     let finalized = ok(&fixture.cluster, "admin scm finalizeupgrade --as fixture");
     assert!(finalized.contains("Layout version 2."), "{finalized}");
+}
+
+fn opens_and_modifies(release: &str) {
+    let mut fixture = Fixture::open(release, Security::Off);
+    fixture.step("change");
+    if BEFORE_LAYOUT_3.contains(&release) {
+        finalize_layout_3(&fixture);
+    } else {
+        ok(&fixture.cluster, "admin upgrade finalize --yes --as fixture");
+    }
     let inodes = |cluster: &Cluster| check_inodes(cluster, "fixture", "/.reserved/volumes/projects/tree/renamed");
     let inodes_before = inodes(&fixture.cluster);
     assert!(!inodes_before.is_empty());
@@ -108,4 +120,14 @@ fn opens_and_modifies_cluster_of_release_c9a61cb1() {
 #[test]
 fn opens_certificates_and_restores_backup_of_release_c9a61cb1() {
     opens_and_restores("c9a61cb1");
+}
+
+#[test]
+fn opens_and_modifies_cluster_of_release_7a78f328() {
+    opens_and_modifies("7a78f328");
+}
+
+#[test]
+fn opens_certificates_and_restores_backup_of_release_7a78f328() {
+    opens_and_restores("7a78f328");
 }

@@ -464,3 +464,8 @@ fn tuning_deserializes_from_the_old_setting_names() {
 mod release_c9a61cb1 {
     include!("../../../../cli/testdata/c9a61cb1/items-rust.txt");
 }
+
+#[allow(unused_imports, clippy::all, reason = "the list is generated and only has to compile")]
+mod release_7a78f328 {
+    include!("../../../../cli/testdata/7a78f328/items-rust.txt");
+}
