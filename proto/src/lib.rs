@@ -10,6 +10,7 @@ mod envelope;
 pub mod inode;
 pub mod lifecycle;
 mod site;
+pub mod space;
 
 /// The encoded `FileDescriptorSet` of all `.proto` files, with their comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use metrics::{Counter, Gauge, counter, gauge};
 use ozone_common::Result;
 use ozone_common::telemetry::Collector;
+use ozone_proto::scm::v1::DiskVolumeReport;
+use ozone_proto::space::Space;
 use tokio_util::sync::CancellationToken;
 
 use crate::observe::node_health::{self, NodeHealth};
@@ -113,11 +115,11 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
     let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
     // A datanode that has not connected since this process started has been silent for at least that long.
     let absent = node_health::health(now.saturating_sub(scm.started), &timeouts).max(NodeHealth::Stale);
-    let observations: Vec<(NodeHealth, Usage)> = {
+    let observations: Vec<(NodeHealth, Vec<DiskVolumeReport>)> = {
         let observed = scm.observed.lock();
         let observe = |node: &node::Node| match observed.nodes.get(node.id) {
-            Some(seen) => (seen.health(now, &timeouts), Usage::from_volumes(&seen.volumes)),
-            None => (absent, Usage::default()),
+            Some(seen) => (seen.health(now, &timeouts), seen.volumes.clone()),
+            None => (absent, Vec::new()),
         };
         nodes.iter().map(observe).collect()
     };
@@ -128,11 +130,8 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
     if !is_leader {
         return Ok(());
     }
-    let capacity = gauge!("ozone_scm_capacity_bytes");
-    let used = gauge!("ozone_scm_used_bytes");
-    let dead = gauge!("ozone_scm_dead_bytes");
-    let available = gauge!("ozone_scm_available_bytes");
-    for (node, (health, usage)) in nodes.iter().zip(observations) {
+    let mut counted = Vec::new();
+    for (node, &(health, ref volumes)) in nodes.iter().zip(&observations) {
         let state = states.get(&node.id).copied().unwrap_or_default();
         let (id, address) = (node.id.to_string(), format!("{}:{}", node.host, node.data_port));
         gauge!("ozone_scm_datanode_up", "id" => id, "address" => address, "state" => state.name())
@@ -140,11 +139,14 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
         // A datanode that is briefly down or in maintenance still counts, so that a restart does not look like a trend.
         let is_leaving = matches!(state, OperationalState::Decommissioning | OperationalState::Decommissioned);
         if health != NodeHealth::Dead && !is_leaving {
-            capacity.increment(usage.capacity as f64);
-            used.increment(usage.used as f64);
-            dead.increment(usage.dead as f64);
-            available.increment(usage.available as f64);
+            counted.push((node.host.as_str(), &volumes[..]));
         }
     }
+    let dead: f64 = counted.iter().fold(0.0, |sum, (_, volumes)| sum + Usage::from_volumes(volumes).dead as f64);
+    let space = Space::of_reports(counted);
+    gauge!("ozone_scm_capacity_bytes").set(space.capacity as f64);
+    gauge!("ozone_scm_used_bytes").set(space.used as f64);
+    gauge!("ozone_scm_dead_bytes").set(dead);
+    gauge!("ozone_scm_available_bytes").set(space.available as f64);
     Ok(())
 }

@@ -5,30 +5,11 @@ mod stop;
 
 use bytes::Bytes;
 use ozone_client::proto::common::v1::NodeAddress;
-use ozone_client::proto::scm::v1::{DiskVolumeReport, NodeInfo};
+use ozone_client::proto::scm::v1::NodeInfo;
+pub use ozone_client::proto::space::Space;
 use ozone_common::id::DatanodeId;
 
 pub use self::stop::StopCheck;
-
-/// The disk space of a datanode, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Space {
-    /// The size of the disks.
-    pub capacity: u64,
-    /// The space that containers use. Other files may use more.
-    pub used: u64,
-    /// The free space.
-    pub available: u64,
-}
-
-impl Space {
-    /// Sums the disk volumes of a datanode that have not failed.
-    pub fn of(node: &NodeInfo) -> Self {
-        let disks = node.volumes.iter().filter(|volume| !volume.failed);
-        let sum = |field: fn(&DiskVolumeReport) -> u64| disks.clone().map(field).sum::<u64>();
-        Self { capacity: sum(|disk| disk.capacity), used: sum(|disk| disk.used), available: sum(|disk| disk.available) }
-    }
-}
 
 /// Returns the percentage of bytes that no longer depend on a datanode that leaves service, or `None` if no bytes ever
 /// did.

@@ -147,6 +147,7 @@ impl Subscription {
                 scan_behind: volume.failed.is_none() && volume.scan.is_behind,
                 dead_bytes: volume.dead_bytes,
                 device: volume.device.map_or(0, |device| device.physical),
+                file_system: volume.device.map_or(0, |device| device.file_system),
                 failure: volume.failed.unwrap_or_default(),
             });
         NodeReport {

@@ -6,6 +6,7 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::BLOCK_SIZE;
 use ozone_client::proto::om::v1::{StoragePolicy, UpdateBucket, UpdateDirectory};
 use ozone_client::proto::scm::v1::{ListNodes, ReplicationStatus};
+use ozone_client::proto::space::Space;
 
 use super::Call;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -49,9 +50,7 @@ pub async fn stats(call: &Call, _: Void) -> HdfsResult<GetFsStatsResponse> {
     let nodes = call.fs.client().scm()?.list_nodes(&call.ctx, ListNodes::default()).await?.nodes;
     // Report containers in place of blocks, because the container is the unit of replication.
     let containers = call.fs.client().scm()?.replication_status(&call.ctx, ReplicationStatus {}).await?;
-    let disks = || nodes.iter().filter(|node| node.health != "DEAD").flat_map(|node| &node.volumes);
-    let capacity: u64 = disks().map(|disk| disk.capacity).sum();
-    let remaining: u64 = disks().map(|disk| disk.available).sum();
+    let Space { capacity, available: remaining, .. } = Space::of_all(nodes.iter().filter(|node| node.health != "DEAD"));
     Ok(GetFsStatsResponse {
         capacity,
         used: capacity.saturating_sub(remaining),

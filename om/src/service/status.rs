@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+use ozone_proto::space::Space;
 use parking_lot::Mutex;
 
 use super::{Om, reply};
@@ -44,13 +45,8 @@ impl<L: Log> Om<L> {
         let scm_response::Op::Nodes(list) = self.scm.call(request).await? else {
             return Err(unexpected_response("ListNodes"));
         };
-        let live = list.nodes.iter().filter(|node| node.health != "DEAD");
-        let mut capacity = om::Capacity::default();
-        for disk in live.flat_map(|node| &node.volumes).filter(|disk| !disk.failed) {
-            capacity.total = capacity.total.saturating_add(disk.capacity);
-            capacity.used = capacity.used.saturating_add(disk.used);
-            capacity.available = capacity.available.saturating_add(disk.available);
-        }
+        let space = Space::of_all(list.nodes.iter().filter(|node| node.health != "DEAD"));
+        let capacity = om::Capacity { total: space.capacity, used: space.used, available: space.available };
         *cached = Some((self.env.clock.boot(), capacity));
         Ok(reply(Op::Capacity(capacity)))
     }

@@ -7,6 +7,7 @@ use ozone_common::Result;
 use ozone_common::id::DatanodeId;
 use ozone_common::replication::Replication;
 use ozone_proto::scm::v1 as wire;
+use ozone_proto::space::Space;
 
 use super::node_checks::{add, describe, registered, scan};
 use crate::observe::node_health::NodeHealth;
@@ -31,7 +32,9 @@ pub(super) async fn check(scm: &Arc<Scm>, request: &wire::CheckDrain) -> Result<
 
     let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
     let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
-    let (mut hosts, mut to_move, mut free) = (BTreeMap::<String, [usize; 2]>::new(), 0_u64, Some(0_u64));
+    let mut hosts = BTreeMap::<String, [usize; 2]>::new();
+    let mut to_move = 0_u64;
+    let mut staying = Vec::new();
     for node in node::all(&view).map_err(storage_error)?.into_iter().filter(|node| !removed.contains(&node.id)) {
         let state = operational_state::get(&view, node.id).map_err(storage_error)?;
         let observed = scm.observed.lock();
@@ -40,16 +43,20 @@ pub(super) async fn check(scm: &Arc<Scm>, request: &wire::CheckDrain) -> Result<
         let is_dead = seen.map_or(now.saturating_sub(scm.started) >= timeouts.dead, |seen| {
             seen.health(now, &timeouts) == NodeHealth::Dead
         });
-        let [before, after] = hosts.entry(node.host).or_default();
+        let [before, after] = hosts.entry(node.host.clone()).or_default();
         if leaving.contains(&node.id) && state != OperationalState::Decommissioned {
             let dead_bytes: u64 = seen.iter().flat_map(|seen| &seen.volumes).map(|volume| volume.dead_bytes).sum();
             *before += 1;
             to_move += usage.map_or(0, |usage| usage.used.saturating_sub(dead_bytes));
         } else if state == OperationalState::InService && !is_dead {
             (*before, *after) = (*before + 1, *after + 1);
-            free = free.zip(usage).map(|(free, usage)| free.saturating_add(usage.available));
+            staying.push((node.host, seen.map(|seen| seen.volumes.clone())));
         }
     }
+    // The free space is unknown until each of these datanodes has reported to this SCM.
+    let reports: Option<Vec<_>> =
+        staying.iter().map(|(host, volumes)| Some((host.as_str(), volumes.as_deref()?))).collect();
+    let free = reports.map(|reports| Space::of_reports(reports).available);
     let [before, after] = [0, 1].map(|index| hosts.values().map(|counts| counts[index]).collect::<Vec<_>>());
 
     let mut obstacles = Vec::new();

@@ -7,13 +7,13 @@ use ozone_common::Result;
 use ozone_common::id::DatanodeId;
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1 as wire;
+use ozone_proto::space::Space;
 use ozone_rpc::pki::{BACKDATE_MS, CertificateRole};
 
 use super::{events, reporting_datanodes};
 use crate::execute::decommission_status::repair_blockers;
 use crate::executor::address;
 use crate::observe::node_health::NodeHealth;
-use crate::observe::usage::Usage;
 use crate::scm::{Scm, storage_error};
 use crate::service::{admin, nodes};
 use crate::tables::history::{Condition, Numbered, Sample};
@@ -172,17 +172,15 @@ fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
 /// Returns the space of the datanodes that are in service and not DEAD.
 pub(super) fn current_capacity(scm: &Scm, knowledge: &Knowledge) -> Sample {
     let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
-    let mut sum = Sample { time_ms: scm.now_ms(), ..Sample::default() };
+    let time_ms = scm.now_ms();
     let observed = scm.observed.lock();
     let in_service = knowledge.nodes.iter().filter(|(_, operation)| *operation == OperationalState::InService);
-    let seen = in_service.filter_map(|(node, _)| observed.nodes.get(node.id));
-    for node in seen.filter(|node| node.health(now, &timeouts) != NodeHealth::Dead) {
-        let usage = Usage::from_volumes(&node.volumes);
-        sum.capacity = sum.capacity.saturating_add(usage.capacity);
-        sum.used = sum.used.saturating_add(usage.used);
-        sum.available = sum.available.saturating_add(usage.available);
-    }
-    sum
+    let live = in_service.filter_map(|(node, _)| {
+        let seen = observed.nodes.get(node.id).filter(|seen| seen.health(now, &timeouts) != NodeHealth::Dead)?;
+        Some((node.host.as_str(), &seen.volumes[..]))
+    });
+    let Space { capacity, used, available, .. } = Space::of_reports(live);
+    Sample { time_ms, capacity, used, available }
 }
 
 /// Returns the last `limit` stored samples, oldest first, and then the current values.

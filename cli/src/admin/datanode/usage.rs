@@ -68,7 +68,7 @@ impl NodeUsage {
 
 impl From<&NodeInfo> for NodeUsage {
     fn from(node: &NodeInfo) -> Self {
-        let Space { capacity, used, available: remaining } = Space::of(node);
+        let Space { capacity, used, available: remaining, .. } = Space::of(node);
         Self {
             id: uuid(node),
             address: node_address(node),

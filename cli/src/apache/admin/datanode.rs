@@ -63,7 +63,7 @@ pub fn fields(node: &NodeInfo) -> Value {
 
 /// Returns the fields of `usageinfo`. Datanodes report only the free space beyond their reserve.
 pub fn usage_fields(node: &NodeInfo) -> Value {
-    let Space { capacity, used, available } = Space::of(node);
+    let Space { capacity, used, available, .. } = Space::of(node);
     json!({
         "datanodeDetails": details(node),
         "filesystemCapacity": capacity,
@@ -77,7 +77,7 @@ pub fn usage_fields(node: &NodeInfo) -> Value {
 /// Formats `usageinfo`.
 pub fn usage(nodes: &[&NodeInfo]) -> String {
     let describe = |node: &&NodeInfo| {
-        let Space { capacity, used, available } = Space::of(node);
+        let Space { capacity, used, available, .. } = Space::of(node);
         let size = |bytes| format!("{bytes} B ({})", render::bytes(bytes).replace("iB", "B"));
         let share = |bytes| format!("{:.2}%", percent(bytes, capacity));
         let pairs = [

@@ -100,14 +100,15 @@ impl Datanodes {
                 operation: node.map(|node| node.operation.clone()),
             }
         };
+        let space = Space::of_all(nodes.iter().copied());
         Host {
             name: host.name.clone(),
             state: hosts::state_name(host).to_owned(),
             rack: nodes.iter().find_map(|node| non_empty(node.rack.clone())),
             roles: host.roles.iter().map(describe_role).collect(),
             disks: nodes.iter().flat_map(|node| &node.volumes).cloned().map(DatanodeDisk::from).collect(),
-            capacity: nodes.iter().map(|node| Space::of(node).capacity).sum(),
-            available: nodes.iter().map(|node| Space::of(node).available).sum(),
+            capacity: space.capacity,
+            available: space.available,
             certificates: host.certificates.clone(),
         }
     }

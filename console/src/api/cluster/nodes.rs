@@ -115,7 +115,7 @@ impl From<&Wait> for DrainWait {
 
 impl From<&NodeInfo> for Datanode {
     fn from(node: &NodeInfo) -> Self {
-        let Space { capacity, used, available } = Space::of(node);
+        let Space { capacity, used, available, .. } = Space::of(node);
         let is_leaving = matches!(node.operation.as_str(), "DECOMMISSIONING" | "ENTERING_MAINTENANCE");
         Self {
             id: uuid(node),

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { api, confirm, ErrorNotice, formatBytes, FormDialog, Loading, Notice, openDialog } from "../../kit";
 import { plural, Select, useGet, type Schema } from "../../kit";
-import { isUsable, Reasons, sum } from "./parts";
+import { isUsable, Reasons } from "./parts";
 
 type Datanode = Schema["Datanode"];
 
@@ -38,12 +38,7 @@ function Destination({ node }: { node: Datanode }) {
   const { data } = useGet("/nodes", { query: { limit: 1000 } }, { every: 0 });
   if (data?.next !== null) return null;
   const others = data.items.filter((other) => other.id !== node.id && isUsable(other));
-  const free = sum(others, (other) => other.available);
-  return (
-    <Notice tone="info">
-      This leaves {plural(others.length, "datanode")} in service, with {formatBytes(free)} free.
-    </Notice>
-  );
+  return <Notice tone="info">This leaves {plural(others.length, "datanode")} in service.</Notice>;
 }
 
 /** Says why the decommission could not finish, or would leave data less protected. */

@@ -2,7 +2,7 @@
 
 import { Server } from "lucide-preact";
 import { Card, Empty, formatBytes, formatCount, Loaded, Page, Pager, plural, SearchBox } from "../../kit";
-import { Stat, Table, usePaged, useQuery, visible, type Schema } from "../../kit";
+import { Stat, Table, useGet, usePaged, useQuery, visible, type Schema } from "../../kit";
 import { Fill, isUsable, NodeLink, NodeState, sum } from "./parts";
 
 type Datanode = Schema["Datanode"];
@@ -54,6 +54,8 @@ function Racks({ nodes, search }: { nodes: Datanode[]; search: string }) {
 }
 
 function Totals({ nodes }: { nodes: Datanode[] }) {
+  // Datanodes can share a file system, so their space does not add up to the cluster's.
+  const capacity = useGet("/status", {}, { every: 2000 }).data?.capacity;
   const usable = nodes.filter(isUsable);
   const silent = nodes.filter((node) => node.health !== "HEALTHY" && node.state !== "DECOMMISSIONED").length;
   const failedDisks = sum(nodes, (node) => node.failedDisks);
@@ -74,8 +76,8 @@ function Totals({ nodes }: { nodes: Datanode[] }) {
           "disk",
         )}
       </Stat>
-      <Stat label="Free space" value={formatBytes(sum(usable, (node) => node.available))}>
-        of {formatBytes(sum(usable, (node) => node.capacity))} in service
+      <Stat label="Free space" value={capacity ? formatBytes(capacity.available) : "Unknown"}>
+        {capacity && `of ${formatBytes(capacity.total)} in service`}
       </Stat>
     </div>
   );
