@@ -8,8 +8,8 @@ use clap::Args;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_console::status::{
-    CapacityStatus, ConversionStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity,
-    SpaceStatus, Status, assess, count, duration, percent_full,
+    CapacityStatus, ConversionStatus, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity, SpaceStatus,
+    Status, assess, count, duration, percent_full,
 };
 
 use crate::connect::{ClusterArgs, Connection};
@@ -101,6 +101,7 @@ fn describe(status: &Status) -> String {
         let buckets = count(status.sites.len() as u64, "replicated bucket");
         rows.push(("Sites", format!("{buckets}, lag up to {}; see `ozone site status`", duration(lag))));
     }
+    rows.extend(status.survives.limit().map(|text| ("Redundancy", text.to_owned())));
     let unknown = || "unknown".to_owned();
     rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
     rows.extend(status.space.as_ref().and_then(describe_space).map(|text| ("Used for", text)));
@@ -125,7 +126,8 @@ fn describe(status: &Status) -> String {
     rows.extend([("OM", describe_group(&status.om)), ("SCM", describe_group(&status.scm))]);
     rows.push(("Gateways", if status.datanodes.is_some() { describe_gateways(status) } else { unknown() }));
     let rows = rows.into_iter().map(|(name, text)| (name, render::name(text.as_bytes())));
-    let mut text = format!("{}\n\n{}", render::name(first_line(status).as_bytes()), render::pairs(rows));
+    let headline = render::name(status.headline().as_bytes());
+    let mut text = format!("{}: {headline}\n\n{}", upper(status.level), render::pairs(rows));
     let heading_of = |problem: &Problem| match problem.needs_action {
         true => HEADINGS[0],
         false if problem.severity == Severity::Info => HEADINGS[2],
@@ -139,16 +141,6 @@ fn describe(status: &Status) -> String {
         }
     }
     text
-}
-
-/// A monitoring check shows only the first line, so that also names data at risk, or else a critical problem.
-fn first_line(status: &Status) -> String {
-    let critical = status.problems.iter().find(|problem| problem.severity == Severity::Critical);
-    let detail = match status.data.state {
-        DataState::Safe => critical.map(|problem| problem.message.as_str()),
-        _ => Some(status.data.summary.as_str()),
-    };
-    format!("{}: {} {}", upper(status.level), status.survives.summary, detail.unwrap_or_default()).trim_end().to_owned()
 }
 
 fn describe_conversion(conversion: &ConversionStatus) -> String {

@@ -66,41 +66,47 @@ fn survival_is_the_lower_of_data_and_metadata() {
             |_| {},
             |_| {},
             [Some(Host); 3],
-            "The cluster survives the loss of 1 host. The metadata is the limit; the data survives the loss of 2 hosts.",
+            "The cluster can tolerate the loss of any one host. The metadata has less redundancy than the data, which \
+             can tolerate the loss of any 2 hosts.",
         ),
-        (|e| data_survives(e, 0, 1, 3), |_| {}, [Some(Host); 3], "Data and metadata survive the loss of 1 host."),
+        (|e| data_survives(e, 0, 1, 3), |_| {}, [Some(Host); 3], "can tolerate the loss of any one host."),
         (
             |e| data_survives(e, 0, 0, 0),
             |_| {},
             [Some(Nothing), Some(Nothing), Some(Host)],
-            "survives nothing. The data is the limit",
+            "No redundancy: one disk failure could make data unreadable. The data has less redundancy",
         ),
-        (three_racks, |_| {}, [Some(Rack); 3], "survives the loss of 1 rack"),
+        (three_racks, |_| {}, [Some(Rack); 3], "the loss of any one rack"),
         (
             three_racks,
             |e| node(e).rack = "/r1".into(),
             [Some(Host), Some(Rack), Some(Host)],
-            "The metadata is the limit",
+            "The metadata has less redundancy",
         ),
         (
             three_racks,
             |e| scm(e).nodes.iter_mut().for_each(|it| (it.machine, it.rack) = ("m".into(), "/r".into())),
             [Some(Nothing), Some(Rack), Some(Nothing)],
-            "nothing",
+            "No redundancy: one disk failure could stop the cluster.",
         ),
-        (one_machine, |_| {}, [Some(Disk); 3], "survives the loss of 1 disk. The metadata is the limit"),
+        (one_machine, |_| {}, [Some(Disk); 3], "The server can tolerate the loss of any one disk. The metadata has"),
         (
             one_machine,
             |e| place_managers(e, [("h0", 1), ("h0", 2), ("h0", 0)]),
             [Some(Nothing), Some(Disk), Some(Nothing)],
-            "nothing",
+            "No redundancy: one disk failure could stop the server.",
         ),
-        (one_machine, lose_third_managers, [Some(Nothing), Some(Disk), Some(Nothing)], "nothing"),
+        (
+            one_machine,
+            lose_third_managers,
+            [Some(Nothing), Some(Disk), Some(Nothing)],
+            "One more failure could stop the server.",
+        ),
         (
             |e| stop_oms(e, 2),
             |_| {},
             [Some(Nothing), None, Some(Nothing)],
-            "survives nothing. The metadata is the limit.",
+            "Too few copies of the metadata are online.",
         ),
         (|e| scm(e).tolerance = None, |_| {}, [None, None, Some(Host)], "It is unknown"),
     ];
@@ -111,6 +117,41 @@ fn survival_is_the_lower_of_data_and_metadata() {
         assert_eq!([survives.overall, survives.data, survives.metadata], domains, "case {index}");
         assert!(survives.summary.contains(text), "case {index}: {}", survives.summary);
     }
+}
+
+#[test]
+fn the_headline_names_the_worst_problem_before_the_state_of_the_data() {
+    let one_disk: Change = |evidence| {
+        place_managers(evidence, [("h0", 1); 3]);
+        data_survives(evidence, 0, 0, 0);
+        scm(evidence).nodes.iter_mut().for_each(|node| node.volumes[0].device = 1);
+    };
+    let lose_metadata_disk: Change = |evidence| {
+        lose_third_managers(evidence);
+        scm(evidence).nodes[2].volumes[0].failed = true;
+    };
+    let cases: [(Change, &str); 5] = [
+        (|_| {}, "All data is readable. The server can tolerate the loss of any one disk."),
+        (one_disk, "All data is readable. No redundancy: everything is on one disk."),
+        (
+            lose_metadata_disk,
+            "Disk /disk 2 on h0 has failed or is missing. All data is readable. One more failure could stop the server.",
+        ),
+        (
+            |e| report(e).stopped = true,
+            "The replication manager is stopped, so nothing is repaired. All data is readable. The server can tolerate \
+             the loss of any one disk.",
+        ),
+        (|e| report(e).missing = 1, "Some data is unavailable: 1 of "),
+    ];
+    for (change, expected) in cases {
+        let mut evidence = changed(one_machine);
+        change(&mut evidence);
+        let headline = assess(&evidence).headline();
+        assert!(headline.starts_with(expected), "{headline}");
+    }
+    let without_quorum = assess(&changed(|e| stop_oms(e, 2))).headline();
+    assert!(without_quorum.contains("unknown") && !without_quorum.contains("readable"), "{without_quorum}");
 }
 
 #[test]
@@ -130,7 +171,7 @@ fn a_dead_host_is_one_warning_that_promises_no_repair_without_a_spare_datanode()
         stop_host(&mut overview.hosts[2]);
         let status = assess(&evidence);
         let expected = format!(
-            "h2 is down. It ran a datanode and an S3 gateway. {next} Start it, or if it is lost, run \
+            "Host h2 is down. It ran a datanode and an S3 gateway. {next} Start it, or if it is lost, run \
              `ozone admin host replace h2`."
         );
         assert_eq!(warnings(&status), [expected]);
@@ -153,8 +194,8 @@ fn a_failed_disk_is_one_warning_with_its_managers() {
     degrade(&mut evidence, wait("QUEUED", false));
     scm(&mut evidence).nodes[2].volumes[0].failed = true;
     scm(&mut evidence).nodes[2].volumes[0].failure = "disk volume `/disk 2`: unmounted".into();
-    let expected = "The disk /disk 2 on h0 has failed or is missing (unmounted). The host has also lost an OM and an \
-                    SCM. Repair is running. To replace it, mount an empty disk, create that directory for the \
+    let expected = "Disk /disk 2 on h0 has failed or is missing. Reason: unmounted. The host has also lost an OM and \
+                    an SCM. Repair is running. To replace it, mount an empty disk, create that directory for the \
                     server's user, and run `ozone admin datanode disk replace h0 '/disk 2'`.";
     assert_eq!(warnings(&assess(&evidence)), [expected]);
 

@@ -180,7 +180,8 @@ fn check_hosts(overview: &Overview, next: &str) -> Vec<Problem> {
         let roles =
             describe_roles(host.roles.iter().filter(|role| !role.is_replaced).map(|role| role.service.as_str()));
         format!(
-            "{name} is down. It ran {roles}.{next} Start it, or if it is lost, run `ozone admin host replace {argument}`."
+            "Host {name} is down. It ran {roles}.{next} Start it, or if it is lost, run \
+             `ozone admin host replace {argument}`."
         )
     };
     let down: Vec<&HostInfo> = overview.hosts.iter().filter(|host| is_down(host)).collect();
@@ -247,9 +248,9 @@ fn check_disks(
             false => format!(" The host has also lost {}.", describe_roles(stopped)),
         };
         let failure = failure.strip_prefix(&format!("disk volume `{path}`: ")).unwrap_or(failure);
-        let cause = if failure.is_empty() { String::new() } else { format!(" ({failure})") };
+        let cause = if failure.is_empty() { String::new() } else { format!(" Reason: {failure}.") };
         problems.push(Code::DiskFailed.with(format!(
-            "The disk {path} on {host} has failed or is missing{cause}.{managers}{next} To replace it, mount an empty \
+            "Disk {path} on {host} has failed or is missing.{cause}{managers}{next} To replace it, mount an empty \
              disk, create that directory for the server's user, and run `ozone admin datanode disk replace {} {}`.",
             quoted(host),
             quoted(path)

@@ -12,6 +12,7 @@ mod assess_test;
 #[cfg(test)]
 mod failures_test;
 mod gather;
+mod headline;
 mod hosts;
 mod managers;
 mod model;

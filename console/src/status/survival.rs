@@ -8,7 +8,7 @@ use super::hosts::Locator;
 use super::managers::Assessed;
 use super::model::{DataState, FailureDomain, Survival};
 use super::problem::{Problem, ProblemCode as Code};
-use super::storage::working_devices;
+use super::storage::{is_needed, working_devices};
 use super::text::count;
 
 /// The number of racks, or else hosts, or else disks that may fail at once, whichever they are.
@@ -35,15 +35,16 @@ impl Margin {
         all.into_iter().find(|(_, number)| *number > 0).unwrap_or((FailureDomain::Nothing, 0))
     }
 
-    fn describe(self) -> String {
+    /// Names the failures, as in `any 2 hosts`. Returns `None` if not even one disk may fail.
+    fn describe(self) -> Option<String> {
         let (domain, number) = self.widest();
         let noun = match domain {
-            FailureDomain::Nothing => return "nothing".to_owned(),
+            FailureDomain::Nothing => return None,
             FailureDomain::Disk => "disk",
             FailureDomain::Host => "host",
             FailureDomain::Rack => "rack",
         };
-        format!("the loss of {}", count(number.into(), noun))
+        Some(if number == 1 { format!("any one {noun}") } else { format!("any {number} {noun}s") })
     }
 }
 
@@ -110,29 +111,63 @@ pub(super) fn assess(
     if let Some(overview) = overview.filter(|_| state == DataState::Safe && overall == Some(Margin::default())) {
         problems.push(Code::NoRedundancy.with(explain(overview, data, metadata)));
     }
+    let subject = if overview.is_some_and(|overview| overview.hosts.len() == 1) { "server" } else { "cluster" };
+    let outlook = match overall.map(Margin::describe) {
+        None => format!("It is unknown how many failures the {subject} can tolerate."),
+        Some(Some(failures)) => format!("The {subject} can tolerate the loss of {failures}."),
+        Some(None) if state == DataState::Unavailable => "Another failure could make more data unavailable.".to_owned(),
+        Some(None) => describe_next_failure(overview, groups, data, subject),
+    };
+    let limit = describe_limit(data, metadata).map(|sentence| format!(" {sentence}")).unwrap_or_default();
     let domain = |margin: Option<Margin>| margin.map(|margin| margin.widest().0);
     Survival {
         overall: domain(overall),
         data: domain(data),
         metadata: domain(metadata),
         count: overall.map(|margin| margin.widest().1),
-        summary: summarize(overall, data, metadata),
+        summary: outlook + &limit,
     }
 }
 
-fn summarize(overall: Option<Margin>, data: Option<Margin>, metadata: Option<Margin>) -> String {
-    let Some(overall) = overall else { return "It is unknown what the cluster survives.".to_owned() };
-    let is_limit = |margin: Option<Margin>| margin.is_some_and(|margin| margin.widest() == overall.widest());
-    let (limit, other, margin) = match (is_limit(data), is_limit(metadata)) {
-        (true, false) => ("data", "metadata", metadata),
-        (false, true) => ("metadata", "data", data),
-        _ => return format!("Data and metadata survive {}.", overall.describe()),
-    };
-    let rest = margin.map(|margin| format!("; the {other} survives {}", margin.describe())).unwrap_or_default();
-    format!("The cluster survives {}. The {limit} is the limit{rest}.", overall.describe())
+/// Says what the next failure can do to a cluster that tolerates none.
+fn describe_next_failure(
+    overview: Option<&Overview>,
+    groups: [&Assessed; 2],
+    data: Option<Margin>,
+    subject: &str,
+) -> String {
+    let down = |group: &Assessed| group.voters.iter().filter(|voter| !voter.is_up).count();
+    if groups.iter().any(|group| down(group) > 0 && 2 * down(group) >= group.voters.len()) {
+        return "Too few copies of the metadata are online.".to_owned();
+    }
+    let mut nodes = overview.iter().flat_map(|overview| &overview.nodes).filter(|node| is_needed(node));
+    let has_failure = groups.iter().any(|group| down(group) > 0)
+        || nodes.any(|node| node.health != "HEALTHY" || node.volumes.iter().any(|disk| disk.failed));
+    let is_data_at_risk = data == Some(Margin::default());
+    let effect = if is_data_at_risk { "make data unreadable".to_owned() } else { format!("stop the {subject}") };
+    if has_failure {
+        format!("One more failure could {effect}.")
+    } else if overview.is_some_and(|overview| working_devices(overview) == 1) {
+        "No redundancy: everything is on one disk.".to_owned()
+    } else {
+        format!("No redundancy: one disk failure could {effect}.")
+    }
 }
 
-/// Says why a cluster without a fault survives nothing.
+/// Says whether the data or the metadata has less redundancy, if they differ.
+fn describe_limit(data: Option<Margin>, metadata: Option<Margin>) -> Option<String> {
+    let (data, metadata) = data.zip(metadata)?;
+    let is_limit = |margin: Margin| margin.widest() == data.min(metadata).widest();
+    let (weaker, stronger, margin) = match (is_limit(data), is_limit(metadata)) {
+        (true, false) => ("data", "metadata", metadata),
+        (false, true) => ("metadata", "data", data),
+        _ => return None,
+    };
+    let failures = margin.describe()?;
+    Some(format!("The {weaker} has less redundancy than the {stronger}, which can tolerate the loss of {failures}."))
+}
+
+/// Says why a cluster without a fault has no redundancy.
 fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>) -> String {
     if working_devices(overview) == 1 {
         return "All data is on one disk, and would be lost with it. Add disks or hosts for redundancy.".to_owned();
@@ -153,7 +188,8 @@ fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>) 
         });
     }
     if metadata == Some(Margin::default()) {
-        sentences.push("The metadata needs three OMs and three SCMs on separate disks to survive one.".to_owned());
+        sentences
+            .push("To tolerate a disk failure, the metadata needs three OMs and SCMs on separate disks.".to_owned());
     }
     sentences.join(" ")
 }

@@ -24,10 +24,10 @@ SIZES = [100, 30_000, 2_000_000, 7_000_000]
 VERSIONED = "photos"
 # The cluster of this test has neither HTTPS nor a backup.
 STANDING_PROBLEMS = {"PLAINTEXT_CLIENTS", "BACKUP_MISSING"}
-# What the first line of the status says.
-DISK = "The cluster survives the loss of 1 disk. The metadata is the limit; the data survives the loss of 2 disks."
-HOST = "Data and metadata survive the loss of 1 host."
-NO_SPARE_MANAGER = "The cluster survives nothing. The metadata is the limit"
+# What the status says about the next failure.
+DISK = "any one disk. The metadata has less redundancy than the data, which can tolerate the loss of any 2 disks."
+HOST = "The cluster can tolerate the loss of any one host."
+NO_SPARE_MANAGER = "One more failure could stop the"
 
 
 @pytest.mark.soak

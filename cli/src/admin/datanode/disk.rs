@@ -191,7 +191,7 @@ pub(super) fn describe_sample(sample: &ContainerSample) -> String {
 /// Describes what giving up a disk means for the containers. Returns `None` if the command gives up no disk.
 pub(super) fn describe_loss(report: &DiskReport) -> Option<String> {
     let mut text = match report.degraded.as_ref()? {
-        degraded if degraded.count == 0 => "No container still counts on a replica there".to_owned(),
+        degraded if degraded.count == 0 => "The cluster needs no data from the old disk".to_owned(),
         degraded => format!("One replica is lost for {}", describe_sample(degraded)),
     };
     if let Some(endangered) = report.endangered.as_ref().filter(|endangered| endangered.count > 0) {

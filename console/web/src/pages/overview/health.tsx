@@ -34,12 +34,16 @@ const REPAIR_TONES = { RUNNING: "info", WAITING: "neutral", BLOCKED: "danger", S
 function verdict({ level, survives, data }: Status): { title: string; detail: string; tone: Tone } {
   const tone = ({ CRITICAL: "danger", WARNING: "warning", UNKNOWN: "neutral", OK: "good" } as const)[level];
   if (data.state === "UNAVAILABLE") return { title: "Some data is unavailable", detail: data.summary, tone };
-  const detail = `${survives.summary} ${data.summary}`;
+  const detail = `${data.summary} ${survives.summary}`;
   if (level === "CRITICAL") return { title: "The cluster has a critical problem", detail, tone };
   if (survives.overall === null)
     return { title: UNKNOWN, detail: data.summary, tone: tone === "good" ? "neutral" : tone };
   if (survives.overall === "NOTHING") return { title: "No redundancy", detail, tone: tone === "good" ? "info" : tone };
-  return { title: `Survives the loss of ${plural(survives.count ?? 1, survives.overall.toLowerCase())}`, detail, tone };
+  return {
+    title: `Tolerates the loss of ${plural(survives.count ?? 1, survives.overall.toLowerCase())}`,
+    detail,
+    tone,
+  };
 }
 
 /** An old verdict must not pass for a current one, so `isStale` withdraws it. */
