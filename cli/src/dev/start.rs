@@ -134,9 +134,9 @@ fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
          \x20 processes   {pids}\n\
          \x20 logs        {log}\n\
          \n\
-         To create a bucket, run:\n\
+         To put `ozone` on the PATH and create a bucket, run:\n\
          \x20 . {env}\n\
-         \x20 aws --endpoint-url {s3} s3 mb s3://first\n\
+         \x20 ozone sh bucket create /s3v/first\n\
          \n\
          status: {status}\n\
          stop:   {stop}\n",

@@ -10,7 +10,7 @@ use ozone_integration_tests::{program, root, run, tool};
 const PAGES: [&str; 2] = ["README.md", "docs/guides/quick-start.md"];
 
 /// Replaces `./run`: starts the program under test, on free ports.
-const RUN: &str = r#"exec ozone dev --{s3,om,scm,datanode}{,-http}-port=0 --{hdfs,webhdfs}-port=0 "$@""#;
+const RUN: &str = r#"exec "$PROGRAM" dev --{s3,om,scm,datanode}{,-http}-port=0 --{hdfs,webhdfs}-port=0 "$@""#;
 
 /// Replaces Hadoop's `hdfs` command. `FsShell` does not start without a `core-site.xml` on the class path.
 const HDFS: &str = r#"[ "$1" = dfs ] || exit 2
@@ -57,9 +57,7 @@ fn the_commands_of_the_readme_and_the_quick_start_succeed() {
     write_script(&bin.join("hdfs"), HDFS);
     fs::write(hadoop.join("core-site.xml"), "<configuration/>\n").expect("the file is written");
     let ozone = fs::canonicalize(program()).expect("the program exists");
-    for (name, target) in [("ozone", &ozone), ("ozone-sh", &ozone), ("aws", &tool("aws"))] {
-        symlink(target, bin.join(name)).expect("the link is created");
-    }
+    symlink(tool("aws"), bin.join("aws")).expect("the link is created");
 
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let real_home = variable("HOME").expect("HOME is set");
@@ -76,9 +74,11 @@ fn the_commands_of_the_readme_and_the_quick_start_succeed() {
     }
     bash.env("HOME", &home).env("PATH", path).env("OZONE_CACHE", cache).env("AWS_EC2_METADATA_DISABLED", "true");
     bash.env("REAL_HOME", real_home).env("REPOSITORY", root()).env("HADOOP_CONF_DIR", hadoop);
+    // Only `cluster.env` puts the program on the PATH.
+    bash.env("PROGRAM", ozone);
 
     let _cluster = StopOnDrop(home.join(".ozone"));
     let output = run(&mut bash);
-    // The pages print the file once in the README, and over S3, HDFS and `ozone sh` in the quick start.
-    assert!(output.matches("hello, O3\n").count() >= 4, "{output}");
+    // The pages print the file twice in the README, and over S3, HDFS and `ozone sh` in the quick start.
+    assert!(output.matches("hello, O3\n").count() >= 5, "{output}");
 }

@@ -2,12 +2,18 @@
 //!
 //! The file has plain `NAME=value` lines, so that other programs can parse it too, and a last line that exports the
 //! variables. Only its owner can read it, because it contains the secret key.
+//!
+//! The last line also sources `path.sh`, which puts the program on the `PATH`. That is a file of its own because a
+//! parser would take `PATH=DIR:$PATH` literally.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::Error;
+
+/// The name of the script in the cluster's directory that extends the `PATH`.
+const PATH_SCRIPT: &str = "path.sh";
 
 /// The endpoints and credentials of a running cluster, as written to `cluster.env`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,14 +92,27 @@ impl ConnectionInfo {
             text.push(' ');
             text.push_str(name);
         }
-        text.push('\n');
-        text
+        // A copy of the file may be sourced on another machine.
+        text + &format!("; [ ! -r \"$OZONE_DATA/{PATH_SCRIPT}\" ] || . \"$OZONE_DATA/{PATH_SCRIPT}\"\n")
     }
 
-    /// Writes the file atomically, with mode 0600.
-    pub(crate) fn save(&self, path: &Path) -> Result<(), Error> {
+    /// Writes the file atomically, with mode 0600. `program` is the path of `ozone`.
+    pub(crate) fn save(&self, path: &Path, program: &Path) -> Result<(), Error> {
+        // ORDER: scripts wait for `cluster.env`, so it is written last.
+        let script = Path::new(&self.data).join(PATH_SCRIPT);
+        write_private_file(&script, path_script(program).as_bytes()).map_err(Error::io("write", &script))?;
         write_private_file(path, self.render().as_bytes()).map_err(Error::io("write", path))
     }
+}
+
+/// Returns shell code that puts the program's directory first on the `PATH`, unless `ozone` already is that program.
+fn path_script(program: &Path) -> String {
+    // The `PATH` cannot name a directory that has a colon.
+    let Some(directory) = program.parent().and_then(Path::to_str).filter(|text| !text.contains(':')) else {
+        return String::new();
+    };
+    let directory = shell_quote(directory);
+    format!("[ \"$(command -v ozone)\" -ef {directory}/ozone ] || export PATH={directory}:\"$PATH\"\n")
 }
 
 /// Atomically replaces `path` with a file that only its owner can read.
@@ -129,6 +148,9 @@ mod tests {
     fn shell_can_source_the_env_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cluster.env");
+        let data = tempfile::TempDir::with_prefix("a b=`c`'").unwrap();
+        let program = data.path().join("ozone");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
         let info = ConnectionInfo {
             s3_endpoint: "http://127.0.0.1:9878".into(),
             tls_endpoint: Some("https://127.0.0.1:9879".into()),
@@ -146,10 +168,10 @@ mod tests {
             secret_key: "00ff".into(),
             region: "eu-1".into(),
             pids: "om=12 scm=13 dn1=14".into(),
-            data: "/tmp/a b/`c`".into(),
+            data: data.path().to_str().unwrap().into(),
         };
-        info.save(&path).unwrap();
-        info.save(&path).unwrap();
+        info.save(&path, &program).unwrap();
+        info.save(&path, &program).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(std::fs::read_to_string(&path).unwrap().contains("\nOZONE_PIDS=\"om=12 scm=13 dn1=14\"\n"));
         // The inner shell sees the variables only if they were exported.
@@ -179,5 +201,15 @@ mod tests {
             &info.region,
         ];
         assert_eq!(stdout.lines().collect::<Vec<_>>(), expected, "{}", String::from_utf8_lossy(&output.stderr));
+
+        let path_after_sourcing_twice = || {
+            let mut shell = std::process::Command::new("/bin/sh");
+            shell.args(["-euc", r#". "$0"; . "$0"; printf %s "$PATH""#]).arg(&path).env("PATH", "/other");
+            String::from_utf8(shell.output().unwrap().stdout).unwrap()
+        };
+        assert_eq!(path_after_sourcing_twice(), format!("{}:/other", info.data));
+        assert!(!info.render().lines().last().unwrap().contains('='), "parsers take such a line for a variable");
+        data.close().unwrap();
+        assert_eq!(path_after_sourcing_twice(), "/other");
     }
 }

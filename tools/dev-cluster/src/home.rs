@@ -8,6 +8,7 @@
 //! DIR/cluster.certificates/   the certificate directories of the roles and the admin; only in a secure cluster
 //! DIR/ozone.toml       settings, including the chosen ports
 //! DIR/cluster.env      environment variables for clients, mode 0600
+//! DIR/path.sh          puts the program on the PATH; cluster.env sources it
 //! DIR/tls.pem, tls.key the gateways' self-signed certificate and key, unless another is configured
 //! DIR/log/             logs and audit logs
 //! DIR/om, scm, dn1 ... the data directory of each role

@@ -1,6 +1,6 @@
 //! The last steps of a start: waits until the cluster accepts writes, and gets S3 credentials for the current user.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ozone_client::proto::consensus::v1::GroupCommand;
@@ -202,7 +202,8 @@ pub(crate) async fn write_env_file(
         pids,
         data: path_text(home.path().to_owned()),
     };
-    info.save(&home.env_file())?;
+    let program = std::env::current_exe().map_err(Error::io("read", Path::new("/proc/self/exe")))?;
+    info.save(&home.env_file(), &program)?;
     Ok(info)
 }
 
