@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ozone_common::Result;
 use ozone_common::env::Env;
 use ozone_proto::scm::v1::{BackupSchedule, StoredBackup};
@@ -19,13 +20,16 @@ impl BackupHost {
     ///
     /// # Errors
     /// See [`crate::start`].
-    pub async fn start(
+    pub fn start(
         config: Config,
         credentials: Credentials,
         env: Env,
         shutdown: CancellationToken,
-    ) -> Result<(Handle, Self)> {
-        server::open(config, credentials, env, shutdown).await.map(|(handle, scm)| (handle, Self(scm)))
+    ) -> BoxFuture<'static, Result<(Handle, Self)>> {
+        // Without the box, the caller's crate would compile the whole SCM a second time.
+        Box::pin(async move {
+            server::open(config, credentials, env, shutdown).await.map(|(handle, scm)| (handle, Self(scm)))
+        })
     }
 
     /// Returns whether this SCM leads its group.
