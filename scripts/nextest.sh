@@ -21,4 +21,4 @@ stop_shared_cluster() {
     exit $status
 }
 trap stop_shared_cluster EXIT
-"$nextest" nextest run --workspace --tests --locked --cargo-quiet "$@"
+"$nextest" nextest run --workspace --tests --locked --cargo-profile dev --cargo-quiet "$@"

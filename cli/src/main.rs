@@ -56,11 +56,9 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use ozone_allocator as _;
 use ozone_common::telemetry::print_stderr;
 use ozone_server::Role;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run, use and administer O3, a distributed object store
 ///

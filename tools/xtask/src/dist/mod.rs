@@ -80,8 +80,7 @@ impl Options {
 
 /// Builds the artifacts and prints their paths.
 pub fn run(options: &Options) -> Result<()> {
-    let manifest = output(cargo().args(["locate-project", "--workspace", "--message-format", "plain"]))?;
-    let root = Path::new(&manifest).parent().context("the workspace's manifest has no directory")?.to_owned();
+    let root = workspace_root()?;
     let artifacts = options.artifacts();
     // Report a missing tool before the long build.
     for artifact in &artifacts {
@@ -157,6 +156,12 @@ fn jar(release: &Release, work: &Path) -> Result<String> {
     let name = jar.file_name().unwrap_or_default().to_string_lossy().into_owned();
     tree::copy(jar, &work.join(&name))?;
     Ok(name)
+}
+
+/// Returns the root of the workspace that contains the working directory.
+pub fn workspace_root() -> Result<PathBuf> {
+    let manifest = output(cargo().args(["locate-project", "--workspace", "--message-format", "plain"]))?;
+    Ok(Path::new(&manifest).parent().context("the workspace's manifest has no directory")?.to_owned())
 }
 
 fn cargo() -> Command {

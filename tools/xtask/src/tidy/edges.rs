@@ -6,6 +6,7 @@ use super::Metadata;
 /// Each package, with the workspace members that it may depend on. Roles never depend on each other. Gateways and tools
 /// access data only through the client library.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("ozone-allocator", &[]),
     ("ozone-telemetry", &[]),
     ("ozone-common", &["ozone-telemetry"]),
     ("ozone-proto", &["ozone-common"]),
@@ -94,6 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "ozone-cli",
         &[
+            "ozone-allocator",
             "ozone-s3-copy",
             "ozone-backup",
             "ozone-bench",

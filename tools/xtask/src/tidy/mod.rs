@@ -1,6 +1,6 @@
 //! Checks repository rules that the compiler does not enforce: allowed dependencies between crates and modules, purity
 //! of `core` modules, justification of `unsafe`, file size limits, dependency licenses, the names in the fault
-//! matrix, and that some mode runs each test.
+//! matrix, the default members and profiles, and that some mode runs each test.
 //!
 //! Each rule is a function from its input to a list of findings, so that unit tests can verify that it reports
 //! violations.
@@ -13,7 +13,9 @@ mod licenses;
 mod modes;
 mod sources;
 mod test_util;
+mod workspace;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -25,6 +27,7 @@ use serde::Deserialize;
 struct Metadata {
     packages: Vec<Package>,
     workspace_members: Vec<String>,
+    workspace_default_members: Vec<String>,
     workspace_root: PathBuf,
 }
 
@@ -35,6 +38,7 @@ struct Package {
     version: String,
     license: Option<String>,
     dependencies: Vec<Dependency>,
+    features: BTreeMap<String, Vec<String>>,
     manifest_path: PathBuf,
 }
 
@@ -62,7 +66,12 @@ pub fn run() -> Result<Vec<String>> {
         let path = relative(root, &member.manifest_path);
         findings.extend(sources::check_manifest(&path, &manifest));
         findings.extend(member.dependencies.iter().filter_map(|dependency| test_util::check(&path, dependency)));
+        let default_features = member.features.get("default").map_or(&[][..], Vec::as_slice);
+        let is_default = metadata.workspace_default_members.contains(&member.id);
+        findings.extend(workspace::check_member(&path, default_features, is_default));
     }
+    let manifest = std::fs::read_to_string(root.join("Cargo.toml")).context("failed to read the root manifest")?;
+    findings.extend(workspace::check_profiles(&manifest.parse().context("failed to parse the root manifest")?));
     let mut test_names = fault_matrix::Names::default();
     let mut programs = modes::Programs::default();
     for path in tracked_files(root)? {
@@ -101,6 +110,8 @@ fn metadata() -> Result<Metadata> {
     let output = Command::new(cargo)
         .args(["metadata", "--format-version=1", "--locked", "--filter-platform"])
         .arg(format!("{}-unknown-linux-gnu", std::env::consts::ARCH))
+        // In the directory of a member, Cargo reports that member as the only default.
+        .current_dir(crate::dist::workspace_root()?)
         .output()
         .context("failed to run cargo metadata")?;
     ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
