@@ -9,7 +9,8 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from .modes import BUILD, FULL, QUICK, SOAK
+from . import crates
+from .modes import BUILD, FULL, QUICK, SOAK, of_crate
 from .results import Results
 from .steps import Step
 
@@ -19,11 +20,25 @@ SOAK_VARIABLES = {"OZONE_TEST_LONG": "1", "OZONE_SEEDS": "10", "OZONE_FUZZ_INPUT
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./test", description=__doc__)
     modes = parser.add_subparsers(dest="mode")
-    modes.add_parser("quick", help="check the format and the lints, and run the unit tests")
+    modes.add_parser("quick", help="run the unit tests, then check the format and the lints")
     soak = modes.add_parser("soak", help="run the long tests, with fresh seeds")
     soak.add_argument("part", nargs="?", choices=SOAK, metavar="PART", help=f"run only one of: {', '.join(SOAK)}")
     soak.add_argument("--list", action="store_true", help="print the parts as a JSON array, and run none")
-    return parser.parse_args()
+    crate = modes.add_parser("crate", help="build and run the tests of one crate; the word `crate` is optional")
+    crate.add_argument("crate", type=_crate, metavar="CRATE", help="a name or directory, such as om or libs/rpc")
+    crate.add_argument("names", nargs="*", metavar="NAME", help="run only the tests whose names contain this")
+    words = sys.argv[1:]
+    if words and words[0] not in modes.choices and not words[0].startswith("-"):
+        words.insert(0, "crate")
+    return parser.parse_args(words)
+
+
+def _crate(name: str) -> crates.Crate:
+    members = crates.workspace()
+    if crate := crates.find(name, members):
+        return crate
+    known = ", ".join(sorted(member.short_name for member in members))
+    raise argparse.ArgumentTypeError(f"`{name}` is neither quick, soak nor one of the crates: {known}")
 
 
 def _timed(name: str, run: Callable[[], Results]) -> Results:
@@ -61,6 +76,8 @@ def main() -> int:
         os.environ.setdefault(name, value)
     if is_soak:
         steps = [BUILD, *(step for part in SOAK if arguments.part in (None, part) for step in SOAK[part])]
+    elif arguments.mode == "crate":
+        steps = of_crate(arguments.crate, arguments.names)
     else:
         steps = QUICK if arguments.mode == "quick" else FULL
     results = _run(steps)

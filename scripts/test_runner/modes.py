@@ -1,10 +1,13 @@
 """The steps of each mode. `.config/nextest.toml` has the profiles of the Rust tests."""
 
+import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
+from .crates import Crate
 from .results import from_cargo_test, from_simulator
 from .steps import Step
-from .tools import BROWSER, CLIENTS, END_TO_END, GO, JDK, NPM, SHELLCHECK, VENV
+from .tools import ACTIONLINT, BROWSER, CLIENTS, END_TO_END, GO, JDK, NPM, SHELLCHECK, VENV
 
 PROGRAMS = '"$CARGO_TARGET_DIR"/debug'
 SEED = "--seed $OZONE_TEST_SEED"
@@ -19,6 +22,10 @@ def _nextest(profile: str, is_end_to_end: bool = True, tests: str = "") -> Step:
         tests=tests,
         report=Path(f"target/nextest/{profile}/junit.xml"),
     )
+
+
+def _cargo_test(name: str, arguments: str) -> Step:
+    return Step(name, f"cargo test --locked --no-fail-fast {arguments}", parse=from_cargo_test)
 
 
 def _pytest(name: str, arguments: str) -> Step:
@@ -44,32 +51,34 @@ def _datanode_faults(name: str, arguments: str = "") -> Step:
 # One build serves all tests. Building packages separately would enable different features and compile them again.
 BUILD = Step("build", "cargo build --workspace --bins --tests --locked")
 
+UNIT = [
+    _nextest("unit", is_end_to_end=False),
+    Step("tests of the benchmark", "scripts/benchmark.sh test", [VENV]),
+    Step("tests of this runner", "python3 -m unittest discover -q -t scripts -s scripts/test_runner -p '*_test.py'"),
+]
 LINTS = [
+    Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM], in_background=True),
+    Step("tidy", f"{PROGRAMS}/xtask tidy"),
     Step("format", "cargo fmt --all --check"),
     Step("lint of Python", "scripts/lint.sh python", [VENV]),
     Step("lint of shell scripts", "scripts/lint.sh shell", [SHELLCHECK]),
     Step("lint of Go", "scripts/lint.sh go", [GO]),
     Step("lint of Java", "scripts/lint.sh java", [JDK]),
-    Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM], in_background=True),
-    Step("tests of the benchmark", "scripts/benchmark.sh test", [VENV]),
-    Step("tests of this runner", "python3 -m unittest discover -q -t scripts -s scripts/test_runner -p '*_test.py'"),
+    Step("lint of workflows", "scripts/lint.sh workflows", [SHELLCHECK, ACTIONLINT]),
     Step("mutations of the simulator apply", "scripts/simulate-mutations.sh --check"),
     Step("clippy", "cargo clippy --workspace --all-targets --locked --quiet -- -D warnings"),
 ]
-UNIT = [Step("tidy", f"{PROGRAMS}/xtask tidy"), _nextest("unit", is_end_to_end=False)]
-QUICK = [*LINTS, BUILD, *UNIT]
+QUICK = [BUILD, *UNIT, *LINTS]
 
-# These run only in the soak. A scenario that catches a mutation does not belong here.
+# These run only in the soak. A scenario that catches a mutation or checks a guarantee
+# (docs/development/testing.md#guarantees) does not belong here.
 SLOW_SCENARIOS = [
-    "bad-datanode-under-load",
     "clock-jump-on-datanode",
-    "cluster-starts-with-wrong-clocks",
     "deleted-bytes-leave",
     "expiry-at-midnight",
     "full-links",
     "growth-and-host-loss",
     "key-and-certificate-rotation",
-    "kill-all",
     "kill-random-roles",
     "late-mount",
     "lossy-network",
@@ -83,24 +92,33 @@ SLOW_SCENARIOS = [
     "scm-failover-during-repair",
     "stall-ends-in-error",
     "storage-stall",
-    "unauthorized-access",
     "unused-container",
-    "wiped-datanode",
 ]
 FULL = [
-    *LINTS,
     BUILD,
     _simulate("simulated scenarios", f"scenario {SEED} --except {','.join(SLOW_SCENARIOS)}", in_background=True),
     _simulate("simulated seeds, each twice", f"run {SEED} --count 2 --check-determinism", in_background=True),
     *UNIT,
     # Only the names of doc examples contain this text. With --doc, Cargo would compile most libraries again.
-    Step("doc examples", "cargo test --workspace --locked --quiet --no-fail-fast -- '(line'", parse=from_cargo_test),
+    _cargo_test("doc examples", "--workspace --profile dev --quiet -- '(line'"),
+    *LINTS,
     # The build includes the test support, which a release must compile without.
     Step("production features", "cargo clippy --locked --quiet -p ozone-cli -- -D warnings"),
     _nextest("end-to-end"),
     _pytest("short", "-m 'not soak' -n $((2 * $(nproc)))"),
     _browser("browser journey", "journey"),
 ]
+
+
+def of_crate(crate: Crate, names: Sequence[str]) -> list[Step]:
+    """Returns the steps that run a crate's tests, or those whose names contain one of `names`."""
+    if crate.directory == Path("integration-tests"):
+        return [BUILD, _nextest("end-to-end", tests=" | ".join(f"test({name})" for name in names))]
+    # Only the simulators run for long enough to repay an optimized build.
+    profile = "dev" if crate.directory.parts[0] == "testing" else "test"
+    arguments = ["--package", crate.package, "--profile", profile, "--", "--quiet", *names]
+    return [_cargo_test(f"tests of {crate.short_name}", shlex.join(arguments))]
+
 
 # The start of the names of each part's end-to-end tests. The part `clients` runs all others.
 END_TO_END_PARTS = {

@@ -17,6 +17,7 @@ class Tool:
 
 VENV = Tool("python3-venv", "python3 -c 'import ensurepip' 2>/dev/null || _ozone_packages python3-venv")
 SHELLCHECK = Tool("ShellCheck", "require shellcheck shellcheck")
+ACTIONLINT = Tool("actionlint", "scripts/program.sh actionlint")
 GO = Tool("Go", "require go golang-go", "linearizability::")
 NPM = Tool("npm", "require npm npm", "console_pages::")
 BROWSER = Tool("Chromium", "install_browser")

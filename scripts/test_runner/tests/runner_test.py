@@ -8,6 +8,8 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
+from .. import crates
+from ..modes import LINTS, QUICK, UNIT, of_crate
 from ..results import SUMMARY_LINES_MAX, Results, from_cargo_test, from_junit, from_simulator
 from ..steps import Step
 from ..tools import Tool
@@ -46,6 +48,22 @@ class ResultsTest(unittest.TestCase):
             failed = [(f"<test {n}>", "frame\n" * 100 + f"<cause {n}>") for n in range(count)]
             tail = "\n".join(Results(0, failed, [("other", "needs root")] * 50).summary()[-SUMMARY_LINES_MAX:])
             self.assertTrue(all(f"<test {n}>" in tail and f"<cause {n}>" in tail for n in range(count)), count)
+
+
+class ModesTest(unittest.TestCase):
+    def test_crate_is_found_by_its_name_or_directory(self):
+        members = crates.workspace()
+        for crate in members:
+            for name in (crate.package, crate.short_name, f"./{crate.directory}/"):
+                self.assertEqual(crates.find(name, members), crate)
+        self.assertIsNone(crates.find("libs", members))
+
+    def test_crate_is_built_alone(self):
+        (step,) = of_crate(crates.find("om", crates.workspace()), ["a b"])
+        self.assertIn("--package ozone-om --profile test -- --quiet 'a b'", step.command)
+
+    def test_quick_mode_reports_tests_before_lints(self):
+        self.assertLess(max(map(QUICK.index, UNIT)), min(map(QUICK.index, LINTS)))
 
 
 @mock.patch("sys.stdout", io.TextIOWrapper(io.BytesIO()))
