@@ -1,7 +1,7 @@
 // What an admin does on her first day, and on the day that a datanode dies.
 
 import { randomBytes } from "node:crypto";
-import { checkPage, expect, test } from "./harness";
+import { checkPage, expect, expectNoRedundancy, test } from "./harness";
 
 interface Datanode {
   id: string;
@@ -45,7 +45,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
     await page.getByLabel("Access key").fill(cluster.admin.accessKey);
     await page.getByLabel("Secret key").fill(cluster.admin.secretKey);
     await click("Log in");
-    await expect(verdict.getByRole("heading")).toHaveText("No redundancy");
+    await expectNoRedundancy(page);
   });
 
   await test.step("create a user", async () => {

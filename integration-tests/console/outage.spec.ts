@@ -1,4 +1,4 @@
-import { checkPage, expect, test } from "./harness";
+import { checkPage, expect, expectNoRedundancy, test } from "./harness";
 
 test.use({ clusterOptions: { datanodes: 3, set: ["console.request_timeout=2s"] } });
 
@@ -11,7 +11,7 @@ test("the console says when the cluster or the console itself is down, and recov
   await logIn("/");
   const verdict = page.getByRole("region", { name: "Health" }).getByRole("heading");
   const banner = page.getByRole("alert").filter({ hasText: "may be out of date" });
-  await expect(verdict).toHaveText("No redundancy");
+  await expectNoRedundancy(page);
 
   await test.step("the managers are down", async () => {
     await cluster.kill("om");
@@ -32,7 +32,7 @@ test("the console says when the cluster or the console itself is down, and recov
     await expect(page.getByRole("link", { name: "outage", exact: true })).toBeVisible();
     await expect(banner).toBeHidden();
     await page.getByRole("link", { name: "Overview" }).click();
-    await expect(verdict).toHaveText("No redundancy");
+    await expectNoRedundancy(page);
   });
 
   await test.step("the console is down", async () => {

@@ -1,11 +1,11 @@
-import { checkPage, expect, test, type Page } from "./harness";
+import { checkPage, expect, expectNoRedundancy, test, type Page } from "./harness";
 
 const figure = (page: Page, name: string) => page.getByRole("group", { name, exact: true });
 
 test("the figures are those of the admin commands", async ({ page, cluster, logIn }) => {
   await cluster.ozone("freon", "ockg", "--volume=overview", "--inline=never", "--size=1MiB", "-n", "4");
   await logIn("/");
-  await expect(page.getByRole("heading", { name: "No redundancy" })).toBeVisible();
+  await expectNoRedundancy(page);
   await expect(figure(page, "Hosts")).toContainText("1 of 1 up");
   await expect(figure(page, "Capacity")).toContainText(/usable.*With 3 replicas/);
   await expect(figure(page, "Datanodes")).toContainText("5 of 5 healthy");

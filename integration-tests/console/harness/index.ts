@@ -92,6 +92,13 @@ export const test = base.extend<TestFixtures, WorkerFixtures>({
     }),
 });
 
+/** Waits for the verdict on an intact development cluster. If the machine's disk is full, that is the heading. */
+export async function expectNoRedundancy(page: Page) {
+  const health = page.getByRole("region", { name: "Health" });
+  await expect(health).toContainText("No redundancy: everything is on one disk.");
+  await expect(health).toHaveText(/^(No redundancy|The cluster has a critical problem.*The cluster is \d+ % full)/);
+}
+
 async function expectNoSeriousViolation(axe: AxeBuilder, what: string) {
   const { violations } = await axe.setLegacyMode().analyze();
   const serious = violations
