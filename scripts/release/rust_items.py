@@ -213,7 +213,8 @@ class Crate:
     def data_type(self, module: str, item: Item, path: str) -> Iterator[str]:
         kind, generics, tuple_fields = item.parse(rf"pub (struct|enum) \w+{GENERICS}(\(.*\))?")
         members = [] if tuple_fields else item.members()
-        fields = dict(it.parse(r"pub (\S+): (.*)") for it in members if it.text.startswith("pub "))
+        public = (it.parse(r"pub (\S+): (.*)") for it in members if it.text.startswith("pub "))
+        fields = {name: field_type for name, field_type in public}
         if "pub " in tuple_fields or (generics and (fields or kind == "enum")):
             item.reject()
         derives = split_list(", ".join(re.findall(r"derive\((.*?)\)", item.attributes, re.DOTALL)))
