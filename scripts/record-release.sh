@@ -18,29 +18,29 @@ work=$(mktemp -d)
 mkdir "$work/lists" "$work/fixtures"
 trap 'rm -rf "$work"' EXIT
 
-# Runs Cargo on the released source, without optimization.
+# Runs Cargo on the released source.
 released_cargo() {
-    local package options=(--config profile.dev.debug=false --config profile.dev.incremental=false)
-    options+=(--config profile.dev.opt-level=0)
-    while read -r package; do
-        options+=(--config "profile.dev.package.$package.opt-level=0")
-    done < <(sed -n 's/^\[profile\.dev\.package\.\(.*\)\]$/\1/p' "$build/src/Cargo.toml")
+    local options=(--config profile.dev.debug=false --config profile.dev.incremental=false)
     env -C "$build/src" -u RUSTC_WORKSPACE_WRAPPER OZONE_COMMIT="$commit" CARGO_TARGET_DIR="$build/target" \
         ROCKSDB_LIB_DIR="$rocksdb" cargo "${options[@]}" "$1" --locked -p ozone-cli "${@:2}"
 }
 
-# Builds the released source with this tree's `compatibility` module, which only tests compile.
-build_release() {
+# Unpacks the released source with this tree's `compatibility` module, which only tests compile.
+unpack_release() {
+    local path
     if [ "$(cat "$build/commit" 2>/dev/null)" != "$commit" ]; then
         [ ! -e "$build/src" ] || { echo "$build has the source of another commit" >&2; exit 1; }
         mkdir -p "$build/src" "$build/target/lib"
         git -C "$root" archive "$commit" | tar -x -C "$build/src"
+        # Without the release's profiles, Cargo optimizes no package.
+        git -C "$root" show "$commit:Cargo.toml" | awk '/^\[/ { skip = /^\[profile/ } !skip' >"$build/src/Cargo.toml"
         echo "$commit" >"$build/commit"
     fi
-    cp -r "$root"/cli/src/compatibility{,.rs} "$build/src/cli/src"
+    for path in cli/src/compatibility{,.rs}; do
+        diff -rN "$root/$path" "$build/src/$path" >/dev/null || cp -r "$root/$path" "$build/src/cli/src"
+    done
     rocksdb=$("$build/src/scripts/rocksdb-prebuilt.sh")
     ln -sf "$rocksdb/librocksdb.so" "$build/target/lib"
-    released_cargo build --bins --tests
 }
 
 check_program() {
@@ -84,15 +84,22 @@ fn opens_certificates_and_restores_backup_of_release_$name() {
 END
 }
 
-[ $# -lt 2 ] || check_program
-build_release
+unpack_release
+# With `--tests`, the program shares its dependencies with the test that writes the lists.
+[ $# -ge 2 ] || released_cargo build --bins --tests
+check_program
 OZONE_RECORD=$work/lists released_cargo test --bin ozone compatibility::
 for crate in rust object-store; do
     python3 "$root/scripts/release/rust_items.py" "$build/src/clients/$crate" >"$work/lists/items-$crate.txt"
 done
 list_admin_api
-AWS_EC2_METADATA_DISABLED=true "$("$root/scripts/clients.sh")/python3" -B \
-    "$root/integration-tests/clients/release_fixture.py" make "$program" "$work/fixtures/$name"
+python=$("$root/scripts/clients.sh")/python3
+export AWS_EC2_METADATA_DISABLED=true PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$root/integration-tests
+"$python" "$root/integration-tests/clients/release_fixture.py" make "$program" "$work/fixtures/$name"
+for kind in disks sites; do
+    OZONE_PROGRAM=$program "$root/integration-tests/suites/upgrade/stored/isolate.sh" \
+        "$python" -m suites.upgrade.stored record "$kind" "$work/fixtures/$name-$kind"
+done
 
 # The repository changes only after everything has been recorded.
 cp -r "$work/lists" "$records"

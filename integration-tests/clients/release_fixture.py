@@ -466,7 +466,7 @@ def change(cluster: Cluster, expected: dict[str, Any]) -> None:
             raise AssertionError(f"the locked version of `{version['Key']}` was deleted")
 
 
-def recheck(cluster: Cluster, expected: dict[str, Any]) -> None:
+def recheck(cluster: Cluster, expected: dict[str, Any], release: str) -> None:
     parts = content("upload/open part 1", 5 * MIB) + content("upload/open part 2", 1000)
     assert cluster.get("plain", "upload/open") == parts
     actual = inventory(cluster)
@@ -476,6 +476,10 @@ def recheck(cluster: Cluster, expected: dict[str, Any]) -> None:
             assert f"data/{name}" not in actual[f"keys {bucket}/"], f"{bucket}/data/{name} was not deleted"
             del expected[f"object {bucket}/data/{name} "]
         del expected[f"keys {bucket}/"], expected[f"usage {bucket}"]
+    # From release 0.2.0 on, a sync leaves the modification time to the close, which is the lease recovery here.
+    if release not in ("d36e603", "c9a61cb1"):
+        recovered = "object hdfs/open-file "
+        assert actual[recovered]["LastModified"] > expected[recovered].pop("LastModified"), actual[recovered]
     assert_contains(actual, expected | {"uploads": [], "uploads' parts": [], "open files": False}, "inventory")
 
 
@@ -496,8 +500,10 @@ def main(verb: str, first: str, second: str) -> None:
         expected = json.loads(Path(f"{first}.json").read_text())
         if verb == "check":
             assert_contains(inventory(cluster), expected, "inventory")
+        elif verb == "change":
+            change(cluster, expected)
         else:
-            {"change": change, "recheck": recheck}[verb](cluster, expected)
+            recheck(cluster, expected, Path(first).name)
 
 
 if __name__ == "__main__":
