@@ -100,6 +100,8 @@ for kind in disks sites; do
     OZONE_PROGRAM=$program "$root/integration-tests/suites/upgrade/stored/isolate.sh" \
         "$python" -m suites.upgrade.stored record "$kind" "$work/fixtures/$name-$kind"
 done
+# Even the backup of an empty cluster has a file above the repository's limit. It is encrypted, and does not compress.
+find "$work/fixtures/$name-backup" -type f -size +256k -exec split -b 256k -d {} {}.piece \; -delete
 
 # The repository changes only after everything has been recorded.
 cp -r "$work/lists" "$records"

@@ -92,6 +92,8 @@ fn opens_and_restores(release: &str) {
     run(Command::new("rm").args(["-r", "om", "scm", "cluster.certificates"]).current_dir(&data));
     fixture.files.set_file_name(format!("{release}-backup"));
     run(Command::new("cp").arg("-r").arg(&fixture.files).arg(data.join("backup")));
+    let join_pieces = r#"for piece in backup/*/*.piece??; do cat "$piece" >>"${piece%.*}"; rm "$piece"; done"#;
+    run(Command::new("bash").args(["-e", "-O", "nullglob", "-c", join_pieces]).current_dir(&data));
     let mut restore = Command::new(fixture.cluster.dev("status").get_program());
     restore.args(["restore", "backup", "--yes", "--config=ozone.toml"]);
     run(fixture.cluster.run_as_server(&mut restore).current_dir(&data));
