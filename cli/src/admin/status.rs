@@ -119,7 +119,7 @@ fn describe(status: &Status) -> String {
     rows.push(("Hosts", hosts.unwrap_or_else(unknown)));
     let datanodes = status.datanodes.as_ref().map(|all| {
         let others = nonzero(&[(all.stale, "stale"), (all.dead, "dead"), (all.out_of_service, "out of service")]);
-        let (disks, failed) = (count(all.disks, "disk volume"), nonzero(&[(all.failed_disks, "failed")]));
+        let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed")]));
         format!("{} of {} healthy{others}; {disks}{failed}", all.healthy, all.total)
     });
     rows.push(("Datanodes", datanodes.unwrap_or_else(unknown)));
