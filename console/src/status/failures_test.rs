@@ -150,6 +150,12 @@ fn the_headline_names_the_worst_problem_before_the_state_of_the_data() {
         let headline = assess(&evidence).headline();
         assert!(headline.starts_with(expected), "{headline}");
     }
+    let mut evidence = changed(one_machine);
+    one_disk(&mut evidence);
+    place_managers(&mut evidence, [("h0", 2); 3]);
+    assert!(assess(&evidence).headline().ends_with("No redundancy: one disk failure could make data unreadable."));
+    scm(&mut evidence).nodes[..2].iter_mut().for_each(|node| node.volumes[0].failed = true);
+    assert!(assess(&evidence).headline().ends_with("The status lists 1 more problem."));
     let without_quorum = assess(&changed(|e| stop_oms(e, 2))).headline();
     assert!(without_quorum.contains("unknown") && !without_quorum.contains("readable"), "{without_quorum}");
 }

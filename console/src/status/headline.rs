@@ -1,20 +1,26 @@
 //! Sums up a status in one line, which is all that a monitoring check shows.
 
 use super::model::{DataState, Status, Survival};
-use super::problem::Severity;
+use super::problem::{ProblemCode as Code, Severity};
+use super::text::count;
 
 impl Status {
-    /// Says what is wrong, whether the data is readable, and what another failure would do, in that order.
+    /// Says what is wrong, whether the data is readable, and what another failure would do.
     pub fn headline(&self) -> String {
-        let worst = self.problems.first().filter(|problem| problem.severity != Severity::Info);
-        let mut sentences = Vec::from_iter(worst.map(|problem| split_first_sentence(&problem.message).0));
+        // The verdict on the data already describes the containers that cannot be read.
+        let is_in_verdict = |code| [Code::ContainersMissing, Code::ContainersUnhealthy].map(Code::name).contains(&code);
+        let mut problems = self.problems.iter().filter(|it| it.severity != Severity::Info && !is_in_verdict(it.code));
+        let mut sentences = Vec::from_iter(problems.next().map(|worst| split_first_sentence(&worst.message).0));
+        let others = problems.count() as u64;
+        let more = format!("The status lists {}.", count(others, "more problem"));
         match self.data.state {
             DataState::Safe | DataState::Degraded => {
                 sentences.extend(["All data is readable.", split_first_sentence(&self.survives.summary).0]);
             }
             DataState::Unknown => sentences.push(&self.data.summary),
-            DataState::Unavailable => return self.data.summary.clone(),
+            DataState::Unavailable => sentences.insert(0, &self.data.summary),
         }
+        sentences.extend((others > 0).then_some(more.as_str()));
         sentences.join(" ")
     }
 }

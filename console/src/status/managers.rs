@@ -115,7 +115,7 @@ pub(super) fn assess(
             obstacle = Some(format!("the {name} did not report its state"));
         }
         if !down.is_empty() {
-            let text = format!("{up} of {total} {name} voters are up. Unreachable: {}.", names(&down));
+            let text = format!("{up} of {total} {name} voters are up; unreachable: {}.", names(&down));
             problems.push(kind.member_unreachable.with(text));
         }
     }

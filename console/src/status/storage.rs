@@ -6,6 +6,7 @@ use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::scm::v1::{
     CapacitySample, DiskVolumeReport, NodeInfo, Overview, RefusedDatanode, ReplicationReport, Wait,
 };
+use ozone_client::proto::space::Space;
 use ozone_common::id::DatanodeId;
 
 use super::model::{
@@ -215,11 +216,10 @@ pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Opti
     let current = overview.capacity.last()?;
     let (mut nodes, mut full_disks) = (Vec::new(), Vec::new());
     for node in overview.nodes.iter().filter(|node| has_capacity(node)) {
-        let disks = || node.volumes.iter().filter(|disk| !disk.failed && disk.capacity > 0);
-        let full = disks().filter(|disk| percent_full(disk.capacity, disk.available) >= NEARLY_FULL_PERCENT);
+        let disks = node.volumes.iter().filter(|disk| !disk.failed && disk.capacity > 0);
+        let full = disks.filter(|disk| percent_full(disk.capacity, disk.available) >= NEARLY_FULL_PERCENT);
         full_disks.extend(full.map(|disk| disk_name(node, disk)));
-        let total = disks().map(|disk| disk.capacity).fold(0, u64::saturating_add);
-        let available = disks().map(|disk| disk.available).fold(0, u64::saturating_add);
+        let Space { capacity: total, available, .. } = Space::of(node);
         nodes.extend((total > 0).then(|| FullestDatanode { id: id(node), address: address(node), total, available }));
     }
     let (percent, full_in_days) = (percent_full(current.capacity, current.available), forecast(&overview.capacity));

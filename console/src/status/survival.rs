@@ -1,6 +1,6 @@
 //! Works out which failures the data and the metadata survive now.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_client::proto::scm::v1::{self as scm, Overview};
 
@@ -147,11 +147,19 @@ fn describe_next_failure(
     let effect = if is_data_at_risk { "make data unreadable".to_owned() } else { format!("stop the {subject}") };
     if has_failure {
         format!("One more failure could {effect}.")
-    } else if overview.is_some_and(|overview| working_devices(overview) == 1) {
+    } else if overview.is_some_and(|overview| is_on_one_disk(overview, groups)) {
         "No redundancy: everything is on one disk.".to_owned()
     } else {
         format!("No redundancy: one disk failure could {effect}.")
     }
+}
+
+/// Returns whether one known device holds all data and metadata, including that of datanodes in maintenance.
+fn is_on_one_disk(overview: &Overview, groups: [&Assessed; 2]) -> bool {
+    let nodes = overview.nodes.iter().filter(|node| node.operation != "DECOMMISSIONED");
+    let mut devices: BTreeSet<u64> = nodes.flat_map(|node| &node.volumes).map(|disk| disk.device).collect();
+    devices.extend(groups.iter().flat_map(|group| &group.voters).map(|voter| voter.device));
+    overview.hosts.len() == 1 && devices.len() == 1 && !devices.contains(&0)
 }
 
 /// Says whether the data or the metadata has less redundancy, if they differ.
