@@ -8,7 +8,6 @@ import pytest
 
 from harness import ROOT
 from harness.program import attempt, run
-from harness.tools import tool
 
 FIXTURES = ROOT / "integration-tests/fixtures"
 ISOLATE = Path(__file__).with_name("stored") / "isolate.sh"
@@ -21,6 +20,5 @@ RELEASES = {path.parent.name for path in ROOT.glob("cli/testdata/*/commands.txt"
 def test_stored_servers_keep_their_data_and_continue_their_work(release: str, kind: str) -> None:
     if (probe := attempt("unshare --user --map-root-user --net --pid --fork --mount-proc true".split())).returncode:
         pytest.skip(f"this test needs permission to create user namespaces: {probe.stderr.strip()}")
-    tool("ip", "iproute2")
     command = [str(ISOLATE), sys.executable, "-m", "suites.upgrade.stored", "check", kind]
     run([*command, FIXTURES / f"{release}-{kind}"], {"OZONE_PROGRAM": os.environ["OZONE_PROGRAM"]}, timeout=570)
