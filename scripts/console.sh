@@ -9,7 +9,7 @@
 #   scripts/console.sh check-types    checks that file against the OpenAPI document on standard input
 #   scripts/console.sh test [ARG...]  runs the browser tests on the embedded pages; the arguments are Playwright's
 #   scripts/console.sh try [ARG...]   runs them on pages built from the sources, so that no Rust build is needed
-#   scripts/console.sh screenshot     renews docs/images/console.png
+#   scripts/console.sh screenshot     renews docs/images/console.png from the embedded pages; needs root
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 web=$root/console/web
@@ -90,8 +90,11 @@ case $command in
         ;;
     screenshot)
         require pngquant pngquant
-        tool build "$scratch"
-        OZONE_CONSOLE_ASSETS=$scratch OZONE_SCREENSHOTS=$scratch OZONE_CONSOLE_SPECS=screenshot.ts browser_tests
+        require ip iproute2
+        install_browser
+        python=$("$root/scripts/clients.sh")/python3
+        env -C "$specs" PYTHONPATH="$root/integration-tests" OZONE_SCREENSHOTS="$scratch" \
+            OZONE_CONSOLE_SPECS=screenshot.ts unshare --net --mount "$python" -B screenshot.py playwright test
         pngquant --force --strip --nofs --speed 1 --output "$root/docs/images/console.png" "$scratch/console.png"
         ;;
     *)
