@@ -62,6 +62,8 @@ async fn volume_that_is_mounted_late_returns_and_applies_missed_deletes() {
     fs::rename(&disk, &mount_point).unwrap();
     volumes(&scm, "the volume's return", |volumes| volumes.iter().all(|volume| !volume.failed)).await;
     scm.wait_for_replica(1, "the missed delete", |replica| replica.blocks == 1).await;
+    // A report can count a synced delete before the index has it. The delete of an unused ID queues behind that write.
+    delete(&scm, 2, 1, 3, 1).await;
     node.client.assert_block(block(1, 1), &payload).await;
     node.client.assert_not_found(block(1, 2), payload.len() as u64).await;
     node.stop().await;
