@@ -156,7 +156,8 @@ fn series_follow_the_load_and_failures_of_the_command_are_unknown() {
     };
     eventually("the status is known", || {
         let text = String::from_utf8(with_secret(&[]).output().unwrap().stdout).unwrap();
-        (text.contains(" nothing.") && text.contains("NO_REDUNDANCY")).then_some(())
+        let verdict = "All data is readable. No redundancy: everything is on one disk.";
+        (text.contains(verdict) && text.contains("NO_REDUNDANCY")).then_some(())
     });
     let curl = r#"curl -fsS --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 -H x-amz-content-sha256:UNSIGNED-PAYLOAD \
         -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY""#;
