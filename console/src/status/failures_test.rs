@@ -117,6 +117,8 @@ fn survival_is_the_lower_of_data_and_metadata() {
         assert_eq!([survives.overall, survives.data, survives.metadata], domains, "case {index}");
         assert!(survives.summary.contains(text), "case {index}: {}", survives.summary);
     }
+    let equal = assess(&changed(|e| data_survives(e, 0, 1, 3))).survives;
+    assert_eq!(equal.summary, "The cluster can tolerate the loss of any one host.");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::hosts::Locator;
 use super::managers::Assessed;
 use super::model::{DataState, FailureDomain, Survival};
 use super::problem::{Problem, ProblemCode as Code};
-use super::storage::{is_needed, working_devices};
+use super::storage::is_needed;
 use super::text::count;
 
 /// The number of racks, or else hosts, or else disks that may fail at once, whichever they are.
@@ -147,15 +147,15 @@ fn describe_next_failure(
     let effect = if is_data_at_risk { "make data unreadable".to_owned() } else { format!("stop the {subject}") };
     if has_failure {
         format!("One more failure could {effect}.")
-    } else if overview.is_some_and(|overview| is_on_one_disk(overview, groups)) {
+    } else if overview.is_some_and(|overview| is_on_one_disk(overview, &groups)) {
         "No redundancy: everything is on one disk.".to_owned()
     } else {
         format!("No redundancy: one disk failure could {effect}.")
     }
 }
 
-/// Returns whether one known device holds all data and metadata, including that of datanodes in maintenance.
-fn is_on_one_disk(overview: &Overview, groups: [&Assessed; 2]) -> bool {
+/// Returns whether one known device holds `groups` and all data, including that of datanodes in maintenance.
+fn is_on_one_disk(overview: &Overview, groups: &[&Assessed]) -> bool {
     let nodes = overview.nodes.iter().filter(|node| node.operation != "DECOMMISSIONED");
     let mut devices: BTreeSet<u64> = nodes.flat_map(|node| &node.volumes).map(|disk| disk.device).collect();
     devices.extend(groups.iter().flat_map(|group| &group.voters).map(|voter| voter.device));
@@ -177,7 +177,7 @@ fn describe_limit(data: Option<Margin>, metadata: Option<Margin>) -> Option<Stri
 
 /// Says why a cluster without a fault has no redundancy.
 fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>) -> String {
-    if working_devices(overview) == 1 {
+    if is_on_one_disk(overview, &[]) {
         return "All data is on one disk, and would be lost with it. Add disks or hosts for redundancy.".to_owned();
     }
     let mut sentences = Vec::new();

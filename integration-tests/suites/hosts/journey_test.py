@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import re
 import time
 
 import pytest
@@ -24,10 +25,11 @@ SIZES = [100, 30_000, 2_000_000, 7_000_000]
 VERSIONED = "photos"
 # The cluster of this test has neither HTTPS nor a backup.
 STANDING_PROBLEMS = {"PLAINTEXT_CLIENTS", "BACKUP_MISSING"}
-# What the status says about the next failure.
-DISK = "any one disk. The metadata has less redundancy than the data, which can tolerate the loss of any 2 disks."
-HOST = "The cluster can tolerate the loss of any one host."
-NO_SPARE_MANAGER = "One more failure could stop the"
+# Patterns for all that the status says about the next failure.
+METADATA_LIMIT = "The metadata has less redundancy than the data, which can tolerate the loss of any"
+DISK = rf"The server can tolerate the loss of any one disk\. {METADATA_LIMIT} 2 disks\."
+HOST = r"The cluster can tolerate the loss of any one host\."
+NO_SPARE_MANAGER = rf"One more failure could stop the (server|cluster)\. {METADATA_LIMIT} .*"
 
 
 @pytest.mark.soak
@@ -81,7 +83,7 @@ class Journey:
                 news = [it for it in news if it["severity"] != "INFO"]
             is_expected = [problem in it["message"] for it in news] == [True] if problem else not news
             summary = status["survives"]["summary"]
-            return "none" if is_expected and survives in summary else (summary, news)
+            return "none" if is_expected and re.fullmatch(survives, summary) else (summary, news)
 
         wait_for(f"the status says `{survives}`, with the problem {problem}", difference, self.timeout, "none")
         print(f"  {self.admin.attempt('admin status').stdout.splitlines()[0]}", flush=True)
