@@ -118,7 +118,8 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
     let observations: Vec<(NodeHealth, Vec<DiskVolumeReport>)> = {
         let observed = scm.observed.lock();
         let observe = |node: &node::Node| match observed.nodes.get(node.id) {
-            Some(seen) => (seen.health(now, &timeouts), seen.volumes.clone()),
+            Some(seen) if is_leader => (seen.health(now, &timeouts), seen.volumes.clone()),
+            Some(seen) => (seen.health(now, &timeouts), Vec::new()),
             None => (absent, Vec::new()),
         };
         nodes.iter().map(observe).collect()
