@@ -17,7 +17,7 @@ use crate::core::directories::inodes;
 use crate::core::statistics::backfill;
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::{EXPIRY_INDEX_LAYOUT, INODE_LAYOUT, STATISTICS_LAYOUT, bucket, expiry};
+use crate::tables::{Feature, bucket, expiry};
 
 /// LIMIT: maximum number of entries that one command adds.
 const ROWS_MAX: usize = 256;
@@ -27,8 +27,8 @@ const PAUSE_MS: u64 = 2;
 const POLL_MS: u64 = 500;
 
 // One check of the layout version serves all tasks.
-const _: () = assert!(INODE_LAYOUT == STATISTICS_LAYOUT);
-const _: () = assert!(INODE_LAYOUT == EXPIRY_INDEX_LAYOUT);
+const _: () = assert!(Feature::InodeIndex.layout() == Feature::Statistics.layout());
+const _: () = assert!(Feature::InodeIndex.layout() == Feature::ExpiryIndex.layout());
 
 /// The structure that lacks entries.
 #[derive(Clone, Copy)]

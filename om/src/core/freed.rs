@@ -20,7 +20,7 @@ use crate::tables::key::{KeyRow, Slice};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::part::PartRow;
 use crate::tables::pinned::{self, Lifetime, PinnedRow, ShareRow, Window};
-use crate::tables::{self, PIN_WINDOWS_LAYOUT, encode};
+use crate::tables::{self, Feature, encode};
 
 /// The birth of blocks of unknown age, which every existing pin holds.
 pub(crate) const UNKNOWN_BIRTH: u64 = 0;
@@ -55,11 +55,6 @@ fn append(to: &mut PinnedRow, blocks: PinnedRow) {
 }
 
 impl Tx<'_> {
-    /// Returns whether the group's layout version allows this command to record the births and sizes of blocks.
-    pub const fn tracks_blocks(&self) -> bool {
-        self.stamp.layout >= PIN_WINDOWS_LAYOUT
-    }
-
     /// Records this command as the birth of the slices that it adds to a part, or to a key of an earlier generation.
     pub fn mark_committed(&self, slices: &mut [Slice]) {
         self.mark_born(slices, |_| self.stamp.sequence);
@@ -67,7 +62,7 @@ impl Tx<'_> {
 
     /// Records the birth of each slice, which `born` returns for its block's ID.
     pub fn mark_born(&self, slices: &mut [Slice], born: impl Fn(u64) -> u64) {
-        if self.tracks_blocks() {
+        if self.has(Feature::PinWindows) {
             slices.iter_mut().for_each(|slice| slice.committed = born(slice.block));
         }
     }
@@ -158,7 +153,7 @@ impl Tx<'_> {
         }
         deleted::merge(&mut ranges);
         let bytes_before = meta::get(self.view, GlobalCounter::DeletedBytes)?;
-        if bytes != 0 && self.tracks_blocks() {
+        if bytes != 0 && self.has(Feature::PinWindows) {
             meta::put(&mut self.batch, GlobalCounter::DeletedBytes, bytes_before.saturating_add(bytes));
         }
         let row = DeletedRow { not_before_ms: self.freed.not_before_ms, ranges, bytes_before };

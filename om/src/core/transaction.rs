@@ -39,7 +39,7 @@ use crate::tables::snapshot::{self, ScopeRow};
 use crate::tables::statistics::{self, Node};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::volume;
-use crate::tables::{STATISTICS_LAYOUT, corrupt, encode, value};
+use crate::tables::{Feature, corrupt, encode, value};
 
 /// The state of one executing command: the view that it reads, the rows that it writes and the blocks that it frees.
 pub(crate) struct Tx<'a> {
@@ -193,6 +193,23 @@ impl<'a> Tx<'a> {
         }
     }
 
+    /// Returns whether the group's layout version lets this command use `feature`.
+    pub const fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.stamp.layout)
+    }
+
+    /// Checks that this command may use `feature`, which `subject` needs.
+    ///
+    /// # Errors
+    /// `NotSupported` until the upgrade is finalized.
+    pub fn require(&self, feature: Feature, subject: impl std::fmt::Display) -> Result<(), Error> {
+        if self.has(feature) {
+            return Ok(());
+        }
+        let text = format!("{subject} needs layout version {}; run `ozone admin upgrade finalize`", feature.layout());
+        Err(Error::new(ErrorCode::NotSupported, text))
+    }
+
     /// Returns whether this command has reached its size limits and should leave remaining work to the next command.
     pub fn is_full(&self) -> bool {
         self.freed.span_count > FREED_MAX || self.batch.size() > ROWS_BYTES_MAX
@@ -237,11 +254,6 @@ impl<'a> Tx<'a> {
                 slot.insert(bucket::by_id(self.view, bucket)?.as_ref().map(BucketState::from).unwrap_or_default())
             }
         })
-    }
-
-    /// Returns whether the group's layout version allows this command to write usage statistics.
-    pub const fn keeps_statistics(&self) -> bool {
-        self.stamp.layout >= STATISTICS_LAYOUT
     }
 
     /// Returns whether the usage statistics cover the key that is stored under `name`.
@@ -363,7 +375,7 @@ impl<'a> Tx<'a> {
         parent: DirectoryId,
         directory: DirectoryId,
     ) -> Result<&mut UsageRow, CoreError> {
-        let parent = self.keeps_statistics().then_some(parent.get());
+        let parent = self.has(Feature::Statistics).then_some(parent.get());
         let row = self.usage(bucket, directory)?;
         row.parent = parent;
         Ok(row)
@@ -387,7 +399,7 @@ impl<'a> Tx<'a> {
             not_before_ms: self.freed.not_before_ms,
             bucket: bucket.get(),
             upload,
-            replication: if self.tracks_blocks() { key::replication_number(replication) } else { 0 },
+            replication: if self.has(Feature::PinWindows) { key::replication_number(replication) } else { 0 },
             ..Default::default()
         };
         self.batch.put(

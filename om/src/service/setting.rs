@@ -18,6 +18,7 @@ use crate::core::identity::tenant;
 use crate::core::queries::read;
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::tables::Feature;
 
 /// LIMIT: rules in a lifecycle configuration, as in S3.
 const LIFECYCLE_RULES_MAX: usize = 1000;
@@ -196,7 +197,7 @@ impl<L: Log> Om<L> {
             has_lists,
             has_public_native_acl,
             tenant,
-            takes_replicas: self.log.layout()? >= crate::tables::WORK_LAYOUT,
+            takes_replicas: Feature::Work.is_in(self.log.layout()?),
         })))
     }
 }

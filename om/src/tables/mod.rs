@@ -11,6 +11,7 @@ pub mod delegation;
 pub mod deleted;
 pub mod event;
 pub mod expiry;
+mod feature;
 pub mod fsck;
 pub mod grant;
 pub mod hold;
@@ -41,51 +42,11 @@ use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table, TableOptions};
 use prost::Message;
 
+pub use self::feature::Feature;
+
 /// The latest layout version of the rows. The OM reads earlier versions, and keeps writing them until an admin
 /// finalizes the upgrade.
 pub const LAYOUT: u32 = 3;
-/// The first layout version with rows in the table [`inode`]. Earlier builds stop at a write to an unknown table.
-pub const INODE_LAYOUT: u32 = 2;
-/// The first layout version in which all members enforce POSIX permissions.
-pub const POSIX_LAYOUT: u32 = 2;
-/// The first layout version with [`past::PastRow::replaced_slices`]. Earlier builds would never free those blocks.
-pub const REPLACED_SLICES_LAYOUT: u32 = 2;
-/// The first layout version with encrypted secrets and token passwords, which earlier builds would read as empty.
-pub const ENCRYPTED_SECRETS_LAYOUT: u32 = 2;
-/// The first layout version with [`key::EncryptionRow::segments`]. Earlier builds would drop them from a changed row.
-pub const SEGMENTS_LAYOUT: u32 = 2;
-/// The first layout version with the pins of backups. Earlier builds would free the pinned blocks.
-pub const PINS_LAYOUT: u32 = 2;
-/// The first layout version with usage [`statistics`]. Earlier builds would not update them.
-pub const STATISTICS_LAYOUT: u32 = 2;
-/// The first layout version with the [`expiry`] indexes. Earlier builds would not update them.
-pub const EXPIRY_INDEX_LAYOUT: u32 = 2;
-/// The first layout version with [`open::OpenRow::stream`]. Earlier builds would not recover the stream's data.
-pub const WRITE_STREAM_LAYOUT: u32 = 3;
-/// The first layout version with the rows of [`pinned`], and with the births and sizes of blocks. Earlier builds would
-/// never free those blocks.
-pub const PIN_WINDOWS_LAYOUT: u32 = 3;
-/// The first layout version with [`part::RUNS`] and [`key::KeyRow::spilled_slices`]. Earlier builds would misread the
-/// parts that a snapshot shows.
-pub const PART_INDEX_LAYOUT: u32 = 3;
-/// The first layout version with [`snapshot::MOVES`], [`snapshot::RETAINED`] and [`snapshot::SCOPES`].
-/// Earlier builds would not update them.
-pub const SNAPSHOT_INDEX_LAYOUT: u32 = 3;
-/// The first layout version in which all members enforce strict access rules.
-pub const STRICT_ACCESS_LAYOUT: u32 = 3;
-/// The first layout version with suspended users, and with the expiry and last use of access keys. Earlier builds would
-/// accept those credentials.
-pub const USER_STATE_LAYOUT: u32 = 3;
-/// The first layout version with [`grant::GrantRow::charged_bytes`]. Earlier builds would not refund them.
-pub const GRANTED_BYTES_LAYOUT: u32 = 3;
-/// The first layout version with the [`work`] tables and lifecycle transitions. Earlier builds would not update them.
-pub const WORK_LAYOUT: u32 = 3;
-/// The first layout version with two replicas. Earlier builds would take them for three.
-pub const TWO_REPLICAS_LAYOUT: u32 = 3;
-/// The first layout version with CRC formats and child counts. Earlier builds would drop them from a changed row.
-pub const HDFS_ATTRIBUTES_LAYOUT: u32 = 3;
-/// The first layout version with [`volume::VolumeRow::creator`]. Earlier builds would drop it from a changed row.
-pub const VOLUME_CREATOR_LAYOUT: u32 = 3;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

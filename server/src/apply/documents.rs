@@ -52,9 +52,8 @@ impl Planner<'_> {
             if let Err(invalid) = map_classes(lifecycle, self.target.storage_classes) {
                 self.refuse(subject, Error::from(invalid).message);
             }
-            if self.target.client.om_group(&self.context(), GroupCommand::DESCRIBE).await?.layout
-                < ozone_om::tables::WORK_LAYOUT
-            {
+            let group = self.target.client.om_group(&self.context(), GroupCommand::DESCRIBE).await?;
+            if !ozone_om::tables::Feature::Work.is_in(group.layout) {
                 self.refuse(subject, "transitions need a finalized upgrade; run `ozone admin upgrade finalize`");
             }
         }

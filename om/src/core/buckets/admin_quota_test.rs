@@ -7,7 +7,7 @@ use crate::core::command::*;
 use crate::core::identity::access_rules::is_strict;
 use crate::core::invariants;
 use crate::core::test_support::{CoreFixture, address, bucket, directory, name};
-use crate::tables::STRICT_ACCESS_LAYOUT;
+use crate::tables::Feature;
 
 const OWNER: &str = "acme$olga";
 const TENANT_ADMIN: &str = "acme$tina";
@@ -150,9 +150,9 @@ fn upgraded_cluster_keeps_the_owners_right_until_an_admin_opts_in() {
     let set = |fixture: &mut CoreFixture, user: &str, quota| {
         is_allowed(fixture, user, set_quota(user, Level::Bucket, true, quota))
     };
-    fixture.layout = STRICT_ACCESS_LAYOUT - 1;
+    fixture.layout = Feature::StrictAccess.layout() - 1;
     assert_eq!(fixture.run(Command::EnableStrictAccess).err(), Some(ErrorCode::NotSupported));
-    fixture.layout = STRICT_ACCESS_LAYOUT;
+    fixture.layout = Feature::StrictAccess.layout();
     assert!(set(&mut fixture, "root", 100) && set(&mut fixture, OWNER, 200));
     fixture.apply(0);
     assert!(!is_strict(&fixture.store).unwrap());

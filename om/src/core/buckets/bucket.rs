@@ -20,7 +20,7 @@ use crate::tables::key::AttributesRow;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::usage::UsageRow;
 use crate::tables::volume::VolumeRow;
-use crate::tables::{self, POSIX_LAYOUT, encode, event, key, lifecycle, setting};
+use crate::tables::{self, Feature, encode, event, key, lifecycle, setting};
 
 /// Creates a bucket, and also its volume if that is missing and `create_volume` is set.
 pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreError> {
@@ -71,11 +71,11 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         layout: create.layout as u32,
         posix_permissions: create.layout == Layout::FileSystemOptimized
             && create.source.is_none()
-            && tx.stamp.layout >= POSIX_LAYOUT,
+            && tx.has(Feature::PosixPermissions),
         root_attributes: create.root_mode.map(|mode| AttributesRow { mode: mode + 1, ..AttributesRow::default() }),
-        is_indexed: create.layout == Layout::FileSystemOptimized && tx.has_inode_index(),
-        has_statistics: tx.keeps_statistics(),
-        is_surveyed: tx.keeps_work(),
+        is_indexed: create.layout == Layout::FileSystemOptimized && tx.has(Feature::InodeIndex),
+        has_statistics: tx.has(Feature::Statistics),
+        is_surveyed: tx.has(Feature::Work),
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),
@@ -179,14 +179,13 @@ pub(crate) fn update(
 }
 
 fn check_supports_posix(tx: &Tx<'_>, row: &BucketRow, address: &Address) -> Result<(), Error> {
-    let reason = if row.layout() == Layout::ObjectStore {
-        "it has layout OBJECT_STORE, which has no directories".to_owned()
-    } else if tx.stamp.layout < POSIX_LAYOUT {
-        format!("they need layout version {POSIX_LAYOUT}; run `ozone admin om finalizeupgrade`")
-    } else {
-        return Ok(());
-    };
-    Err(Error::new(ErrorCode::NotSupported, format!("cannot enforce POSIX permissions in `{address}`: {reason}")))
+    if row.layout() == Layout::ObjectStore {
+        let text = format!(
+            "cannot enforce POSIX permissions in `{address}`: it has layout OBJECT_STORE, which has no directories"
+        );
+        return Err(Error::new(ErrorCode::NotSupported, text));
+    }
+    tx.require(Feature::PosixPermissions, format_args!("enforcing POSIX permissions in `{address}`"))
 }
 
 /// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered.

@@ -14,7 +14,7 @@ use crate::core::command::{Address, Command, CommitKey, Data};
 use crate::core::grants::grant::get_held;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, find_bucket_or_link};
-use crate::tables::TWO_REPLICAS_LAYOUT;
+use crate::tables::Feature;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{replication_number, replication_of};
 
@@ -31,12 +31,7 @@ pub(crate) fn require_layout(tx: &Tx<'_>, command: &Command) -> Result<(), Error
         _ => None,
     };
     match requested {
-        Some(replication) if replication.redundancy == Redundancy::TWO && tx.stamp.layout < TWO_REPLICAS_LAYOUT => {
-            let text = format!(
-                "{replication} needs layout version {TWO_REPLICAS_LAYOUT}; run `ozone admin upgrade finalize` first"
-            );
-            Err(Error::new(ErrorCode::NotSupported, text))
-        }
+        Some(replication) if replication.redundancy == Redundancy::TWO => tx.require(Feature::TwoReplicas, replication),
         _ => Ok(()),
     }
 }

@@ -14,7 +14,7 @@ use crate::core::queries::read;
 use crate::core::transaction::{Tx, empty_response, volume_not_found};
 use crate::tables::acl::AclRow;
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
-use crate::tables::{VOLUME_CREATOR_LAYOUT, encode};
+use crate::tables::{Feature, encode};
 
 /// Creates a volume.
 pub(crate) fn create(
@@ -64,7 +64,7 @@ pub(crate) fn new_row(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow 
         scope: Scope::Access,
     };
     let acl = if name.as_str() == S3_VOLUME { vec![AclRow::from(&world_entry)] } else { Vec::new() };
-    let creator = if tx.stamp.layout >= VOLUME_CREATOR_LAYOUT { tx.caller.user.clone() } else { String::new() };
+    let creator = if tx.has(Feature::VolumeCreator) { tx.caller.user.clone() } else { String::new() };
     VolumeRow { owner: owner.to_owned(), creator, created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
 }
 

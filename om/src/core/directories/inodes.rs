@@ -1,7 +1,7 @@
 //! Inode IDs: maintains the index of FSO buckets, and finds the current path of a file or directory by its ID.
 //!
 //! The command that creates, renames or removes an entry also updates its index row. Buckets that were created before
-//! the index existed are indexed in the background. Nothing is indexed until the group has [`INODE_LAYOUT`].
+//! the index existed are indexed in the background. Nothing is indexed until the group has `Feature::InodeIndex`.
 
 use std::ops::Bound;
 
@@ -16,17 +16,12 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, ShardMap};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
-use crate::tables::{INODE_LAYOUT, decode, inode};
+use crate::tables::{Feature, decode, inode};
 
 impl Tx<'_> {
-    /// Returns whether the group's layout version allows this command to write to the index.
-    pub fn has_inode_index(&self) -> bool {
-        self.stamp.layout >= INODE_LAYOUT
-    }
-
     /// Records that `row` is now stored under `name`. Does nothing in an OBS bucket.
     pub fn index_entry(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
-        if self.has_inode_index() && self.has_directories(bucket)? {
+        if self.has(Feature::InodeIndex) && self.has_directories(bucket)? {
             inode::put(&mut self.batch, row.inode(), bucket, name);
         }
         Ok(())
@@ -34,7 +29,7 @@ impl Tx<'_> {
 
     /// Records that `row` was deleted or replaced. Does nothing in an OBS bucket.
     pub fn unindex_entry(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), CoreError> {
-        if self.has_inode_index() && self.has_directories(bucket)? {
+        if self.has(Feature::InodeIndex) && self.has_directories(bucket)? {
             inode::delete(&mut self.batch, row.inode());
         }
         Ok(())
@@ -93,10 +88,7 @@ pub(crate) fn unindexed_buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreEr
 /// # Errors
 /// `NotSupported` until an admin finalizes the upgrade.
 pub(crate) fn check_enabled(tx: &Tx<'_>) -> Result<Op, CoreError> {
-    if !tx.has_inode_index() {
-        let text = format!("the inode index needs layout version {INODE_LAYOUT}; run `ozone admin om finalizeupgrade`");
-        return Err(Error::new(ErrorCode::NotSupported, text).into());
-    }
+    tx.require(Feature::InodeIndex, "the inode index")?;
     Ok(empty_response())
 }
 

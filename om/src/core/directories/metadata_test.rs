@@ -17,7 +17,7 @@ use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, address, bucket, client, delete, directory, name, put, seeds};
 use crate::core::{find_bucket, invariants};
 use crate::tables::key::AttributesRow;
-use crate::tables::{INODE_LAYOUT, TABLES, inode, past};
+use crate::tables::{Feature, TABLES, inode, past};
 
 fn test_address() -> Address {
     address(&("vol".into(), "buc".into()))
@@ -385,7 +385,7 @@ fn directory_time_adds_one_past_row_per_snapshot_and_nothing_to_diffs() {
 #[test]
 fn indexes_old_bucket_only_after_upgrade_and_while_it_changes() {
     let fixture = &mut CoreFixture::new(1);
-    fixture.layout = INODE_LAYOUT - 1;
+    fixture.layout = Feature::InodeIndex.layout() - 1;
     run(fixture, Command::CreateBucket(bucket(test_address(), "o", Layout::FileSystemOptimized))).unwrap();
     let id = BucketId(find_bucket(&fixture.store, &test_address()).unwrap().id);
     // A member of the previous release lacks the table, and so does this store.
@@ -401,7 +401,7 @@ fn indexes_old_bucket_only_after_upgrade_and_while_it_changes() {
         assert_eq!(run(fixture, command).unwrap_err(), ErrorCode::NotSupported);
     }
 
-    fixture.layout = INODE_LAYOUT;
+    fixture.layout = Feature::InodeIndex.layout();
     run(fixture, Command::CheckInodeIndex).unwrap();
     let inodes_before = ["b", "c", "d", "d/e", "d/e/f", "y", "z"].map(|path| status(fixture, path).inode);
     assert_eq!(path_of(fixture, inodes_before[0]), Err(ErrorCode::KeyNotFound));

@@ -21,6 +21,7 @@ use crate::core::keys::key::AppendedBlocks;
 use crate::core::queries::contents::all_blocks;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
+use crate::tables::Feature;
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::decode;
 use crate::tables::key::{KeyRow, Slice};
@@ -88,7 +89,7 @@ fn find_movable(
     concat: &ConcatFiles,
 ) -> Result<Option<(Entry, Vec<Entry>)>, CoreError> {
     let view = tx.view;
-    if !tx.tracks_blocks()
+    if !tx.has(Feature::PinWindows)
         || bucket.versioning() != Versioning::Off
         || encryption::bucket_default(view, bucket)?.is_some()
     {
@@ -151,7 +152,7 @@ mod tests {
     use crate::core::command::{BucketChange, Command, Layout, PinChange};
     use crate::core::metered_bucket::{MeteredBucket, admin};
     use crate::core::test_support::name;
-    use crate::tables::{PIN_WINDOWS_LAYOUT, deleted, pinned};
+    use crate::tables::{Feature, deleted, pinned};
 
     const PART: u64 = 5 << 20;
 
@@ -238,7 +239,7 @@ mod tests {
             |test| test.set_versioning(Versioning::Enabled),
             |test| upload(test, "source", true),
             |test| upload(test, "target", true),
-            |test| test.fixture.layout = PIN_WINDOWS_LAYOUT - 1,
+            |test| test.fixture.layout = Feature::PinWindows.layout() - 1,
             |test| {
                 let (address, replication) = (test.address.clone(), Replication::ONE);
                 test.run(Command::SetBucketReplication { address, replication, members: 1 });

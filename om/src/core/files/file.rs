@@ -39,7 +39,7 @@ use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::UserCounter;
 use crate::tables::open::{self, HolderRow, OpenRow};
-use crate::tables::{HDFS_ATTRIBUTES_LAYOUT, REPLACED_SLICES_LAYOUT, corrupt, decode, encode, value};
+use crate::tables::{Feature, corrupt, decode, encode, value};
 
 /// LIMIT: number of a file's last blocks whose lengths are reported to its writer, and so can be merged at once.
 const LAST_BLOCKS_MAX: usize = 1024;
@@ -143,7 +143,7 @@ fn file_opened_response(
     }
     let info = Some(info);
     // Do not let the writer copy blocks for a merge that would be rejected.
-    let can_merge = tx.stamp.layout >= REPLACED_SLICES_LAYOUT || bucket.last_snapshot < row.generation;
+    let can_merge = tx.has(Feature::ReplacedSlices) || bucket.last_snapshot < row.generation;
     let last_block_lengths = if can_merge { encryption::last_block_lengths(row, LAST_BLOCKS_MAX)? } else { Vec::new() };
     let (inline, space_left) = (inline.unwrap_or_default(), quota::space_left(tx, bucket, location)?);
     Ok(Op::FileOpened(om::FileOpened { info, inline, inline_crc32c, last_block_lengths, space_left }))
@@ -253,7 +253,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 ..old_row.clone()
             };
             let has_attributes = sync.crc_format.is_some() || old_row.attributes.is_some();
-            if old_row.length == 0 && has_attributes && tx.stamp.layout >= HDFS_ATTRIBUTES_LAYOUT {
+            if old_row.length == 0 && has_attributes && tx.has(Feature::HdfsAttributes) {
                 base_row.attributes.get_or_insert_default().crc_format = sync.crc_format;
             }
             let replication = old_row.replication();

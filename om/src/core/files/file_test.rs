@@ -17,9 +17,9 @@ use crate::core::directories::stat;
 use crate::core::queries::read;
 use crate::core::test_support::{CoreFixture, ModelHistory, SETTINGS, address, bucket, client, name, put, seeds};
 use crate::core::{NamespaceView, find_bucket, invariants};
+use crate::tables::Feature;
 use crate::tables::grant::GrantRange;
 use crate::tables::open::StreamRow;
-use crate::tables::{REPLACED_SLICES_LAYOUT, WRITE_STREAM_LAYOUT};
 
 const HARD_LIMIT_MS: u64 = 200_000;
 const PATHS: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
@@ -599,9 +599,9 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
             members: 1,
         })
     };
-    test.fixture.layout = WRITE_STREAM_LAYOUT - 1;
+    test.fixture.layout = Feature::WriteStream.layout() - 1;
     test.expect("before the finalization", set(1), Some(ErrorCode::NotSupported));
-    test.fixture.layout = WRITE_STREAM_LAYOUT;
+    test.fixture.layout = Feature::WriteStream.layout();
     test.expect("set", set(1), None);
     test.expect("sync of the same epoch", sync(1), None);
     assert_eq!(get(&mut test), Some(("a:1".into(), block)));
@@ -618,7 +618,7 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
 #[test]
 fn write_stream_needs_an_uncommitted_block_of_the_callers_grant() {
     let mut test = Test::new(0);
-    test.fixture.layout = WRITE_STREAM_LAYOUT;
+    test.fixture.layout = Feature::WriteStream.layout();
     let (lease, address) = (open_a(&mut test, OpenMode::Create), test.address.clone());
     let (blocks, grants) = test.blocks();
     let (committed, grant) = (blocks[0].id, grants[0]);
@@ -808,9 +808,10 @@ fn merged_blocks_stay_readable_in_snapshots() {
 
 #[test]
 fn blocks_in_snapshot_are_merged_only_after_upgrade() {
-    for (layout, expected_error) in
-        [(REPLACED_SLICES_LAYOUT - 1, Some(ErrorCode::ContainsSnapshot)), (REPLACED_SLICES_LAYOUT, None)]
-    {
+    for (layout, expected_error) in [
+        (Feature::ReplacedSlices.layout() - 1, Some(ErrorCode::ContainsSnapshot)),
+        (Feature::ReplacedSlices.layout(), None),
+    ] {
         let mut test = Test::new(1);
         test.fixture.layout = layout;
         let lease = open_a(&mut test, OpenMode::Create);

@@ -18,7 +18,7 @@ use crate::core::directories::path::{Directory, Entry, EntryLocation};
 use crate::core::directories::tree::{find_file_or_directory, require_fso_layout};
 use crate::core::keys::condition::key_not_found;
 use crate::core::transaction::{Tx, empty_response};
-use crate::core::work::require_layout;
+use crate::tables::Feature;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{AttributesRow, KeyRow, MetaRow, replication_of};
 
@@ -138,9 +138,9 @@ pub(super) fn choose(
     if let Some(replication) =
         PathPolicies::inherited(bucket, &location.ancestors).with(own.as_deref()).replication(bucket)
     {
-        require_layout(tx, FEATURE)?;
+        tx.require(Feature::Work, FEATURE)?;
         new.replication.get_or_insert(replication);
-    } else if let Some(own) = own.filter(|_| !tx.keeps_work()) {
+    } else if let Some(own) = own.filter(|_| !tx.has(Feature::Work)) {
         (own.storage_policy, own.erasure_coding) = (0, None);
     }
     Ok(())
@@ -157,7 +157,7 @@ pub(crate) fn inherit(bucket: &BucketRow, location: &EntryLocation, row: &mut Ke
 
 /// Changes the storage of one file or directory.
 pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetStorage) -> Result<Op, CoreError> {
-    require_layout(tx, FEATURE)?;
+    tx.require(Feature::Work, FEATURE)?;
     let bucket = tx.bucket(address)?;
     let Some(path) = path else {
         require_fso_layout(&bucket, address)?;

@@ -3,7 +3,6 @@
 //! The stream's block still belongs to the gateway's grant, and is freed with it unless a sync commits it.
 
 use ozone_common::id::{BucketId, ClientId, GrantId};
-use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -13,7 +12,7 @@ use crate::core::grants::claim;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, find_bucket};
 use crate::tables::open::{self, OpenRow, StreamRow};
-use crate::tables::{WRITE_STREAM_LAYOUT, encode, key};
+use crate::tables::{Feature, encode, key};
 
 /// Replaces the stream of the file that `lease` belongs to. Readers of the stream get a token for its block, so a new
 /// block must be one that `holder` could commit from `grant`.
@@ -25,10 +24,7 @@ pub(crate) fn set(
     holder: ClientId,
     grant: GrantId,
 ) -> Result<Op, CoreError> {
-    if tx.stamp.layout < WRITE_STREAM_LAYOUT {
-        let text = "cannot record a write stream until the upgrade is finalized; run `ozone admin upgrade finalize`";
-        return Err(Error::new(ErrorCode::NotSupported, text).into());
-    }
+    tx.require(Feature::WriteStream, "recording a write stream")?;
     let bucket = tx.bucket(address)?;
     let (open, path, _) = find_open_file(tx.view, &bucket, lease)?;
     check_writer(tx, &open, address, &path)?;

@@ -21,7 +21,7 @@ use crate::core::{CoreError, Hint};
 use crate::tables::deleted::BlockSpan;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 use crate::tables::meta::{self, GlobalCounter, UserCounter};
-use crate::tables::{GRANTED_BYTES_LAYOUT, encode};
+use crate::tables::{Feature, encode};
 
 /// LIMIT: live grants of all writers. Writers release exhausted grants, so the count is proportional to the number of
 /// uploads in progress.
@@ -58,7 +58,7 @@ pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Core
         return Err(Error::invalid(format!("a grant must have 1 to {BLOCKS_MAX} blocks, not {count}")).into());
     }
     // A commit refunds nothing, which keeps it cheap. A writer releases a grant once it has committed the blocks.
-    if !row.user.is_empty() && tx.stamp.layout >= GRANTED_BYTES_LAYOUT {
+    if !row.user.is_empty() && tx.has(Feature::GrantedBytes) {
         row.charged_bytes = row.max_block_length.saturating_mul(count.into());
         tx.charge_user(UserCounter::GrantedBytes, row.charged_bytes)?;
     }

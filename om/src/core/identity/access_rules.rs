@@ -9,7 +9,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
-use crate::tables::STRICT_ACCESS_LAYOUT;
+use crate::tables::Feature;
 use crate::tables::meta::{self, GlobalCounter};
 
 /// Returns whether the cluster has strict access rules.
@@ -19,12 +19,7 @@ pub(crate) fn is_strict(view: &dyn Read) -> Result<bool, CoreError> {
 
 /// Enables strict access rules. No command disables them.
 pub(crate) fn enable(tx: &mut Tx<'_>) -> Result<Op, CoreError> {
-    if tx.stamp.layout < STRICT_ACCESS_LAYOUT {
-        let text = format!(
-            "strict access rules need layout version {STRICT_ACCESS_LAYOUT}; run `ozone admin upgrade finalize` first"
-        );
-        return Err(Error::new(ErrorCode::NotSupported, text).into());
-    }
+    tx.require(Feature::StrictAccess, "enabling strict access rules")?;
     meta::put(&mut tx.batch, GlobalCounter::StrictAccess, 1);
     Ok(Op::StrictAccess(om::StrictAccess { enabled: true }))
 }

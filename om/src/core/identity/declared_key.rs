@@ -11,7 +11,7 @@ use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
-use crate::tables::{ENCRYPTED_SECRETS_LAYOUT, encode};
+use crate::tables::{Feature, encode};
 
 /// An access key that should exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,12 +74,8 @@ fn add_to(keys: &mut Vec<String>, key: &DeclaredKey) -> Result<(), CoreError> {
 pub(crate) fn put(tx: &mut Tx<'_>, key: &DeclaredKey, secret_key: NewSecret) -> Result<Op, CoreError> {
     let is_additional = key.access_key != key.user;
     // Release 0.1.0 would give the key's secret to a user who has the key's name.
-    if is_additional && tx.stamp.layout < ENCRYPTED_SECRETS_LAYOUT {
-        let text = format!(
-            "an access key that differs from its user's name needs layout version {ENCRYPTED_SECRETS_LAYOUT}; run \
-             `ozone admin om finalizeupgrade`"
-        );
-        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    if is_additional {
+        tx.require(Feature::EncryptedSecrets, "an access key that differs from its user's name")?;
     }
     let Found { row: before, previous_user, replaced } = inspect(tx.view, key)?;
     let mut owner = identity::get(tx.view, IdentityKind::User, &key.user)?;

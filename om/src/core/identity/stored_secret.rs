@@ -4,14 +4,13 @@
 //! neither the rows nor the stored replies contain the plaintext.
 
 use bytes::Bytes;
-use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Read, Table};
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::secret::{self, SecretRow};
-use crate::tables::{ENCRYPTED_SECRETS_LAYOUT, decode, encode};
+use crate::tables::{Feature, decode, encode};
 
 /// A new secret in both of the forms that a layout version can require.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,7 +30,7 @@ impl<T: Default> NewSecret<T> {
     /// Returns the plaintext field and the encrypted field of a row. One of them is empty.
     pub(super) fn into_fields(self, layout: u32) -> (T, Bytes) {
         match self.encrypted {
-            Some(encrypted) if layout >= ENCRYPTED_SECRETS_LAYOUT => (T::default(), encrypted),
+            Some(encrypted) if Feature::EncryptedSecrets.is_in(layout) => (T::default(), encrypted),
             _ => (self.plain, Bytes::new()),
         }
     }
@@ -72,9 +71,7 @@ impl std::fmt::Debug for ReencryptedRow {
 /// Stores re-encrypted rows. A row whose secret has changed in the meantime is skipped, so that a revoked or replaced
 /// secret never returns.
 pub(crate) fn replace(tx: &mut Tx<'_>, rows: Vec<ReencryptedRow>) -> Result<Op, CoreError> {
-    if tx.stamp.layout < ENCRYPTED_SECRETS_LAYOUT {
-        return Err(Error::new(ErrorCode::NotSupported, "secrets are encrypted once the upgrade is finalized").into());
-    }
+    tx.require(Feature::EncryptedSecrets, "encrypting secrets")?;
     for ReencryptedRow { table, key, before, after } in rows {
         let Some(current) = tx.view.get(table, &key)? else { continue };
         if current == before {
@@ -100,7 +97,7 @@ mod tests {
     #[test]
     fn stores_plaintext_only_until_the_upgrade_is_finalized() {
         let mut fixture = CoreFixture::new(1);
-        for (layout, plain, encrypted) in [(1, "plain", ""), (ENCRYPTED_SECRETS_LAYOUT, "", "encrypted")] {
+        for (layout, plain, encrypted) in [(1, "plain", ""), (Feature::EncryptedSecrets.layout(), "", "encrypted")] {
             fixture.layout = layout;
             let secret_key = NewSecret::new("plain".to_owned(), "encrypted".into());
             fixture.run(Command::SetSecret { user: "bob".into(), secret_key }).unwrap();

@@ -15,7 +15,7 @@ use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::volume::{self, VolumeRow};
-use crate::tables::{USER_STATE_LAYOUT, decode};
+use crate::tables::{Feature, decode};
 
 /// A change to a user, and to every `TENANT$USER` of that name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,15 +51,6 @@ pub(crate) fn suspended(user: &str) -> Error {
 pub(crate) fn require_active(view: &dyn Read, user: &str, now_ms: u64) -> Result<(), CoreError> {
     let until_ms = suspended_until_ms(view, user, &identity::get(view, IdentityKind::User, user)?)?;
     if now_ms < until_ms { Err(suspended(user).into()) } else { Ok(()) }
-}
-
-/// Fails with `NotSupported` until all members know the fields that `feature` needs.
-pub(super) fn require_layout(tx: &Tx<'_>, feature: &str) -> Result<(), Error> {
-    if tx.stamp.layout >= USER_STATE_LAYOUT {
-        return Ok(());
-    }
-    let text = format!("{feature} needs layout version {USER_STATE_LAYOUT}; run `ozone admin upgrade finalize`");
-    Err(Error::new(ErrorCode::NotSupported, text))
 }
 
 /// Fails unless the caller could still authenticate, without the key `expiring`.
@@ -105,7 +96,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
     let row = identity::get(tx.view, IdentityKind::User, user)?;
     let row = match change {
         UserChange::Suspend => {
-            require_layout(tx, "a suspension")?;
+            tx.require(Feature::UserState, "a suspension")?;
             IdentityRow { suspended_until_ms: u64::MAX, ..row }
         }
         UserChange::Resume => {
@@ -127,7 +118,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
 fn delete(tx: &mut Tx<'_>, names: &[String], is_federated: bool) -> Result<Op, CoreError> {
     for name in names {
         let mut row = credentials::end_all(tx, name)?;
-        if is_federated && tx.stamp.layout >= USER_STATE_LAYOUT {
+        if is_federated && tx.has(Feature::UserState) {
             row.suspended_until_ms = row.suspended_until_ms.max(tx.stamp.now_ms + STS_SESSION_SECONDS.end() * 1000);
         }
         policy::remove_user(tx, name, &row)?;
@@ -144,7 +135,7 @@ mod tests {
     #[test]
     fn writes_no_new_field_until_the_upgrade_is_finalized() {
         let mut fixture = CoreFixture::new(1);
-        fixture.layout = USER_STATE_LAYOUT - 1;
+        fixture.layout = Feature::UserState.layout() - 1;
         let (user, access_key, expires_ms) = (|| "bob".to_owned(), || "bob".to_owned(), fixture.now_ms + 1_000_000);
         fixture.run(Command::SetSecret { user: user(), secret_key: "a secret".into() }).unwrap();
         for command in [

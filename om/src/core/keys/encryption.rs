@@ -22,7 +22,7 @@ use crate::tables::bucket::BucketRow;
 use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, SegmentRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
-use crate::tables::{SEGMENTS_LAYOUT, corrupt, decode, setting};
+use crate::tables::{Feature, corrupt, decode, setting};
 
 /// LIMIT: maximum number of segments in a key.
 pub(crate) const SEGMENTS_MAX: usize = BLOCKS_PER_COMMIT_MAX;
@@ -68,17 +68,6 @@ pub(crate) fn check_default(
     Err(Error::new(code, text).into())
 }
 
-/// Checks that rows may have segments.
-pub(crate) fn check_layout(tx: &Tx<'_>) -> Result<(), Error> {
-    if tx.stamp.layout < SEGMENTS_LAYOUT {
-        let text = format!(
-            "writing an encrypted file needs layout version {SEGMENTS_LAYOUT}; run `ozone admin om finalizeupgrade`"
-        );
-        return Err(Error::new(ErrorCode::NotSupported, text));
-    }
-    Ok(())
-}
-
 /// Checks that a writer may open a file that has the metadata `meta`.
 pub(crate) fn check_open(
     tx: &Tx<'_>,
@@ -93,7 +82,7 @@ pub(crate) fn check_open(
             let text = format!("cannot append to `{path}`: it is encrypted with SSE-C, whose key only its user has");
             Err(Error::new(ErrorCode::NotSupported, text).into())
         }
-        Some(_) => Ok(check_layout(tx)?),
+        Some(_) => Ok(tx.require(Feature::Segments, "writing an encrypted file")?),
     }
 }
 
@@ -275,7 +264,9 @@ mod tests {
             let metadata = metadata(&[]);
             Command::OpenFile(OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 })
         };
-        for (layout, expected) in [(SEGMENTS_LAYOUT - 1, Some(ErrorCode::NotSupported)), (SEGMENTS_LAYOUT, None)] {
+        for (layout, expected) in
+            [(Feature::Segments.layout() - 1, Some(ErrorCode::NotSupported)), (Feature::Segments.layout(), None)]
+        {
             fixture.layout = layout;
             assert_eq!(fixture.run(commit(&[4])).err(), None, "one segment is the released format");
             assert_eq!(fixture.run(commit(&[4, 5])).err(), expected);

@@ -30,6 +30,7 @@ use crate::core::queries::read;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::{assigned_id, object_lock, version};
+use crate::tables::Feature;
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
 use crate::tables::key::{self, ChecksumRow, KeyRow, MetaRow, SegmentRow, Slice};
@@ -57,7 +58,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         encryption::check_default(tx.view, &bucket, &commit.key, meta, Destination::NewKey)?;
     }
     if meta.and_then(|meta| meta.encryption.as_ref()).is_some_and(|encryption| !encryption.segments.is_empty()) {
-        encryption::check_layout(tx)?;
+        tx.require(Feature::Segments, "writing an encrypted file")?;
     }
     if let Some(assigned) = commit.metadata.assigned_id
         && !assigned_id::is_available(

@@ -13,7 +13,7 @@ use crate::core::buckets::quota;
 use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, Outcome, address, bucket, client, name, put};
 use crate::core::{find_bucket, invariants, list};
-use crate::tables::TWO_REPLICAS_LAYOUT;
+use crate::tables::Feature;
 use crate::tables::grant::GrantRange;
 use crate::tables::upload::UploadId;
 use crate::tables::{key, usage};
@@ -298,7 +298,9 @@ fn inline_value_keeps_a_former_replication_if_the_new_one_forbids_it() {
 #[test]
 fn two_replicas_need_a_finalized_upgrade() {
     let mut test = Test::new();
-    for (layout, expected) in [(TWO_REPLICAS_LAYOUT - 1, Err(ErrorCode::NotSupported)), (TWO_REPLICAS_LAYOUT, Ok(()))] {
+    for (layout, expected) in
+        [(Feature::TwoReplicas.layout() - 1, Err(ErrorCode::NotSupported)), (Feature::TwoReplicas.layout(), Ok(()))]
+    {
         test.fixture.layout = layout;
         let (existing, replication) = (test.address.clone(), Replication::TWO);
         let other = bucket(address(&("s3v".into(), "other".into())), "alice", Layout::ObjectStore);

@@ -31,7 +31,7 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
-use crate::tables::{corrupt, decode, encode, value};
+use crate::tables::{Feature, corrupt, decode, encode, value};
 
 /// Replaces the data of a key's current version with a user's copy.
 pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreError> {
@@ -133,7 +133,7 @@ fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
 fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) -> Result<(), CoreError> {
     let since = tx.stamp.sequence;
     // The old row owns the old data, so earlier snapshots do not need the new blocks.
-    let rewritten = if tx.keeps_work() { since } else { 0 };
+    let rewritten = if tx.has(Feature::Work) { since } else { 0 };
     tx.retire_entry(bucket, &old.location, &old.row)?;
     tx.put_entry(bucket, &old.location, &KeyRow { since, rewritten, ..row })
 }

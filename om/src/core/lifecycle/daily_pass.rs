@@ -23,7 +23,7 @@ use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::lifecycle::{self, PassRow};
 use crate::tables::version::{self, VersionId};
-use crate::tables::{EXPIRY_INDEX_LAYOUT, encode, key, past, setting};
+use crate::tables::{Feature, encode, key, past, setting};
 
 /// Maximum number of steps between saves of the position if no version is due. A new leader repeats these steps.
 const STEPS_UNSAVED_MAX: u32 = 50;
@@ -208,7 +208,7 @@ fn resume_scan<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassR
 pub(crate) fn expire(tx: &mut Tx<'_>, id: BucketId, pass: &PassRow) -> Result<Op, CoreError> {
     let Some(address) = bucket_address(tx.view, id)? else { return Ok(empty_response()) };
     let mut row = tx.bucket(&address)?;
-    if tx.stamp.layout >= EXPIRY_INDEX_LAYOUT {
+    if tx.has(Feature::ExpiryIndex) {
         if row.lifecycle_revision == 0 {
             let document = setting::get(tx.view, id, SettingKind::Lifecycle)?;
             tx.change_rules(&mut row, document)?;

@@ -18,10 +18,10 @@ use super::index::Update;
 use super::rules;
 use crate::core::directories::path::{Entry, EntryLocation, child_row_name};
 use crate::core::transaction::{Tx, empty_response};
-use crate::core::{CoreError, Hint, work};
+use crate::core::{CoreError, Hint};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::expiry::{self, Item, ItemRow, Kind, ScanRow};
-use crate::tables::{self, EXPIRY_INDEX_LAYOUT, decode, encode, key, lifecycle, past, upload};
+use crate::tables::{self, Feature, decode, encode, key, lifecycle, past, upload};
 
 /// LIMIT: maximum total size of the rows that one command gives an entry, apart from the last row.
 const INDEXED_BYTES_MAX: usize = 512 << 10;
@@ -55,9 +55,9 @@ impl Tx<'_> {
         self.hints.push(Hint::Lifecycle(id));
         let rules = rules::parse(document)?;
         if rules.iter().any(Rule::has_transitions) {
-            work::require_layout(self, "a lifecycle transition")?;
+            self.require(Feature::Work, "a lifecycle transition")?;
         }
-        if self.stamp.layout < EXPIRY_INDEX_LAYOUT {
+        if !self.has(Feature::ExpiryIndex) {
             return Ok(());
         }
         if row.has_work {

@@ -9,13 +9,13 @@ use crate::core::maintenance::purge::next_rows;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::expiry::{self, BackfillRow};
 use crate::tables::upload::{self, UploadRow};
-use crate::tables::{EXPIRY_INDEX_LAYOUT, decode, encode, meta};
+use crate::tables::{Feature, decode, encode, meta};
 
 impl Tx<'_> {
     /// Stores the row of an upload and adds it to the index.
     pub fn put_upload(&mut self, row_key: &[u8], row: &UploadRow) {
         self.batch.put(upload::TABLE, row_key.to_vec(), encode(row));
-        if self.stamp.layout >= EXPIRY_INDEX_LAYOUT {
+        if self.has(Feature::ExpiryIndex) {
             self.batch.put(expiry::TABLE, expiry::upload_age_key(row.initiated_ms, row_key), Bytes::new());
         }
     }
@@ -23,7 +23,7 @@ impl Tx<'_> {
     /// Deletes the row of an upload that was started at `initiated_ms`, and removes it from the index.
     pub fn delete_upload(&mut self, row_key: &[u8], initiated_ms: u64) {
         self.batch.delete(upload::TABLE, row_key.to_vec());
-        if self.stamp.layout >= EXPIRY_INDEX_LAYOUT {
+        if self.has(Feature::ExpiryIndex) {
             self.batch.delete(expiry::TABLE, expiry::upload_age_key(initiated_ms, row_key));
         }
     }

@@ -31,11 +31,10 @@ use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 
 use crate::core::command::{Address, CommitKey};
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
-use crate::core::work::require_layout;
 use crate::core::{CoreError, site::placement::Wanted};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::site::{self, RemoteRow, SiteRow};
-use crate::tables::{self, encode, setting, split_u64};
+use crate::tables::{self, Feature, encode, setting, split_u64};
 
 /// LIMIT: buckets that have a rule or a role. The leader visits each of them twice per second.
 pub(crate) const BUCKETS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
@@ -155,7 +154,7 @@ fn rules_of(view: &dyn Read, id: BucketId) -> Result<om::SiteRules, CoreError> {
 
 pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError> {
     use SiteCommand as C;
-    require_layout(tx, "site replication")?;
+    tx.require(Feature::Work, "site replication")?;
     let view = tx.view;
     let mut update = |mut site: Site, change: &dyn Fn(&mut Tx<'_>, &mut Site) -> Result<(), CoreError>| {
         change(tx, &mut site)?;

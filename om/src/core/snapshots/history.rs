@@ -21,7 +21,7 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::usage::{self, UsageRow};
-use crate::tables::{self, REPLACED_SLICES_LAYOUT, SNAPSHOT_INDEX_LAYOUT, decode, encode};
+use crate::tables::{self, Feature, decode, encode};
 
 /// The point in a bucket's history to read: a snapshot's sequence number, or `None` for the current state.
 pub(crate) type AsOf = Option<u64>;
@@ -133,7 +133,7 @@ impl Tx<'_> {
         is_hidden: bool,
     ) -> Result<(), CoreError> {
         self.batch.put(past::TABLE, past::key(bucket, name, since), encode(past));
-        let first_snapshot = match self.stamp.layout >= SNAPSHOT_INDEX_LAYOUT {
+        let first_snapshot = match self.has(Feature::SnapshotIndex) {
             true => snapshot::first_after(self.view, bucket, past.needed_from().saturating_sub(1))?,
             false => 0,
         };
@@ -238,7 +238,7 @@ impl Tx<'_> {
             self.free_slices(&replaced, row);
             return Ok(shortened);
         }
-        if self.stamp.layout < REPLACED_SLICES_LAYOUT {
+        if !self.has(Feature::ReplacedSlices) {
             let text = "cannot replace blocks that may be part of a snapshot until the OM's upgrade is finalized";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }
@@ -291,7 +291,7 @@ impl Tx<'_> {
             let directory = DirectoryId(row.directory);
             let used = usage::get(self.view, bucket, directory)?;
             preserved.entries_changed_ms = used.entries_changed_ms;
-            preserved.child_count = used.child_count().filter(|_| self.counts_children());
+            preserved.child_count = used.child_count().filter(|_| self.has(Feature::HdfsAttributes));
             self.preserved_directories.insert((bucket, directory));
         }
         let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0 };

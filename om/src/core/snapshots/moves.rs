@@ -1,7 +1,7 @@
 //! Finds the names that a renamed file had on the two sides of a snapshot diff.
 //!
 //! The table `move` records each rename of an entry that a snapshot may show. It is complete for snapshots that were
-//! created since [`SNAPSHOT_INDEX_LAYOUT`]. For an older snapshot, the renames are collected from the journal and
+//! created since `Feature::SnapshotIndex`. For an older snapshot, the renames are collected from the journal and
 //! cached, so that only the first page of a diff pays for them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,7 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, DirectoryCache, NamespaceView};
 use crate::tables::key::KeyRow;
 use crate::tables::snapshot::{self, ChangeRow, MoveRow};
-use crate::tables::{SNAPSHOT_INDEX_LAYOUT, decode, encode};
+use crate::tables::{Feature, decode, encode};
 
 /// LIMIT: renamed files in one diff from a snapshot without the index, and in the cache. Each takes about 250 bytes.
 pub(super) const COLLECTED_MAX: usize = if cfg!(test) { 300 } else { 1_000_000 };
@@ -48,7 +48,7 @@ impl Tx<'_> {
         // A file's inode ID is the sequence number of its creation, so no snapshot shows a file with a higher one.
         // A directory's ID starts with that number.
         let created = if row.directory == 0 { row.inode() } else { row.directory >> 16 };
-        if self.stamp.layout < SNAPSHOT_INDEX_LAYOUT || created > self.last_snapshot(bucket)? {
+        if !self.has(Feature::SnapshotIndex) || created > self.last_snapshot(bucket)? {
             return Ok(());
         }
         let moved = MoveRow { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };

@@ -30,7 +30,7 @@ use crate::tables::key;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::snapshot::{self, DeletedSnapshotRow, Scope, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
-use crate::tables::{SNAPSHOT_INDEX_LAYOUT, decode, deleted, encode, site};
+use crate::tables::{Feature, decode, deleted, encode, site};
 
 /// The path component under which snapshots are read.
 pub(crate) const SNAPSHOT_DIRECTORY: &[u8] = b".snapshot/";
@@ -166,7 +166,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     }
     root.count_snapshot(tx, |usage| usage.snapshots += 1)?;
     let root_attributes = row.root_attributes.clone().filter(|_| scope.directory == DirectoryId::ROOT);
-    let is_indexed = tx.stamp.layout >= SNAPSHOT_INDEX_LAYOUT;
+    let is_indexed = tx.has(Feature::SnapshotIndex);
     let mut new = SnapshotRow {
         sequence: tx.stamp.sequence,
         created_ms: tx.stamp.now_ms,

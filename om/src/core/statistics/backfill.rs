@@ -7,7 +7,6 @@
 use std::ops::Bound;
 
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::om_response::Op;
 
@@ -18,7 +17,7 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::usage::UsageRow;
-use crate::tables::{STATISTICS_LAYOUT, decode, past, split_u64};
+use crate::tables::{Feature, decode, past, split_u64};
 
 /// LIMIT: usage rows after which a command stops, because each of them costs much more than a key.
 const USAGE_ROWS_MAX: usize = 128;
@@ -43,11 +42,7 @@ pub(crate) fn pending_buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreErro
 /// # Errors
 /// `NotSupported` until an admin finalizes the upgrade.
 pub(crate) fn backfill(tx: &mut Tx<'_>, id: BucketId, limit: usize) -> Result<Op, CoreError> {
-    if !tx.keeps_statistics() {
-        let text =
-            format!("usage statistics need layout version {STATISTICS_LAYOUT}; run `ozone admin om finalizeupgrade`");
-        return Err(Error::new(ErrorCode::NotSupported, text).into());
-    }
+    tx.require(Feature::Statistics, "counting usage statistics")?;
     let Some(mut bucket) = bucket::by_id(tx.view, id)?.filter(is_pending) else { return Ok(empty_response()) };
     // No key has an empty name, so the first scan skips nothing.
     let after = key::key(id, &bucket.statistics_cursor);

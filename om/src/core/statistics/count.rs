@@ -8,7 +8,7 @@ use ozone_kvstore::Batch;
 use crate::core::directories::path::{EntryLocation, innermost};
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, NamespaceView, Settings};
-use crate::tables::HDFS_ATTRIBUTES_LAYOUT;
+use crate::tables::Feature;
 use crate::tables::key::KeyRow;
 use crate::tables::statistics::PREFIX_DEPTH_MAX;
 use crate::tables::usage::UsageRow;
@@ -37,11 +37,6 @@ impl Sign {
 }
 
 impl Tx<'_> {
-    /// Returns whether the group's layout version allows this command to write child counts.
-    pub const fn counts_children(&self) -> bool {
-        self.stamp.layout >= HDFS_ATTRIBUTES_LAYOUT
-    }
-
     /// Adds or subtracts an entry, without the contents of a directory.
     pub fn count_entry(
         &mut self,
@@ -50,7 +45,7 @@ impl Tx<'_> {
         row: &KeyRow,
         sign: Sign,
     ) -> Result<(), CoreError> {
-        if self.counts_children() {
+        if self.has(Feature::HdfsAttributes) {
             let parent = self.usage(bucket, innermost(&location.ancestors))?;
             if let Some(count) = parent.child_count().filter(|_| parent.directories != 0 || row.directory != 0) {
                 parent.children = count;

@@ -19,7 +19,7 @@ use crate::core::test_support::{CoreFixture, ModelHistory, address, bucket, dele
 use crate::core::{CoreError, NamespaceView, find_bucket, invariants};
 use crate::tables::statistics::{PREFIX_DEPTH_MAX, Ranking, directory_length};
 use crate::tables::usage::{SMALL_FILE_LIMIT, TABLE};
-use crate::tables::{STATISTICS_LAYOUT, bucket as bucket_table};
+use crate::tables::{Feature, bucket as bucket_table};
 
 /// A budget that allows no scan, so that only the counters answer.
 const COUNTERS: Budget = Budget { keys: 0, ..Budget::DEFAULT };
@@ -187,11 +187,11 @@ fn check_answers(fixture: &mut CoreFixture, budget: Budget) {
 fn answers_match_a_listing_before_during_and_after_the_backfill() {
     let mut changes_during_backfill = 0;
     for seed in seeds(8) {
-        let mut fixture = new_fixture(seed, STATISTICS_LAYOUT - 1);
+        let mut fixture = new_fixture(seed, Feature::Statistics.layout() - 1);
         let mut failovers = ModelHistory::new();
         for step in 0..500 {
             if step == 200 {
-                fixture.layout = STATISTICS_LAYOUT;
+                fixture.layout = Feature::Statistics.layout();
             }
             let pending = pending_buckets(&fixture.store).unwrap();
             let command = match pending.get(fixture.random_below(4)).filter(|_| step >= 200) {
@@ -215,7 +215,7 @@ fn answers_match_a_listing_before_during_and_after_the_backfill() {
 
 #[test]
 fn old_layout_gets_no_new_rows_and_answers_say_what_is_missing() {
-    let mut fixture = new_fixture(1, STATISTICS_LAYOUT - 1);
+    let mut fixture = new_fixture(1, Feature::Statistics.layout() - 1);
     for (bucket, _) in BUCKETS {
         for key in ["a/b/1", "a/b/2", "c"] {
             fixture.run_unapplied(write(bucket, key, 5)).unwrap();
@@ -240,7 +240,7 @@ fn old_layout_gets_no_new_rows_and_answers_say_what_is_missing() {
 
 #[test]
 fn prefixes_below_the_maximum_depth_are_scanned_or_flagged() {
-    let mut fixture = new_fixture(1, STATISTICS_LAYOUT);
+    let mut fixture = new_fixture(1, Feature::Statistics.layout());
     let deepest = "d/".repeat(PREFIX_DEPTH_MAX);
     for key in ["1", "x/1", "x/2", "x/y/1", "z/1"] {
         fixture.run(write("flat", &format!("{deepest}{key}"), 7)).unwrap();
@@ -260,7 +260,7 @@ fn prefixes_below_the_maximum_depth_are_scanned_or_flagged() {
 
 #[test]
 fn large_directories_are_found_among_more_children_than_the_budget() {
-    let mut fixture = new_fixture(1, STATISTICS_LAYOUT);
+    let mut fixture = new_fixture(1, Feature::Statistics.layout());
     let budget = Budget { candidates: 10, ..COUNTERS };
     for (bucket, _) in BUCKETS {
         for n in 0..40 {
@@ -282,7 +282,7 @@ fn large_directories_are_found_among_more_children_than_the_budget() {
 #[test]
 fn a_write_adds_one_row_per_prefix_and_none_in_a_directory_tree() {
     for (bucket, key, added) in [("flat", "", 0), ("flat", "a/b/", 2), ("tree", "a/b/", 0)] {
-        let rows = [STATISTICS_LAYOUT - 1, STATISTICS_LAYOUT].map(|layout| {
+        let rows = [Feature::Statistics.layout() - 1, Feature::Statistics.layout()].map(|layout| {
             let mut fixture = new_fixture(1, layout);
             for n in 0..2 {
                 fixture.run_unapplied(write(bucket, &format!("{key}{n}"), 100)).unwrap();

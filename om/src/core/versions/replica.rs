@@ -13,7 +13,7 @@ use super::{object_lock, version};
 use crate::core::CoreError;
 use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::transaction::Tx;
-use crate::core::work::require_layout;
+use crate::tables::Feature;
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::key::{KeyRow, LockRow};
 use crate::tables::split_u64;
@@ -116,7 +116,7 @@ impl Tx<'_> {
     }
 
     fn check_predecessor(&self, bucket: &BucketRow, key: &KeyName, write: &ReplicaWrite) -> Result<(), CoreError> {
-        require_layout(self, "copying the ID and the time of a version")?;
+        self.require(Feature::Work, "copying the ID and the time of a version")?;
         if !self.caller.gateway_authorized {
             return Err(refused(ErrorCode::PermissionDenied, key, "only an S3 gateway can authorize that"));
         }

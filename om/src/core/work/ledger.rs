@@ -19,7 +19,7 @@ use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::expiry::{Item, Kind};
 use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::work::{self, Amount, StateRow, WorkRow};
-use crate::tables::{WORK_LAYOUT, encode, split_u64};
+use crate::tables::{Feature, encode, split_u64};
 
 /// The work of one bucket, as the current command has changed it.
 pub(crate) struct Ledger {
@@ -150,11 +150,6 @@ fn has_same_task(old: &KeyRow, new: &KeyRow) -> bool {
 }
 
 impl Tx<'_> {
-    /// Returns whether the group's layout version has the work table.
-    pub const fn keeps_work(&self) -> bool {
-        self.stamp.layout >= WORK_LAYOUT
-    }
-
     /// Returns the work of a bucket for updating. The layout version must have the work table.
     pub fn ledger(&mut self, bucket: &BucketRow) -> Result<&mut Ledger, CoreError> {
         Ok(match self.ledgers.entry(BucketId(bucket.id)) {
@@ -170,7 +165,7 @@ impl Tx<'_> {
     /// Notes a key that may be the first in its bucket to need work.
     pub fn note_key(&mut self, id: BucketId, row: &KeyRow) -> Result<(), CoreError> {
         if !row.is_directory()
-            && self.keeps_work()
+            && self.has(Feature::Work)
             && (row.has_fallback || row.due_target().is_some() || row.replication != self.bucket_replication(id)?)
             && let Some(bucket) = self.latest_bucket(id)?
         {
@@ -187,7 +182,7 @@ impl Tx<'_> {
         meta: Option<MetaRow>,
         requested: Option<Replication>,
     ) -> Option<MetaRow> {
-        let Some(requested) = requested.filter(|_| self.keeps_work()) else { return meta };
+        let Some(requested) = requested.filter(|_| self.has(Feature::Work)) else { return meta };
         let meta = meta.unwrap_or_default();
         let is_own = meta.storage_class().is_some() || key::replication_number(requested) != bucket.replication;
         let meta = MetaRow { replication_chosen: if is_own { self.stamp.sequence } else { 0 }, ..meta };
@@ -196,7 +191,7 @@ impl Tx<'_> {
 
     /// Ends the conversion of a bucket whose replication has changed, and counts the objects that now differ from it.
     pub fn replication_changed(&mut self, bucket: &BucketRow) -> Result<(), CoreError> {
-        if self.keeps_work() {
+        if self.has(Feature::Work) {
             let ledger = self.ledger(bucket)?;
             (ledger.state.is_converting, ledger.state.is_cancelled, ledger.state.queue_cursor) = (false, false, None);
             ledger.recount();

@@ -28,14 +28,13 @@ mod work_test;
 
 use ozone_common::id::BucketId;
 use ozone_common::replication::Replication;
-use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
 use crate::core::command::{Address, RewriteWork};
 use crate::core::keys::rewrite;
 use crate::core::transaction::{Tx, empty_response};
-use crate::tables::WORK_LAYOUT;
+use crate::tables::Feature;
 
 /// A command for the work table.
 #[derive(Clone, Debug)]
@@ -60,7 +59,7 @@ pub enum WorkCommand {
 }
 
 pub(crate) fn run(tx: &mut Tx<'_>, command: WorkCommand) -> Result<Op, CoreError> {
-    require_layout(tx, "converting stored objects")?;
+    tx.require(Feature::Work, "converting stored objects")?;
     match command {
         WorkCommand::StartConversion { address, replication, copy_retained } => {
             conversion::start(tx, &address, replication, copy_retained)?;
@@ -71,16 +70,4 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: WorkCommand) -> Result<Op, CoreError
         WorkCommand::Rewrite(request) => return rewrite::rewrite_work(tx, request),
     }
     Ok(empty_response())
-}
-
-/// Checks that the group's layout version has the work table, which `feature` needs.
-///
-/// # Errors
-/// `NotSupported` until an admin finalizes the upgrade.
-pub(crate) fn require_layout(tx: &Tx<'_>, feature: &str) -> Result<(), Error> {
-    if tx.stamp.layout < WORK_LAYOUT {
-        let text = format!("{feature} needs layout version {WORK_LAYOUT}; run `ozone admin upgrade finalize`");
-        return Err(Error::new(ErrorCode::NotSupported, text));
-    }
-    Ok(())
 }

@@ -11,7 +11,7 @@ use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::metered_bucket::admin;
 use crate::core::test_support::{name, put};
-use crate::tables::WORK_LAYOUT;
+use crate::tables::Feature;
 
 const FOLLOW: StorageChange = Follow(FollowDirectories { policy: true, erasure_coding: true });
 
@@ -169,6 +169,6 @@ fn impossible_changes_are_refused() {
     ] {
         assert_eq!(set(&mut test, path, change), Err(code), "{path} {change:?}");
     }
-    test.bucket.fixture.layout = WORK_LAYOUT - 1;
+    test.bucket.fixture.layout = Feature::Work.layout() - 1;
     assert_eq!(set(&mut test, "d/e/f", Replicas(2)), Err(ErrorCode::NotSupported));
 }

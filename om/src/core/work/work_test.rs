@@ -10,7 +10,7 @@ use crate::core::command::*;
 use crate::core::lifecycle::test_support::put_rules;
 use crate::core::metered_bucket::admin;
 use crate::core::test_support::{address, bucket, name, put};
-use crate::tables::{self, WORK_LAYOUT, work};
+use crate::tables::{self, Feature, work};
 
 const OBS: Layout = Layout::ObjectStore;
 const ONE: Replication = Replication::ONE;
@@ -57,7 +57,7 @@ fn data_is_reported_below_its_replication_for_exactly_as_long_as_it_is() {
 fn survey_finds_the_data_of_an_earlier_layout() {
     let mut test = Test::new(OBS);
     test.bucket.run(Command::DeleteBucket { address: test.address() });
-    test.bucket.fixture.layout = WORK_LAYOUT - 1;
+    test.bucket.fixture.layout = Feature::Work.layout() - 1;
     test.bucket.address = address(&("vol".into(), "old".into()));
     test.bucket.run(Command::CreateBucket(CreateBucket { replication: ONE, ..bucket(test.address(), "o", OBS) }));
     test.put("single", ONE);
@@ -75,7 +75,7 @@ fn survey_finds_the_data_of_an_earlier_layout() {
         |row: &tables::key::KeyRow| row.has_fallback || row.meta.iter().any(|meta| meta.replication_chosen != 0);
     assert!(test.bucket.count(work::STATES) == 0 && !test.objects().iter().any(|object| is_new(&object.row)));
 
-    test.bucket.fixture.layout = WORK_LAYOUT;
+    test.bucket.fixture.layout = Feature::Work.layout();
     test.scan();
     assert_eq!((test.keys(|all| all.below), test.keys(|all| all.fallback), test.keys(|all| all.left)), (1, 1, 1));
     let (items, _) = test.lease(8);

@@ -1,0 +1,76 @@
+//! The features that each layout version adds. The OM uses one only after the upgrade to its version is finalized.
+
+/// A kind of row, field or rule that an earlier build would mishandle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// Rows in the table `inode`. Earlier builds stop at a write to an unknown table.
+    InodeIndex,
+    /// All members enforce POSIX permissions.
+    PosixPermissions,
+    /// `past::PastRow::replaced_slices`. Earlier builds would never free those blocks.
+    ReplacedSlices,
+    /// Encrypted secrets and token passwords, which earlier builds would read as empty.
+    EncryptedSecrets,
+    /// `key::EncryptionRow::segments`. Earlier builds would drop them from a changed row.
+    Segments,
+    /// The pins of backups. Earlier builds would free the pinned blocks.
+    Pins,
+    /// Usage `statistics`. Earlier builds would not update them.
+    Statistics,
+    /// The `expiry` indexes. Earlier builds would not update them.
+    ExpiryIndex,
+    /// `open::OpenRow::stream`. Earlier builds would not recover the stream's data.
+    WriteStream,
+    /// The rows of `pinned`, and with the births and sizes of blocks. Earlier builds would never free those blocks.
+    PinWindows,
+    /// `part::RUNS` and `key::KeyRow::spilled_slices`. Earlier builds would misread the parts that a snapshot shows.
+    PartIndex,
+    /// `snapshot::MOVES`, `snapshot::RETAINED` and `snapshot::SCOPES`. Earlier builds would not update them.
+    SnapshotIndex,
+    /// All members enforce strict access rules.
+    StrictAccess,
+    /// Suspended users, and with the expiry and last use of access keys. Earlier builds would accept those credentials.
+    UserState,
+    /// `grant::GrantRow::charged_bytes`. Earlier builds would not refund them.
+    GrantedBytes,
+    /// The `work` tables and lifecycle transitions. Earlier builds would not update them.
+    Work,
+    /// Two replicas. Earlier builds would take them for three.
+    TwoReplicas,
+    /// CRC formats and child counts. Earlier builds would drop them from a changed row.
+    HdfsAttributes,
+    /// `volume::VolumeRow::creator`. Earlier builds would drop it from a changed row.
+    VolumeCreator,
+}
+
+impl Feature {
+    /// Returns the first layout version with the feature.
+    pub const fn layout(self) -> u32 {
+        match self {
+            Self::InodeIndex
+            | Self::PosixPermissions
+            | Self::ReplacedSlices
+            | Self::EncryptedSecrets
+            | Self::Segments
+            | Self::Pins
+            | Self::Statistics
+            | Self::ExpiryIndex => 2,
+            Self::WriteStream
+            | Self::PinWindows
+            | Self::PartIndex
+            | Self::SnapshotIndex
+            | Self::StrictAccess
+            | Self::UserState
+            | Self::GrantedBytes
+            | Self::Work
+            | Self::TwoReplicas
+            | Self::HdfsAttributes
+            | Self::VolumeCreator => 3,
+        }
+    }
+
+    /// Returns whether the layout version `layout` has the feature.
+    pub const fn is_in(self, layout: u32) -> bool {
+        layout >= self.layout()
+    }
+}
