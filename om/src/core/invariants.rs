@@ -190,7 +190,7 @@ impl Checker {
         for (row_key, row_value) in rows(view, key::TABLE)? {
             let (bucket, name) = key::split(&row_key)?;
             let row: KeyRow = decode(key::TABLE, row_value)?;
-            if row.directory != 0 {
+            if row.is_subdirectory() {
                 let parent = name.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
                 let directory = (bucket.get(), row.directory);
                 if self.parents.insert(directory, parent).is_some() || !name.ends_with(b"/") {
@@ -390,7 +390,7 @@ impl Checker {
         for (row_key, row_value) in rows(view, key::TABLE)? {
             let (bucket, name) = key::split(&row_key)?;
             let row: KeyRow = decode(key::TABLE, row_value)?;
-            if row.lease != 0 && open.remove(&(bucket, row.lease)).as_deref() != Some(name) {
+            if row.is_open() && open.remove(&(bucket, row.lease)).as_deref() != Some(name) {
                 self.violations.push(format!("lease {} in bucket {bucket} is missing or names another key", row.lease));
             }
         }
@@ -437,7 +437,7 @@ impl Checker {
             length += block.length;
             self.add_owner(id.get(), name.to_owned());
         }
-        if row.inline_replicas != 0 {
+        if row.is_inline() {
             let value_key = value::key(bucket, row.generation);
             let bytes = view.get(value::TABLE, &value_key)?.unwrap_or_default();
             if row.inline_crc32c.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&bytes)) {

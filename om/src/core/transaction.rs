@@ -432,7 +432,7 @@ impl<'a> Tx<'a> {
     pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) {
         self.delay_frees(not_before_ms);
         self.free_slices(&row.slices, row);
-        if row.inline_replicas != 0 {
+        if row.is_inline() {
             self.batch.delete(value::TABLE, value::key(bucket, row.generation).to_vec());
         }
         if !row.upload.is_empty() {
@@ -473,10 +473,10 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// `ContainsSnapshot` if the directory contains snapshots. In that case the transaction is unchanged.
     pub fn remove_entry(&mut self, bucket: BucketId, entry: &Entry) -> Result<(), CoreError> {
-        if entry.row.directory != 0 {
+        if let Some(directory) = entry.row.directory_id() {
             self.require_no_snapshots(bucket, &entry.row)?;
-            self.clear_snapshottable(bucket, DirectoryId(entry.row.directory))?;
-            self.delete_usage(bucket, DirectoryId(entry.row.directory));
+            self.clear_snapshottable(bucket, directory)?;
+            self.delete_usage(bucket, directory);
         }
         self.delete_entry(bucket, &entry.location, &entry.row)?;
         self.retire_entry(bucket, &entry.location, &entry.row)

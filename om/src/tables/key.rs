@@ -537,7 +537,32 @@ impl KeyRow {
 
     /// Returns whether the row is a directory, including a bucket's [root](super::bucket::BucketRow::root).
     pub const fn is_directory(&self) -> bool {
-        self.directory != 0 || self.generation == 0
+        self.is_subdirectory() || self.generation == 0
+    }
+
+    /// Returns whether the row is a directory other than a bucket's root.
+    pub const fn is_subdirectory(&self) -> bool {
+        self.directory != 0
+    }
+
+    /// Returns the ID of a subdirectory, or `None` for a file or a bucket's root.
+    pub fn directory_id(&self) -> Option<DirectoryId> {
+        self.is_subdirectory().then_some(DirectoryId(self.directory))
+    }
+
+    /// Returns whether a writer has the file open.
+    pub const fn is_open(&self) -> bool {
+        self.lease != 0
+    }
+
+    /// Returns whether the data is in the table [`value`](super::value). An empty key has none.
+    pub const fn is_inline(&self) -> bool {
+        self.inline_replicas != 0
+    }
+
+    /// Returns whether a replica write copied the version from another store.
+    pub const fn is_copy(&self) -> bool {
+        !self.foreign_id.is_empty()
     }
 
     /// Returns whether the entry has a mode of its own, rather than the default for its type.

@@ -29,7 +29,7 @@ pub fn key(bucket: BucketId, generation: u64) -> [u8; 16] {
 /// # Errors
 /// `Corrupt` if the value is missing or does not match the row's length and checksum.
 pub fn get(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Option<(Bytes, u32)>> {
-    if row.inline_replicas == 0 {
+    if !row.is_inline() {
         return Ok(None);
     }
     let bytes = view.get(TABLE, &key(bucket, row.generation))?.filter(|bytes| bytes.len() as u64 == row.length);

@@ -138,7 +138,7 @@ pub fn foreign_key(bucket: BucketId, name: &[u8], id: &str) -> Vec<u8> {
 
 /// Returns the row key in [`FOREIGN`] that a row of [`TABLE`] needs, if any.
 pub fn foreign_key_of(bucket: BucketId, name: &[u8], row: &KeyRow) -> Option<Vec<u8>> {
-    (row.versioned && !row.foreign_id.is_empty()).then(|| foreign_key(bucket, name, &row.foreign_id))
+    (row.versioned && row.is_copy()).then(|| foreign_key(bucket, name, &row.foreign_id))
 }
 
 /// Reads a key's newest row in this table.

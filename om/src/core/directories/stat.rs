@@ -116,7 +116,7 @@ pub(crate) fn status(
     let (bucket, row, resolved) = resolve_path(view, address, path)?;
     let name = path.map_or_else(Bytes::new, |path| {
         let full_path = path.to_shared();
-        let end = full_path.len() - usize::from(row.directory != 0 && full_path.ends_with(b"/"));
+        let end = full_path.len() - usize::from(row.is_subdirectory() && full_path.ends_with(b"/"));
         let start = full_path[..end].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         if bucket.layout == 0 { full_path } else { full_path.slice(start..end) }
     });

@@ -80,7 +80,7 @@ pub(crate) fn move_to_trash(
         if !is_unique {
             let existing = find_file_or_directory(tx.view, bucket, &target, None)?;
             is_unique = match existing {
-                Some(existing) if parts.peek().is_some() && existing.row.directory != 0 => false,
+                Some(existing) if parts.peek().is_some() && existing.row.is_subdirectory() => false,
                 Some(_) => {
                     target.extend_from_slice(tx.stamp.sequence.to_string().as_bytes());
                     true
@@ -88,7 +88,7 @@ pub(crate) fn move_to_trash(
                 None => true,
             };
         }
-        if parts.peek().is_some() || source.row.directory != 0 {
+        if parts.peek().is_some() || source.row.is_subdirectory() {
             target.push(b'/');
         }
     }
@@ -133,7 +133,8 @@ pub(crate) fn plan(
         let (volume, name) = bucket::split(&row_key)?;
         let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
         let trash = KeyName::new(TRASH)?;
-        if find_file_or_directory(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.directory != 0) {
+        if find_file_or_directory(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.is_subdirectory())
+        {
             plan_bucket(view, &address, &trash, (time, interval_ms), limit, &mut commands)?;
         }
         if commands.len() >= limit {

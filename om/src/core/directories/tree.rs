@@ -133,7 +133,7 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     check_writable(&bucket, path.as_bytes())?;
     let Entry { location, row } =
         find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
-    if row.directory == 0 {
+    if !row.is_subdirectory() {
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
@@ -162,7 +162,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
     let Some(source) = find_file_or_directory(tx.view, &bucket, from.as_bytes(), None)? else {
         return Err(key_not_found(from).into());
     };
-    let is_directory = source.row.directory != 0;
+    let is_directory = source.row.is_subdirectory();
     if is_directory && *key_only {
         return Err(key_not_found(from).into());
     }
@@ -208,7 +208,7 @@ impl Tx<'_> {
         to: EntryLocation,
         renamed_by: u64,
     ) -> Result<(), CoreError> {
-        let is_directory = source.row.directory != 0;
+        let is_directory = source.row.is_subdirectory();
         // As in HDFS, the new parent is at least as new as the entry, even if the entry's time was set to the future.
         let (modified_ms, _) = times::time_and_child_count(self.view, id, &source.location.name, &source.row, None)?;
         self.touch_at(id, to.ancestors.last(), modified_ms.max(self.stamp.now_ms))?;
@@ -287,7 +287,7 @@ pub(crate) fn delete(
         return Err(key_not_found(path).into());
     };
     if if_closed_at != 0
-        && (entry.row.client_generation() != if_closed_at || entry.row.lease != 0 || entry.row.directory != 0)
+        && (entry.row.client_generation() != if_closed_at || entry.row.is_open() || entry.row.is_subdirectory())
     {
         return Err(
             Error::new(ErrorCode::KeyChanged, format!("`{path}` was not deleted: it was modified or opened")).into()
@@ -301,8 +301,7 @@ pub(crate) fn delete(
     }
     let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::contains(path.as_bytes());
     tx.require_no_snapshots(id, &entry.row)?;
-    if entry.row.directory != 0 {
-        let directory = DirectoryId(entry.row.directory);
+    if let Some(directory) = entry.row.directory_id() {
         let contents = *tx.usage(id, directory)?;
         if !contents.is_empty() {
             if !recursive {
@@ -378,8 +377,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
             break;
         }
         let row: KeyRow = decode(key::TABLE, value)?;
-        if row.directory != 0 {
-            tx.free_directory_at(bucket, DirectoryId(row.directory), not_before_ms, removed);
+        if let Some(directory) = row.directory_id() {
+            tx.free_directory_at(bucket, directory, not_before_ms, removed);
         }
         tx.retire(bucket, row_key.get(8..).unwrap_or_default(), &row, Removal { removed, not_before_ms })?;
         tx.batch.delete(key::TABLE, row_key.clone());

@@ -67,7 +67,7 @@ fn removed() -> EventRow {
 
 /// Returns whether `row` is an open file that its writer has created or changed. Its event is due when it is closed.
 fn has_unreported_content(row: &KeyRow) -> bool {
-    row.lease != 0 && row.client_generation() >= row.lease
+    row.is_open() && row.client_generation() >= row.lease
 }
 
 /// Returns the S3 key of the entry at `path`. In an FSO bucket, the key ends in `/` only if the entry is a directory.
@@ -196,7 +196,7 @@ impl Tx<'_> {
         if !bucket.has_notifications {
             return Ok(());
         }
-        let is_directory = row.directory != 0;
+        let is_directory = row.is_subdirectory();
         let from = key_of(bucket, from.as_bytes(), is_directory);
         let to = to.map(|to| key_of(bucket, to.as_bytes(), is_directory)).filter(|to| !is_in_trash(bucket, to));
         if to.is_none() && is_in_trash(bucket, &from) {

@@ -52,7 +52,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         }
     }
     let named = || concat.sources.iter().map(|(path, _)| path).zip(&sources);
-    let inline = named().chain([(&concat.target, &target)]).filter(|(_, file)| file.row.inline_replicas != 0);
+    let inline = named().chain([(&concat.target, &target)]).filter(|(_, file)| file.row.is_inline());
     let inline_files: Vec<_> = inline.map(|(path, _)| path.to_shared()).collect();
     if !inline_files.is_empty() {
         return Ok(Op::ConcatResult(om::ConcatResult { is_done: false, inline_files }));
@@ -99,7 +99,7 @@ fn find_movable(
     let mut closed_file = |path: &KeyName| -> Result<Option<Entry>, CoreError> {
         Ok(find(view, bucket, path.as_bytes(), None)?.filter(|Entry { location, row }| {
             // Each encrypted file has its own key.
-            !row.is_directory() && row.lease == 0 && row.encryption().is_none() && seen.insert(location.name.clone())
+            !row.is_directory() && !row.is_open() && row.encryption().is_none() && seen.insert(location.name.clone())
         }))
     };
     let is_new = |target: &Entry| concat.id == 0 || target.row.last_concat != concat.id;

@@ -54,7 +54,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
         OpenMode::Append => {
             let found = find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?;
             let Entry { location, row } = found.ok_or_else(|| key_not_found(&path))?;
-            if row.directory != 0 {
+            if row.is_subdirectory() {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
             if is_opened_by(tx, id, &row, call_id)? {
@@ -124,7 +124,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
 /// Returns whether the file's current lease was acquired by an earlier attempt of the caller's call `call_id`.
 fn is_opened_by(tx: &Tx<'_>, bucket: BucketId, row: &KeyRow, call_id: u64) -> Result<bool, CoreError> {
     let is_same = |open: OpenRow| open.call == call_id && open.user == tx.direct_user();
-    Ok(call_id != 0 && row.lease != 0 && open::get(tx.view, bucket, row.lease)?.is_some_and(is_same))
+    Ok(call_id != 0 && row.is_open() && open::get(tx.view, bucket, row.lease)?.is_some_and(is_same))
 }
 
 /// Builds the response that describes an open file to its writer.
@@ -235,7 +235,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let modified_ms = if sync.sets_time == Some(false) { old_row.modified_ms } else { tx.stamp.now_ms };
     if sync.length != 0 || sync.replace_content {
         // To append to an inline file, the writer sends the old data again together with the new data.
-        let replace_content = sync.replace_content || old_row.length == 0 || old_row.inline_replicas != 0;
+        let replace_content = sync.replace_content || old_row.length == 0 || old_row.is_inline();
         let SyncPlan { offset: end, replaced_blocks, segments } =
             encryption::plan_sync(tx, &bucket, &path, &old_row, &sync, replace_content)?;
         if sync.offset != end {
@@ -342,7 +342,7 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
     let id = BucketId(bucket.id);
     let Entry { location, row } =
         find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
-    if row.lease != 0 {
+    if row.is_open() {
         // If the writer's syncs have advanced the time, it is already that of the last data.
         let is_time_due = open::get(tx.view, id, row.lease)?.is_some_and(|open| row.modified_ms <= open.opened_ms);
         let row = if is_time_due { tx.with_current_time(id, &location.name, &row)? } else { row };
@@ -438,7 +438,7 @@ impl Tx<'_> {
         row: &KeyRow,
         writer: &str,
     ) -> Result<(), CoreError> {
-        if row.lease == 0 {
+        if !row.is_open() {
             return Ok(());
         }
         let OpenRow { holder, .. } = open::get(self.view, bucket, row.lease)?.unwrap_or_default();

@@ -30,7 +30,7 @@ fn spillable(row: &KeyRow) -> usize {
     let mut length = 0;
     let mergeable = row.slices.iter().rev().take_while(|slice| {
         length += slice.sealed_length;
-        row.lease != 0 && length <= MERGEABLE_MAX
+        row.is_open() && length <= MERGEABLE_MAX
     });
     row.slices.len().saturating_sub(mergeable.count().max(SLICES_PER_PART))
 }

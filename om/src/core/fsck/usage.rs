@@ -192,8 +192,7 @@ impl UsageErrors {
             if bucket.layout() == Layout::FileSystemOptimized || !name.contains(&b'/') {
                 sum.small_files += entry.small_keys();
             }
-            if row.directory != 0 {
-                let directory = DirectoryId(row.directory);
+            if let Some(directory) = row.directory_id() {
                 sum.add(&usage::get(view, id, directory)?);
                 // The scan never arrives at a directory that has no entries.
                 let entries = key::key(id, &row.directory.to_be_bytes());

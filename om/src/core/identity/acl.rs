@@ -307,7 +307,7 @@ impl ReachedBucket {
                 let Some(row) = find_row(view, bucket, key, version.as_ref())? else { return Ok(()) };
                 let right = match right {
                     // Creating an existing directory changes nothing in it.
-                    Right::Create if row.directory != 0 => return Ok(()),
+                    Right::Create if row.is_subdirectory() => return Ok(()),
                     Right::Create => Right::Write,
                     right => right,
                 };
@@ -370,7 +370,7 @@ fn find_row(
     let found = snapshot::resolve(view, bucket, key.as_bytes()).and_then(|resolved| {
         match Snapshottable::from_snapshot_directory(view, bucket, key.as_bytes())? {
             // `.snapshot` has the ACL of its parent directory. The bucket's root directory has no ACL.
-            Some(directory) => Ok(Some(directory.row).filter(|row| row.directory != 0)),
+            Some(directory) => Ok(Some(directory.row).filter(|row| row.is_subdirectory())),
             None if resolved.path.is_empty() => Ok(None),
             None => {
                 Ok(tree::find_file_or_directory(view, bucket, &resolved.path, resolved.as_of)?.map(|entry| entry.row))
@@ -410,7 +410,8 @@ fn prefix_allows(
         _ => key.as_bytes().to_vec(),
     };
     if !path.ends_with(b"/")
-        && (required.makes_directory() || find_row(view, bucket, key, version)?.is_some_and(|row| row.directory != 0))
+        && (required.makes_directory()
+            || find_row(view, bucket, key, version)?.is_some_and(|row| row.is_subdirectory()))
     {
         path.push(b'/');
     }

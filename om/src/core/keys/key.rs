@@ -160,13 +160,13 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     let Entry { location, row } =
         find_object(tx.view, bucket, key.as_bytes(), None)?.ok_or_else(|| key_not_found(key))?;
     commit.conditions.check(key, Some(&row))?;
-    if row.lease != 0 {
+    if row.is_open() {
         return Err(Error::new(ErrorCode::LeaseHeld, format!("cannot append to `{key}`: it is an open file")).into());
     }
     let Data::Blocks { blocks, grants } = commit.data else {
         return Err(Error::invalid("cannot append inline data").into());
     };
-    if row.directory != 0 || row.inline_replicas != 0 || row.encryption().is_some() {
+    if row.is_subdirectory() || row.is_inline() || row.encryption().is_some() {
         let message = format!("cannot append to `{key}`: it is a directory, an inline value or encrypted");
         return Err(Error::new(ErrorCode::NotSupported, message).into());
     }
@@ -440,7 +440,7 @@ fn remove(
 ) -> Result<om::KeyDeleted, CoreError> {
     let id = BucketId(bucket.id);
     match existing {
-        Some(entry) if entry.row.directory != 0 => {
+        Some(entry) if entry.row.is_subdirectory() => {
             tree::delete_directory_marker(tx, id, &entry)?;
             tx.enqueue_deleted_event(bucket, key, &om::KeyDeleted::default(), true)?;
             Ok(om::KeyDeleted::default())

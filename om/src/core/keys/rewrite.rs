@@ -42,13 +42,13 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     let entry = find_object(tx.view, &bucket, name.as_bytes(), None)?.ok_or_else(|| key_not_found(&name))?;
     let old = &entry.row;
     let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot rewrite `{name}`: {reason}")));
-    if old.directory != 0 {
+    if old.is_subdirectory() {
         return Err(rejected(ErrorCode::NotAFile, "it is a directory"));
     }
     if old.client_generation() != generation {
         return Err(rejected(ErrorCode::KeyChanged, "it was changed while its data was copied"));
     }
-    if old.lease != 0 {
+    if old.is_open() {
         return Err(rejected(ErrorCode::LeaseHeld, "it is open for writing"));
     }
     // A user can forge other bytes with the same CRC32C, so a lock forbids a rewrite as it forbids a delete.

@@ -138,9 +138,9 @@ fn scan_versions(
             (false, _) => rule.noncurrent_expiry_ms(position.modified_ms, newer),
         };
         let covering = rules.iter().filter(|rule| covers(rule, &name, &row));
+        let can_expire = !row.implicit && !row.is_open();
         let is_due = covering.filter_map(expires).any(|ms| ms <= now_ms)
-            && !row.implicit
-            && row.lease == 0
+            && can_expire
             && !(latest && is_marker && has_older_version(view, id, &name, row.generation)?);
         // Renames can make a path too long for a key name. Such a file must not stop the pass.
         if is_due && let Ok(key) = KeyName::new(name.clone()) {

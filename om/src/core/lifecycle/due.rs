@@ -59,7 +59,7 @@ impl<'a> Evaluator<'a> {
             return Ok(found);
         }
         let (row, path, (start_ms, newer)) = match row {
-            ItemRow::Key(row) if !row.is_directory() && row.lease == 0 => {
+            ItemRow::Key(row) if !row.is_directory() && !row.is_open() => {
                 let Some(path) = self.path(key::split(&item.row_key)?.1)? else { return Ok(found) };
                 (row, path, (row.modified_ms, None))
             }
@@ -119,7 +119,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn key_due_ms(&mut self, name: &[u8], row: &KeyRow) -> Result<Option<u64>, CoreError> {
-        if row.implicit || row.lease != 0 {
+        if row.implicit || row.is_open() {
             return Ok(None);
         }
         let rules = self.rules;

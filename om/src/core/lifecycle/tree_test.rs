@@ -125,7 +125,7 @@ impl Test {
             let expires = |rule: &Rule| {
                 rule.larger_than.is_none_or(|than| row.length > than) && has_passed(row.modified_ms, rule.expire_days)
             };
-            let is_due = row.lease == 0 && matching(path.clone()).any(expires);
+            let is_due = !row.is_open() && matching(path.clone()).any(expires);
             objects.extend((!row.is_directory()).then(|| ((path, row.inode().to_string()), is_due)));
         }
         for row in view.scan_prefix(upload::TABLE, &upload::prefix(BucketId(bucket.id), b""), Bound::Unbounded).unwrap()

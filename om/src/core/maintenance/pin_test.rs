@@ -249,7 +249,7 @@ impl Test {
     fn sync(&mut self, path: KeyName) -> Option<Op> {
         let address = bucket_address("files");
         let found = self.find(&address, &path);
-        if found.as_ref().is_none_or(|row| row.lease == 0) {
+        if found.as_ref().is_none_or(|row| !row.is_open()) {
             self.run(Command::OpenFile(OpenFile {
                 address: address.clone(),
                 path: path.clone(),

@@ -49,7 +49,7 @@ impl Tx<'_> {
         top: &KeyRow,
         destination: Destination<'_>,
     ) -> Result<(), CoreError> {
-        let (view, is_directory, is_allowed) = (self.view, top.directory != 0, self.caller.is_allowed_by_policy());
+        let (view, is_directory, is_allowed) = (self.view, top.is_subdirectory(), self.caller.is_allowed_by_policy());
         let has_acls = self.settings.acl_enabled || self.caller.always_checks_acls;
         // Policies that allow a rename also allow reading its source.
         if self.caller.admin || !has_acls || is_allowed && destination != Destination::Trash {
@@ -146,7 +146,7 @@ impl Tx<'_> {
                 return Err(exposure());
             }
             // A file has the prefix ACL of its directory.
-            if row.directory == 0 {
+            if !row.is_subdirectory() {
                 continue;
             }
             if checks_source && !acl::path_allows(view, caller, bucket, &entry, Right::Read)? {

@@ -218,7 +218,7 @@ impl Permissions<'_> {
                 paths.iter().try_for_each(|path| self.check(view, path, &[Operation::Stat], extent))
             }
             (Operation::Access(bits), Some(row)) => self.require(row, *bits, here),
-            (Operation::ReadInline, Some(row)) if row.inline_replicas != 0 && self.caller.direct => {
+            (Operation::ReadInline, Some(row)) if row.is_inline() && self.caller.direct => {
                 self.require(row, READ, here)
             }
             (Operation::List | Operation::ListPrefix, Some(row)) if row.is_directory() => {

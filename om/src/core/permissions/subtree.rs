@@ -90,7 +90,7 @@ impl Permissions<'_> {
             if budget == 0 {
                 return Ok(());
             }
-            if row.directory != 0 {
+            if row.is_subdirectory() {
                 next = Some((child_path(), row));
             }
         }

@@ -73,7 +73,7 @@ pub(super) fn read(
             };
             parts
         }
-        None if parts_length != 0 && row.inline_replicas == 0 => {
+        None if parts_length != 0 && !row.is_inline() => {
             return Err(corrupt(key::TABLE, "block lengths do not add up to the key's length"));
         }
         _ => Vec::new(),

@@ -218,7 +218,7 @@ pub(crate) fn keys(
             }
             Some(common) => {
                 let next = prefix_end(&common);
-                if common == name && row.directory != 0 {
+                if common == name && row.is_subdirectory() {
                     walk.skip_directory();
                 } else if let Some(next) = &next {
                     walk = Walk::from(view, &bucket, Bound::Included(next), as_of)?.within(prefix);

@@ -319,7 +319,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         copy_status: 0,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
-        is_directory: row.directory != 0,
+        is_directory: row.is_subdirectory(),
         version: version::id_string(bucket, row),
         delete_marker: false,
         attributes: row.attributes(full),

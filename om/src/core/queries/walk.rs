@@ -118,8 +118,7 @@ impl<'a> Walk<'a> {
                 return Ok(Some((name, row)));
             }
             let path = [&level.path[..], &name[prefix.len()..]].concat();
-            if row.directory != 0 {
-                let id = DirectoryId(row.directory);
+            if let Some(id) = row.directory_id() {
                 let rows: Option<Entries<'a>> =
                     if self.view.may_enter(&path, &row) { None } else { Some(Box::new(std::iter::empty())) };
                 self.levels.push(Level { id, path: path.clone(), from: Bound::Unbounded, rows });

@@ -145,8 +145,8 @@ impl Page<'_> {
 
     fn base_path(&self, name: &[u8], row: &KeyRow) -> Result<Option<Bytes>, CoreError> {
         let Interval { bucket, from, .. } = self.interval;
-        if row.directory != 0 {
-            return Ok(directory_path(self.view, bucket, DirectoryId(row.directory), from)?.map(Bytes::from));
+        if let Some(directory) = row.directory_id() {
+            return Ok(directory_path(self.view, bucket, directory, from)?.map(Bytes::from));
         } else if row.client_generation() > from {
             return Ok(None);
         }

@@ -70,7 +70,7 @@ impl Wanted {
             owner: if new.owner == bucket.owner { String::new() } else { new.owner },
             acl: new.acl,
             attributes: (attributes != AttributesRow::default()).then_some(attributes),
-            implicit: new.implicit && old.directory != 0,
+            implicit: new.implicit && old.is_subdirectory(),
             lease: 0,
             ..old.clone()
         }
@@ -90,7 +90,7 @@ fn find_original(
         && let Some((_, name)) = inode::get(view, original.row.inode())?
         && let Some(current) = path::path_of(view, &site.bucket, &name)?
     {
-        let is_same = |entry: &Entry| entry.row.directory != 0 || entry.row.client_generation() <= base;
+        let is_same = |entry: &Entry| entry.row.is_subdirectory() || entry.row.client_generation() <= base;
         return Ok(path::find(view, &site.bucket, &current, None)?.filter(is_same));
     }
     Ok(None)
@@ -171,8 +171,8 @@ pub(super) fn step(
             tx.put_bucket(&BucketRow { root_attributes: wanted.apply_to(&bucket, &root.row).attributes, ..bucket })
         }
         Step::Update(Entry { location, row }) => {
-            if row.directory != 0 {
-                tx.usage(id, DirectoryId(row.directory))?.entries_changed_ms = 0;
+            if let Some(directory) = row.directory_id() {
+                tx.usage(id, directory)?.entries_changed_ms = 0;
             }
             tx.end_lease(id, row.lease)?;
             let row = tx.supersede(id, &location.name, &row)?;
@@ -209,7 +209,7 @@ fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, commit: Commit
 /// Moves an entry to the staging directory, or first creates that.
 fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<(), CoreError> {
     let directory = DirectoryId(entry.row.directory);
-    if entry.row.directory != 0 && tx.read_usage(site.id, directory)?.snapshots != 0 {
+    if entry.row.is_subdirectory() && tx.read_usage(site.id, directory)?.snapshots != 0 {
         return site.refuse(format_args!("cannot replace `{}` before its snapshots are deleted", path.escape_ascii()));
     }
     let name = child_row_name(DirectoryId::ROOT, STAGING, false);
@@ -220,7 +220,7 @@ fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<
         return tx.create_entry(site.id, &EntryLocation { name, ancestors: Vec::new() }, &row);
     };
     let staging = Arc::new(Directory { id: DirectoryId(row.directory), name, row });
-    let name = child_row_name(staging.id, entry.row.inode().to_string().as_bytes(), entry.row.directory != 0);
+    let name = child_row_name(staging.id, entry.row.inode().to_string().as_bytes(), entry.row.is_subdirectory());
     tx.move_entry(site.id, entry, EntryLocation { name, ancestors: vec![staging] }, 0)
 }
 
@@ -243,7 +243,7 @@ pub(crate) fn surplus(view: &NamespaceView<'_>, site: &Site, page: &om::MirrorPa
         && (page.next.is_empty() || path <= page.next)
     {
         if page.entries.binary_search_by(|entry| entry.path.cmp(&path)).is_err() {
-            if row.directory != 0 {
+            if row.is_subdirectory() {
                 walk.skip_directory();
             }
             found.extend((!path.starts_with(STAGING)).then(|| Wanted { path, ..Wanted::default() }));

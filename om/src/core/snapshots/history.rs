@@ -177,9 +177,9 @@ impl Tx<'_> {
         let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         self.note_key(bucket, row)?;
-        if row.directory != 0 {
+        if let Some(directory) = row.directory_id() {
             let location = DirectoryRow { name: Bytes::copy_from_slice(name), removed: 0 };
-            let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
+            let key = past::directory_key(bucket, directory, row.since());
             self.batch.put(past::DIRECTORIES, key, encode(&location));
         }
         Ok(())
@@ -287,8 +287,7 @@ impl Tx<'_> {
         // precedence.
         let already_preserved = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
         let mut preserved = already_preserved.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
-        if row.directory != 0 {
-            let directory = DirectoryId(row.directory);
+        if let Some(directory) = row.directory_id() {
             let used = usage::get(self.view, bucket, directory)?;
             preserved.entries_changed_ms = used.entries_changed_ms;
             preserved.child_count = used.child_count().filter(|_| self.has(Feature::HdfsAttributes));
@@ -308,7 +307,7 @@ impl Tx<'_> {
         removed: u64,
         in_snapshot: bool,
     ) -> Result<(), CoreError> {
-        if row.directory == 0 {
+        if !row.is_subdirectory() {
             return Ok(());
         }
         if removed == 0 {

@@ -45,7 +45,7 @@ pub(crate) fn find(
     if first == 0 || first >= lifetime.end {
         return Ok(None);
     }
-    if row.directory != 0 || usage::get(view, bucket, DirectoryId::ROOT)?.snapshots == 0 {
+    if row.is_subdirectory() || usage::get(view, bucket, DirectoryId::ROOT)?.snapshots == 0 {
         return Ok(Some(Holder::Any));
     }
     let mut end = lifetime.end;

@@ -47,7 +47,7 @@ impl Tx<'_> {
     pub fn record_move(&mut self, bucket: BucketId, row: &KeyRow, from: &[u8], to: &[u8]) -> Result<(), CoreError> {
         // A file's inode ID is the sequence number of its creation, so no snapshot shows a file with a higher one.
         // A directory's ID starts with that number.
-        let created = if row.directory == 0 { row.inode() } else { row.directory >> 16 };
+        let created = row.directory_id().map_or(row.inode(), |directory| directory.get() >> 16);
         if !self.has(Feature::SnapshotIndex) || created > self.last_snapshot(bucket)? {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl<'a> Moves<'a> {
 fn collect(view: &dyn Read, interval: Interval) -> Result<BTreeMap<u64, MoveRow>, CoreError> {
     let Interval { bucket, from, to } = interval;
     let old_file = |name: &[u8], sequence: u64| -> Result<Option<u64>, CoreError> {
-        let file = row_at(view, bucket, name, Some(sequence))?.filter(|row| row.directory == 0);
+        let file = row_at(view, bucket, name, Some(sequence))?.filter(|row| !row.is_subdirectory());
         Ok(file.map(|row| row.inode()).filter(|inode| *inode <= from))
     };
     let mut moves = BTreeMap::new();

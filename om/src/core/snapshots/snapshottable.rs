@@ -49,7 +49,7 @@ impl Snapshottable {
             (bucket.root(), EntryLocation::default())
         } else {
             match find_file_or_directory(view, bucket, path, None)? {
-                Some(Entry { location, row }) if row.directory != 0 => (row, location),
+                Some(Entry { location, row }) if row.is_subdirectory() => (row, location),
                 _ => return Ok(None),
             }
         };
@@ -169,7 +169,7 @@ impl Tx<'_> {
 
     /// Rejects the deletion of a directory if the directory or one of its descendants has snapshots.
     pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), CoreError> {
-        if row.directory != 0 && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
+        if row.is_subdirectory() && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
             let text = "the directory or one of its subdirectories has snapshots; delete them first";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }

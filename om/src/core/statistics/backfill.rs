@@ -55,7 +55,7 @@ pub(crate) fn backfill(tx: &mut Tx<'_>, id: BucketId, limit: usize) -> Result<Op
         }
         let (name, row) = (key::split(&row_key)?.1, decode::<KeyRow>(key::TABLE, value)?);
         bucket.statistics_cursor = row_key.slice_ref(name);
-        if row.directory != 0 {
+        if row.is_subdirectory() {
             continue;
         }
         if bucket.layout() == Layout::FileSystemOptimized {

@@ -47,7 +47,7 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         if self.has(Feature::HdfsAttributes) {
             let parent = self.usage(bucket, innermost(&location.ancestors))?;
-            if let Some(count) = parent.child_count().filter(|_| parent.directories != 0 || row.directory != 0) {
+            if let Some(count) = parent.child_count().filter(|_| parent.directories != 0 || row.is_subdirectory()) {
                 parent.children = count;
                 sign.apply(&mut parent.children, 1);
             }

@@ -77,10 +77,10 @@ fn recount(view: &dyn Read, bucket: &BucketRow) -> BTreeMap<Node, UsageRow> {
     while let Some((path, row)) = walk.next().unwrap() {
         let ends = (0..=path.len()).filter(|end| *end == 0 || path[end - 1] == b'/');
         let directories: Vec<Bytes> = ends.map(|end| path.slice(..end)).collect();
-        if row.directory != 0 {
+        if let Some(directory) = row.directory_id() {
             let parent = Some(ids[&directories[directories.len() - 2]].get());
-            counted.insert(Node::Directory(DirectoryId(row.directory)), UsageRow { parent, ..UsageRow::default() });
-            ids.insert(path, DirectoryId(row.directory));
+            counted.insert(Node::Directory(directory), UsageRow { parent, ..UsageRow::default() });
+            ids.insert(path, directory);
             continue;
         }
         let (name, nodes): (Vec<u8>, Vec<Node>) = match bucket.layout() {

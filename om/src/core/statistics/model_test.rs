@@ -71,7 +71,7 @@ fn ask(fixture: &mut CoreFixture, scope: Scope, order: Ranking, limit: usize, bu
 fn listing(fixture: &CoreFixture, bucket: &str) -> Vec<(String, u64)> {
     let view = fixture.view();
     let mut walk = Walk::from(&view, &find_bucket(&view, &at(bucket)).unwrap(), Bound::Unbounded, None).unwrap();
-    let keys = std::iter::from_fn(|| walk.next().unwrap()).filter(|(_, row)| row.directory == 0);
+    let keys = std::iter::from_fn(|| walk.next().unwrap()).filter(|(_, row)| !row.is_subdirectory());
     keys.map(|(path, row)| (text(&path), row.length)).collect()
 }
 

@@ -53,7 +53,7 @@ fn refused(code: ErrorCode, key: &KeyName, reason: &str) -> CoreError {
 
 /// Returns whether all of a row's data came from another store.
 fn is_unchanged_replica(row: &KeyRow) -> bool {
-    !row.foreign_id.is_empty() && row.appended == 0 && row.last_lease == 0 && row.lease == 0
+    row.is_copy() && row.appended == 0 && row.last_lease == 0 && !row.is_open()
 }
 
 impl Tx<'_> {

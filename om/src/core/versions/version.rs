@@ -92,7 +92,7 @@ impl Tx<'_> {
             && !access_rules::is_strict(self.view)?
         {
             let changes_owner = self.caller.gateway_authorized
-                || row.lease != 0 && !self.settings.acl_enabled
+                || row.is_open() && !self.settings.acl_enabled
                 || bucket.posix_permissions && row.has_mode();
             if !changes_owner {
                 row.owner.clone_from(&old.owner);
@@ -112,9 +112,9 @@ impl Tx<'_> {
         existing: Option<&KeyRow>,
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let row = match row.foreign_id.is_empty() {
-            true => KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row },
-            false => row,
+        let row = match row.is_copy() {
+            true => row,
+            false => KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row },
         };
         let row = self.prepare_new_version(bucket, location, existing, row)?;
         if let Some(existing) = existing {
@@ -231,13 +231,13 @@ impl Tx<'_> {
         }
         if enabled {
             let mut row = KeyRow { versioned: true, null_version: null, ..row };
-            if bucket.site.is_some() && row.foreign_id.is_empty() && row.assigned_id.is_none() {
+            if bucket.site.is_some() && !row.is_copy() && row.assigned_id.is_none() {
                 // The other site, or this one after a restore, issues the same generations, but not at the same time.
                 let random = self.stamp.now_ms ^ bucket.created_ms.reverse_bits();
                 row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
             }
             // Another O3 cluster issues IDs of the same form, so a copied version may have this one.
-            let may_collide = bucket.has_foreign_ids && row.foreign_id.is_empty();
+            let may_collide = bucket.has_foreign_ids && !row.is_copy();
             while may_collide && find(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
                 let random = row.assigned_id.map_or(0, |id| id.random.wrapping_add(1));
                 row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });

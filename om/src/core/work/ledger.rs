@@ -146,7 +146,7 @@ impl Ledger {
 fn has_same_task(old: &KeyRow, new: &KeyRow) -> bool {
     let data =
         |row: &KeyRow| (row.client_generation(), row.replication, row.target_replication, row.has_fallback, row.lease);
-    old.lease != 0 && new.lease != 0 || data(old) == data(new)
+    old.is_open() && new.is_open() || data(old) == data(new)
 }
 
 impl Tx<'_> {

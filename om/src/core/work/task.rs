@@ -67,7 +67,7 @@ impl Object {
     }
 
     pub const fn has_blocks(&self) -> bool {
-        self.row.length != 0 && self.row.inline_replicas == 0
+        self.row.length != 0 && !self.row.is_inline()
     }
 
     /// Returns whether a conversion would give the object its bucket's replication.
@@ -193,7 +193,7 @@ impl Task {
         };
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
         let target = key::replication_number(replication);
-        let step = if row.lease != 0 {
+        let step = if row.is_open() {
             Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
         } else if !object.has_blocks() && own_target.is_none() || replication == row.replication() && !row.has_fallback
         {

@@ -356,7 +356,7 @@ impl<'a> Evaluator<'a> {
                 if matches!(verdict, Verdict::Denied(_)) {
                     return Ok(verdict);
                 }
-                if row.directory != 0 {
+                if row.is_subdirectory() {
                     pending.push((row.directory, path));
                 }
             }
@@ -394,7 +394,7 @@ fn canonical(bucket: &BucketRow, path: &[u8], row: Option<&KeyRow>) -> Vec<u8> {
     match row.filter(|_| bucket.layout() == Layout::FileSystemOptimized) {
         None => path.to_vec(),
         Some(row) => {
-            let suffix: &[u8] = if row.directory == 0 { b"" } else { b"/" };
+            let suffix: &[u8] = if row.is_subdirectory() { b"/" } else { b"" };
             [path.strip_suffix(b"/").unwrap_or(path), suffix].concat()
         }
     }
