@@ -19,11 +19,10 @@ use ozone_rpc::status_http::TokenCheck;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
-use crate::core::CoreError;
 use crate::core::buckets::quota::bucket_used_bytes;
-use crate::core::identity::access_rules;
 use crate::core::site::Site;
 use crate::core::statistics::space;
+use crate::core::{CoreError, StrictLevel};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket::{self, BucketRow};
@@ -92,7 +91,8 @@ pub(crate) fn token_check(file: PathBuf) -> TokenCheck {
 /// Returns whether `scraper` gets the series that name buckets. An upgraded cluster serves them to all clients until an
 /// admin opts in, so that its quota alerts do not fall silent.
 fn shows_names(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<bool, CoreError> {
-    let needs_token = config.metrics_token_file.is_some() || config.security_enabled && access_rules::is_strict(view)?;
+    let needs_token =
+        config.metrics_token_file.is_some() || config.security_enabled && StrictLevel::read(view)? >= StrictLevel::One;
     Ok(scraper == Scraper::Authenticated || !needs_token)
 }
 

@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::Subcommand;
 use ozone_client::proto::{om::v1 as om, scm::v1 as scm};
 use ozone_common::id::ClusterId;
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use super::{IgnoredArgs, group, open_files, unsupported};
@@ -24,7 +25,7 @@ pub enum Om {
     },
     /// Show whether the cluster has strict access rules, or enable them after an upgrade
     StrictAccess {
-        /// Enable the rules for good; read the upgrade notes first
+        /// Enable the highest level of the rules for good; read the upgrade notes first
         #[arg(long)]
         enable: bool,
         /// Do not ask for confirmation
@@ -90,12 +91,19 @@ impl Om {
             }
             if let Self::StrictAccess { enable, .. } = self {
                 let (client, context) = (&connection.client, connection.context());
-                let om::StrictAccess { enabled } = match enable {
+                let om::StrictAccess { enabled, level, highest_level } = match enable {
                     true => client.enable_strict_access(&context, om::EnableStrictAccess {}).await?,
                     false => client.strict_access(&context, om::GetStrictAccess {}).await?,
                 };
+                let level = level.max(enabled.into());
+                if enabled && level < highest_level {
+                    print_stderr(format_args!(
+                        "note: the cluster has level {level} of {highest_level}; to raise it, finalize the upgrade and \
+                         then use --enable"
+                    ));
+                }
                 let text = if enabled { "enabled\n" } else { "disabled\n" };
-                return Ok(output.show(&StrictAccessJson { enabled }, || text.to_owned())?);
+                return Ok(output.show(&StrictAccessJson { enabled, level }, || text.to_owned())?);
             }
             match self {
                 Self::OpenFiles(list) => return list.run(&connection, output).await,
@@ -157,6 +165,7 @@ struct ShardsJson {
 #[derive(Serialize)]
 struct StrictAccessJson {
     enabled: bool,
+    level: u32,
 }
 
 /// The status of a group, which is also its JSON output.

@@ -55,7 +55,7 @@ fn finalize_layout_3(fixture: &Fixture) {
     let refused = fixture.cluster.ozone(&opt_in.split(' ').collect::<Vec<_>>()).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
     let finalized = ok(&fixture.cluster, "admin om finalizeupgrade --as fixture");
-    assert!(finalized.contains("Layout version 3."), "{finalized}");
+    assert!(finalized.contains("Layout version 4."), "{finalized}");
     assert_eq!(ok(&fixture.cluster, "admin om strict-access --as fixture").trim(), "disabled");
     ok(&fixture.cluster, opt_in);
     let store = "admin config set om.trash_interval 0s --as fixture";

@@ -59,6 +59,7 @@ use directories::{inodes, tree};
 pub use event::DropReason;
 use files::{attributes, file};
 use grants::grant;
+pub(crate) use identity::access_rules::StrictLevel;
 pub(crate) use identity::secret::describe as describe_secret;
 use identity::{acl, delegation, policy, secret, tenant};
 pub(crate) use keys::encryption;
@@ -88,6 +89,13 @@ pub struct Settings {
     pub lease_soft_limit_ms: u64,
     /// Maximum bytes that the grants of a user who connects directly can hold.
     pub uncommitted_max: u64,
+}
+
+impl Settings {
+    /// Returns whether native ACLs, and S3's default deny, apply to `caller`.
+    pub(crate) const fn enforces_acls(&self, caller: &command::Caller) -> bool {
+        self.acl_enabled || caller.always_checks_acls
+    }
 }
 
 /// A signal from a command to the background tasks, usually that new work is available.

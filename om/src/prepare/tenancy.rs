@@ -14,10 +14,10 @@ use ozone_kvstore::Read;
 
 use super::principal::{Principal, Recent};
 use crate::config::groups_in;
-use crate::core::CoreError;
 use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Member, RequiredAccess};
 use crate::core::identity::{tenant, user_state};
+use crate::core::{CoreError, NamespaceView};
 
 /// The tenant that contains the target of a request, under strict access rules.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl TenancyResolver {
                 Some(Err(stop)) => return Err(stop),
             };
             let volume = source.as_ref().map_or(volume, |source| source.volume.as_str());
-            Ok(tenant::joins_names(&*view, volume)?.then(|| Arc::from(volume)))
+            Ok(tenant::joins_names(&NamespaceView::uncached(&*view), volume)?.then(|| Arc::from(volume)))
         })?;
         let Some(tenant) = tenant else { return Ok(None) };
         let principal = match tenant::qualified_name(&caller.user, is_admin, &tenant) {

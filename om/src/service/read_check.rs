@@ -8,7 +8,6 @@ use ozone_proto::om::v1::om_request;
 
 use super::{Context, Om};
 use crate::core::command::{Caller, RequiredAccess};
-use crate::core::identity::acl::is_owner;
 use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
@@ -48,7 +47,7 @@ impl CallerRights {
     /// Returns whether a listing shows a volume or bucket of `owner`, which the request `info` describes. Admins and the
     /// owner always see it, because they must be able to find it even if its own policy or mode refuses them.
     pub fn may_see(&self, view: &NamespaceView<'_>, owner: &str, info: &om_request::Op) -> Result<bool, CoreError> {
-        if self.caller.admin || is_owner(&self.caller, owner) {
+        if self.caller.admin || self.caller.is(owner) {
             return Ok(true);
         }
         match self.check_for(view, info).and_then(|mut check| check.run(view).map(drop)) {
@@ -64,7 +63,7 @@ impl CallerRights {
         // The rows of one view do not change, so the cache need not expire.
         let tenancy = self.tenancies.resolve(|| view, own, &required, Duration::ZERO)?;
         let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
-        let requires_allow = self.settings.acl_enabled || self.caller.always_checks_acls;
+        let requires_allow = self.settings.enforces_acls(&self.caller);
         let policies =
             policy::check_for(op, Subject { tenancy, ..self.subject.clone() }, &self.buckets, requires_allow)?;
         Ok(ReadCheck { settings: self.settings, caller: Caller { policies, member, ..self.caller.clone() }, required })

@@ -9,8 +9,8 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, decode_reply, reply};
 use crate::core::command::{Command, IdentityKind, NewSecret};
-use crate::core::describe_secret;
 use crate::core::identity::{key_times, policy, tenant, user_state};
+use crate::core::{StrictLevel, describe_secret};
 use crate::log::Log;
 use crate::tables;
 
@@ -138,7 +138,9 @@ impl<L: Log> Om<L> {
             Some(key) => self.key_uses.note(&request.access_key, &key, now_ms),
             None => {}
         }
-        secret.strict_access = crate::core::identity::access_rules::is_strict(&view)?;
+        let level = StrictLevel::read(&view)?;
+        secret.strict_access = level >= StrictLevel::One;
+        secret.lists_all_buckets = secret.admin && level >= StrictLevel::Two;
         let groups = self.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {

@@ -11,11 +11,11 @@ use prost::Message;
 use super::{Context, Om, reply};
 use crate::background::notify;
 use crate::config::Config;
-use crate::core::CoreError;
 use crate::core::buckets::{controls, link, setting};
 use crate::core::command::{Address, Command, SettingKind};
 use crate::core::identity::tenant;
 use crate::core::queries::read;
+use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::tables::Feature;
@@ -168,7 +168,8 @@ impl<L: Log> Om<L> {
     pub(super) async fn lookup_bucket(&self, request: om::LookupBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         self.log.read_barrier().await?;
-        let view = self.log.view();
+        let rows = self.log.view();
+        let view = NamespaceView::uncached(&rows);
         // Read from a snapshot, so that the settings match the revision in the bucket's row.
         let mut info = read::info_bucket(&view, &address, self.inline_max_setting(), self.member_count())?;
         self.inline_limit.apply(&mut info);

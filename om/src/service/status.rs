@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 
 use super::{Om, reply};
 use crate::blocks::scm_client::unexpected_response;
-use crate::core::ShardMap;
-use crate::core::identity::access_rules;
+use crate::core::{ShardMap, StrictLevel};
 use crate::log::Log;
 use crate::tables::{marks, restore};
 
@@ -95,7 +94,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn strict_access(&self) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        Ok(reply(Op::StrictAccess(om::StrictAccess { enabled: access_rules::is_strict(&self.log.view())? })))
+        Ok(reply(Op::StrictAccess(StrictLevel::read(&self.log.view())?.to_wire())))
     }
 
     /// Returns the reason why the SCM cannot allocate blocks for grants, or `None` if it can.

@@ -18,7 +18,6 @@ use ozone_proto::scm::v1::WriteTolerance;
 use super::prefetch::dry_run_stamp;
 use super::{Context, Om, reply};
 use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
-use crate::core::identity::acl::is_owner;
 use crate::core::work::progress::{self, Time};
 use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
 use crate::core::{NamespaceView, check_commit, find_bucket};
@@ -147,7 +146,7 @@ impl<L: Log> Om<L> {
         let (caller, time) = (context.caller(), self.work_time());
         let read = self.read_blocking(move |view| {
             let mut work = progress::of_bucket(view, &address, time)?;
-            if !caller.admin && !is_owner(&caller, &find_bucket(view, &address)?.owner) {
+            if !caller.admin && !caller.is(&find_bucket(view, &address)?.owner) {
                 for problem in &mut work.problems {
                     (problem.key, problem.version) = Default::default();
                     problem.cause.iter_mut().for_each(|cause| cause.message.clear());

@@ -41,6 +41,8 @@ pub enum Feature {
     HdfsAttributes,
     /// `volume::VolumeRow::creator`. Earlier builds would drop it from a changed row.
     VolumeCreator,
+    /// All members enforce level 2 of the strict access rules.
+    StrictLevelTwo,
 }
 
 impl Feature {
@@ -66,6 +68,7 @@ impl Feature {
             | Self::TwoReplicas
             | Self::HdfsAttributes
             | Self::VolumeCreator => 3,
+            Self::StrictLevelTwo => 4,
         }
     }
 

@@ -56,8 +56,8 @@ impl<B: Backend> Gateway<B> {
         let other_region = query.bytes("bucket-region").is_some_and(|region| region != self.config.region.as_bytes());
         let ctx = self.ctx(&request);
         let (user, account) = (ctx.user.as_deref().unwrap_or_default(), request.identity.account());
-        // Tenant admins and users with identity policies see all buckets of their account, not only their own.
-        let lists_whole_account = account.policies.is_some() || account.is_tenant_admin;
+        // Admins and users with identity policies see all buckets of their account, not only their own.
+        let lists_whole_account = account.policies.is_some() || account.is_tenant_admin || account.lists_all_buckets;
         let mut buckets: Vec<om::BucketInfo> = Vec::new();
         let mut truncated = !other_region;
         while truncated && (buckets.len() as u32) < max_buckets {

@@ -10,11 +10,10 @@
 use std::fmt::Display;
 
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 
-use crate::core::CoreError;
 use crate::core::command::Caller;
-use crate::core::identity::{access_rules, tenant};
+use crate::core::identity::tenant;
+use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::tables::bucket::BucketRow;
 
 /// A caller's authority over the quotas of one volume, or of one bucket and its directories.
@@ -25,14 +24,19 @@ pub(crate) struct QuotaRights {
 
 impl QuotaRights {
     /// Returns the caller's authority in a volume. A tenant's admin has none, because its quotas limit the tenant.
-    pub fn on_volume(view: &dyn Read, caller: &Caller) -> Result<Self, CoreError> {
-        Ok(Self { is_admin: caller.admin, is_strict: access_rules::is_strict(view)? })
+    pub fn on_volume(view: &NamespaceView<'_>, caller: &Caller) -> Result<Self, CoreError> {
+        Ok(Self { is_admin: caller.admin, is_strict: view.is_strict(StrictLevel::One)? })
     }
 
     /// Returns the caller's authority in a bucket of `volume`.
-    pub fn on_bucket(view: &dyn Read, caller: &Caller, volume: &str, bucket: &BucketRow) -> Result<Self, CoreError> {
+    pub fn on_bucket(
+        view: &NamespaceView<'_>,
+        caller: &Caller,
+        volume: &str,
+        bucket: &BucketRow,
+    ) -> Result<Self, CoreError> {
         let is_admin = bucket.posix_permissions && caller.superuser || tenant::is_admin(view, caller, volume)?;
-        Ok(Self { is_admin, is_strict: access_rules::is_strict(view)? })
+        Ok(Self { is_admin, is_strict: view.is_strict(StrictLevel::One)? })
     }
 
     const fn is_bound(&self) -> bool {

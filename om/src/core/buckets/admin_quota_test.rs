@@ -4,9 +4,8 @@ use ozone_common::ErrorCode;
 use ozone_common::name::VolumeName;
 
 use crate::core::command::*;
-use crate::core::identity::access_rules::is_strict;
-use crate::core::invariants;
 use crate::core::test_support::{CoreFixture, address, bucket, directory, name};
+use crate::core::{StrictLevel, invariants};
 use crate::tables::Feature;
 
 const OWNER: &str = "acme$olga";
@@ -155,7 +154,7 @@ fn upgraded_cluster_keeps_the_owners_right_until_an_admin_opts_in() {
     fixture.layout = Feature::StrictAccess.layout();
     assert!(set(&mut fixture, "root", 100) && set(&mut fixture, OWNER, 200));
     fixture.apply(0);
-    assert!(!is_strict(&fixture.store).unwrap());
+    assert_eq!(StrictLevel::read(&fixture.store).unwrap(), StrictLevel::Off);
     fixture.run(Command::EnableStrictAccess).unwrap();
     assert!(!set(&mut fixture, OWNER, 201), "an existing quota counts as an admin's");
 }

@@ -13,29 +13,28 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{ObjectOwnership, OwnershipControls, PublicAccessBlock, SettingKind};
 use prost::Message;
 
-use crate::core::CoreError;
 use crate::core::command::CreateBucket;
-use crate::core::identity::access_rules::is_strict;
 use crate::core::identity::acl::owner_of;
 use crate::core::identity::tenant::is_tenant;
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::tables::acl::AclRow;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::KeyRow;
 use crate::tables::setting;
 
-fn is_s3_volume(view: &dyn Read, name: &str) -> Result<bool, CoreError> {
+fn is_s3_volume(view: &NamespaceView<'_>, name: &str) -> Result<bool, CoreError> {
     Ok(name == S3_VOLUME || is_tenant(view, name)?)
 }
 
-fn is_s3_bucket(view: &dyn Read, row: &BucketRow) -> Result<bool, CoreError> {
+fn is_s3_bucket(view: &NamespaceView<'_>, row: &BucketRow) -> Result<bool, CoreError> {
     match view.get(bucket::NAMES, &bucket::name_key(BucketId(row.id)))? {
         Some(name) => is_s3_volume(view, bucket::split(&name)?.0),
         None => Ok(false),
     }
 }
 
-fn document(view: &dyn Read, bucket: &BucketRow, kind: SettingKind) -> Result<Option<Bytes>, CoreError> {
+fn document(view: &NamespaceView<'_>, bucket: &BucketRow, kind: SettingKind) -> Result<Option<Bytes>, CoreError> {
     Ok(if bucket.settings_revision == 0 { None } else { setting::get(view, BucketId(bucket.id), kind)? })
 }
 
@@ -55,34 +54,37 @@ fn parse_block(
 }
 
 /// Returns the public access block that applies to the native ACLs of a bucket, its prefixes and its keys.
-pub(crate) fn public_access_block(view: &dyn Read, bucket: &BucketRow) -> Result<PublicAccessBlock, CoreError> {
+pub(crate) fn public_access_block(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+) -> Result<PublicAccessBlock, CoreError> {
     let stored = document(view, bucket, SettingKind::PublicAccessBlock)?;
-    parse_block(stored, || Ok(is_strict(view)? && is_s3_bucket(view, bucket)?))
+    parse_block(stored, || Ok(view.is_strict(StrictLevel::One)? && is_s3_bucket(view, bucket)?))
 }
 
 /// Like [`public_access_block`], for a bucket that does not exist yet.
-pub(crate) fn initial_block(view: &dyn Read, create: &CreateBucket) -> Result<PublicAccessBlock, CoreError> {
+pub(crate) fn initial_block(view: &NamespaceView<'_>, create: &CreateBucket) -> Result<PublicAccessBlock, CoreError> {
     let stored = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::PublicAccessBlock);
-    let has_defaults = || Ok(is_strict(view)? && is_s3_volume(view, create.address.volume.as_str())?);
+    let has_defaults = || Ok(view.is_strict(StrictLevel::One)? && is_s3_volume(view, create.address.volume.as_str())?);
     parse_block(stored.map(|(_, document)| document.clone()), has_defaults)
 }
 
 /// Returns whether the bucket's own ACL opens it, or the keys that inherit from it, to all users.
-pub(crate) fn has_public_acl(view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+pub(crate) fn has_public_acl(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
     Ok(bucket.acl.iter().any(AclRow::is_public) && !public_access_block(view, bucket)?.ignore_public_acls)
 }
 
 /// Returns whether the bucket has `BucketOwnerEnforced`. `by_s3_rules` applies S3's default even without strict rules.
-fn enforces_owner(view: &dyn Read, bucket: &BucketRow, by_s3_rules: bool) -> Result<bool, CoreError> {
+fn enforces_owner(view: &NamespaceView<'_>, bucket: &BucketRow, by_s3_rules: bool) -> Result<bool, CoreError> {
     Ok(match document(view, bucket, SettingKind::OwnershipControls)?.map(OwnershipControls::decode) {
         Some(Ok(controls)) => controls.ownership() == ObjectOwnership::BucketOwnerEnforced,
         Some(Err(_)) => true,
-        None => (by_s3_rules || is_strict(view)?) && is_s3_bucket(view, bucket)?,
+        None => (by_s3_rules || view.is_strict(StrictLevel::One)?) && is_s3_bucket(view, bucket)?,
     })
 }
 
 /// Returns whether the bucket's owner owns each entry that does not [need its own owner](needs_own_owner).
-pub(crate) fn is_owner_enforced(view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+pub(crate) fn is_owner_enforced(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
     Ok(!bucket.is_shared() && enforces_owner(view, bucket, false)?)
 }
 
@@ -93,7 +95,7 @@ pub(crate) fn needs_own_owner(bucket: &BucketRow, row: &KeyRow) -> bool {
 
 /// Returns the user who has an owner's permissions on a key or directory.
 pub(crate) fn effective_owner<'a>(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &'a BucketRow,
     row: &'a KeyRow,
 ) -> Result<&'a str, CoreError> {

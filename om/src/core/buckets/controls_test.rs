@@ -112,7 +112,7 @@ fn block_refuses_new_public_entries_and_ignores_existing_ones() {
             let read = RequiredAccess::new(lake.key("a/k"), Right::Read);
             assert_eq!(lake.bob_has(&read), !ignore_public_acls, "{level} {block:?}");
             let row = find_bucket(&lake.fixture.store, &lake.address).unwrap();
-            assert_eq!(has_public_acl(&lake.fixture.store, &row).unwrap(), level == 0 && !ignore_public_acls);
+            assert_eq!(has_public_acl(&lake.fixture.view(), &row).unwrap(), level == 0 && !ignore_public_acls);
         }
     }
 }

@@ -15,9 +15,8 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use super::path::Directory;
-use crate::core::CoreError;
-use crate::core::identity::access_rules;
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
@@ -90,7 +89,7 @@ impl Tx<'_> {
         if let Some(KeyRow { owner, attributes: Some(old), .. }) = existing.filter(|row| is_object && row.has_mode()) {
             let writer_name = writer();
             let is_own = *owner == writer_name || self.caller.is(owner) && self.caller.is(&writer_name);
-            if is_own || !access_rules::is_strict(self.view)? {
+            if is_own || !self.view.is_strict(StrictLevel::One)? {
                 let extended = old.extended.iter().filter(|attribute| attribute.name == POSIX_ACL).cloned().collect();
                 let kept = AttributesRow { mode: old.mode, group: old.group.clone(), extended, ..Default::default() };
                 return Ok((owner.clone(), Some(kept)));

@@ -25,7 +25,6 @@ use crate::core::directories::inherit::{self, NewEntry};
 use crate::core::directories::path::{Entry, EntryLocation, cached_path_of, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
-use crate::core::identity::acl::is_owner;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
 use crate::core::keys::key::{AppendedBlocks, StoredData};
@@ -171,7 +170,7 @@ pub(crate) fn find_open_file(
 
 /// Checks that the caller may write to an open file. As in HDFS, a change of its permissions does not stop its writer.
 pub(super) fn check_writer(tx: &Tx<'_>, open: &OpenRow, address: &Address, path: &KeyName) -> Result<(), CoreError> {
-    if is_owner(&tx.caller, &open.opener) {
+    if tx.caller.is(&open.opener) {
         return Ok(());
     }
     let required = RequiredAccess::new(AclTarget::Key(address.clone(), path.clone(), None), Right::Write);

@@ -86,11 +86,6 @@ pub enum AclChange {
     Set(Vec<Entry>),
 }
 
-/// Returns whether the caller is the user `owner`. An anonymous caller owns nothing.
-pub(crate) fn is_owner(caller: &Caller, owner: &str) -> bool {
-    caller.is(owner)
-}
-
 /// Returns whether an entry grants `right` to the caller, under any of the caller's names.
 fn entry_allows(row: &AclRow, caller: &Caller, right: Right) -> bool {
     let allows_member =
@@ -101,12 +96,12 @@ fn entry_allows(row: &AclRow, caller: &Caller, right: Right) -> bool {
 /// Returns whether the caller is `owner` or has `right` in `entries`. For an outsider, `world` entries are ignored.
 fn is_admitted(caller: &Caller, ignores_world: bool, owner: &str, entries: &[AclRow], right: Right) -> bool {
     let allows = |row: &AclRow| !(ignores_world && row.is_world()) && entry_allows(row, caller, right);
-    is_owner(caller, owner) || entries.iter().any(allows)
+    caller.is(owner) || entries.iter().any(allows)
 }
 
 /// Like [`is_admitted`], for the ACL of `bucket` or of a prefix or key in it, whose public entries may be blocked.
 fn has_permission_in(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     caller: &Caller,
     (owner, entries): (&str, &[AclRow]),
@@ -114,7 +109,7 @@ fn has_permission_in(
 ) -> Result<bool, CoreError> {
     let mut matching = entries.iter().filter(|row| entry_allows(row, caller, right)).peekable();
     let has_match = matching.peek().is_some();
-    Ok(is_owner(caller, owner)
+    Ok(caller.is(owner)
         || matching.any(|row| !row.is_public())
         || has_match && !controls::public_access_block(view, bucket)?.ignore_public_acls)
 }
@@ -123,7 +118,7 @@ fn has_permission_in(
 /// tenant's volume, because they create their buckets there. The volume's owner and ACL match only the caller's own
 /// name, because a tenant's admin can assign any name.
 fn volume_allows(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     caller: &Caller,
     ignores_world: bool,
     name: &str,
@@ -238,7 +233,7 @@ fn parent_right(right: Right) -> Right {
 
 impl ReachedBucket {
     /// Returns whether the caller owns the bucket, or its ACL gives the caller `right`.
-    fn allows(&self, view: &dyn Read, caller: &Caller, right: Right) -> Result<bool, CoreError> {
+    fn allows(&self, view: &NamespaceView<'_>, caller: &Caller, right: Right) -> Result<bool, CoreError> {
         let BucketRow { owner, acl, .. } = &self.bucket;
         Ok(is_admitted(caller, self.is_outsider, owner, acl, right)
             && has_permission_in(view, &self.bucket, caller, (owner, acl), right)?)
@@ -246,13 +241,13 @@ impl ReachedBucket {
 
     /// Returns whether the caller owns the bucket or its volume. For a link, that is the source's volume.
     pub fn is_owned_by(&self, caller: &Caller) -> bool {
-        self.owns_volume || is_owner(caller, &self.bucket.owner)
+        self.owns_volume || caller.is(&self.bucket.owner)
     }
 
     /// Returns whether the ACLs of the bucket and of the entry `row` give the caller `right` on the entry.
     pub fn entry_allows(
         &self,
-        view: &dyn Read,
+        view: &NamespaceView<'_>,
         caller: &Caller,
         row: &KeyRow,
         right: Right,
@@ -265,7 +260,7 @@ impl ReachedBucket {
     /// Returns whether the caller is an outsider whom the bucket's ACL does not admit for this access.
     pub fn excludes_outsider(
         &self,
-        view: &dyn Read,
+        view: &NamespaceView<'_>,
         caller: &Caller,
         required: &RequiredAccess,
     ) -> Result<bool, CoreError> {
@@ -420,7 +415,7 @@ fn prefix_allows(
 
 /// Like [`prefix_allows`], for a path that is not in a snapshot, and that ends in `/` if it is a directory's.
 pub(crate) fn path_allows(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     caller: &Caller,
     bucket: &BucketRow,
     path: &[u8],
@@ -452,7 +447,7 @@ pub(crate) fn path_allows(
 
 /// Returns whether a prefix ACL below `directory` may refuse the caller `right`.
 pub(crate) fn refuses_below(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     caller: &Caller,
     bucket: &BucketRow,
     directory: &[u8],
@@ -469,7 +464,7 @@ pub(crate) fn refuses_below(
 }
 
 /// Returns the row of the longest prefix of `key` that has an ACL.
-fn longest_prefix(view: &dyn Read, bucket: &BucketRow, key: &[u8]) -> Result<Option<PrefixRow>, CoreError> {
+fn longest_prefix(view: &NamespaceView<'_>, bucket: &BucketRow, key: &[u8]) -> Result<Option<PrefixRow>, CoreError> {
     if bucket.prefix_acl_count == 0 {
         return Ok(None);
     }
@@ -494,7 +489,7 @@ fn inherited_entries(entries: &[AclRow], to_directory: bool) -> Vec<AclRow> {
 
 /// Like [`inherited_entries`], for a child in `bucket`. It inherits no public entry while the bucket blocks new ones.
 fn inherited_in(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     entries: &[AclRow],
     to_directory: bool,
@@ -523,7 +518,7 @@ pub(crate) fn for_filesystem_volume() -> Vec<AclRow> {
 
 /// Returns the initial ACL of a new directory, inherited from its parent directory or, at the top level, the bucket.
 pub(crate) fn for_new_directory(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     ancestors: &[Arc<Directory>],
 ) -> Result<Vec<AclRow>, CoreError> {
@@ -624,7 +619,7 @@ pub(crate) fn get(view: &NamespaceView<'_>, target: &AclTarget) -> Result<om::Ac
 }
 
 /// Refuses a public entry in a bucket that blocks public ACLs. The ACL of a volume or link opens no bucket by itself.
-fn check_public_entries(view: &dyn Read, target: &AclTarget, change: &AclChange) -> Result<(), CoreError> {
+fn check_public_entries(view: &NamespaceView<'_>, target: &AclTarget, change: &AclChange) -> Result<(), CoreError> {
     let (AclChange::Add(entries) | AclChange::Set(entries)) = change else { return Ok(()) };
     let Some(entry) = entries.iter().find(|entry| AclRow::from(*entry).is_public()) else { return Ok(()) };
     let bucket = match target {

@@ -13,13 +13,12 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::may_contain_trash;
 
 use super::{Extent, Operation, READ, RequiredAccess, check};
-use crate::core::CoreError;
 use crate::core::command::{AclTarget, Address, Caller};
 use crate::core::directories::trash;
-use crate::core::identity::access_rules::is_strict;
 use crate::core::identity::acl;
 use crate::core::queries::walk::Walk;
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::key::KeyRow;
 use crate::tables::usage;
 
@@ -50,7 +49,7 @@ impl Tx<'_> {
         destination: Destination<'_>,
     ) -> Result<(), CoreError> {
         let (view, is_directory, is_allowed) = (self.view, top.is_subdirectory(), self.caller.is_allowed_by_policy());
-        let has_acls = self.settings.acl_enabled || self.caller.always_checks_acls;
+        let has_acls = self.settings.enforces_acls(&self.caller);
         // Policies that allow a rename also allow reading its source.
         if self.caller.admin || !has_acls || is_allowed && destination != Destination::Trash {
             return Ok(());
@@ -120,7 +119,7 @@ impl Tx<'_> {
             }
         }
         // Without strict rules, a prefix ACL protects its entries from the directory's user only against being read.
-        let protects_writes = has_prefixes && is_strict(view)?;
+        let protects_writes = has_prefixes && view.is_strict(StrictLevel::One)?;
         let checks_source = (protects_writes || has_prefixes && (is_rename || is_exposed))
             && (may_contain_trash(&from) || acl::refuses_below(view, caller, bucket, &from, Right::Read)?);
         let checked_target = match to.filter(|_| protects_writes && is_rename) {

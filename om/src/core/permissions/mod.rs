@@ -127,7 +127,7 @@ pub(crate) fn check<'a>(
     if caller.admin {
         return Ok(None);
     }
-    let has_acls = settings.acl_enabled || caller.always_checks_acls;
+    let has_acls = settings.enforces_acls(caller);
     let is_public = settings.public_without_acl && caller.gateway_authorized && caller.user.is_empty();
     let Some(reached) = acl::reach_bucket(view, caller, required, has_acls && !is_public)? else {
         return Ok(None);
@@ -147,7 +147,7 @@ pub(crate) fn check<'a>(
         Some(Ok(())) => None,
         Some(Err(CoreError::Rejected(error))) => Some(error.into()),
         Some(Err(stop)) => return Err(stop),
-        None if caller.is_allowed_by_policy() || acl::is_owner(caller, &reached.bucket.owner) => None,
+        None if caller.is_allowed_by_policy() || caller.is(&reached.bucket.owner) => None,
         None => Some(acl::denied(caller, required.right, &required.target)),
     };
     let has_grant = denial.is_none();
@@ -158,8 +158,7 @@ pub(crate) fn check<'a>(
     }
     let is_outsider = !has_grant && reached.excludes_outsider(view, caller, required)?;
     // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
-    let is_owner_enforced =
-        !acl::is_owner(caller, &reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
+    let is_owner_enforced = !caller.is(&reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
     let permissions =
         Permissions { caller, bucket: reached.bucket, has_grant, is_private, is_outsider, is_owner_enforced };
     if is_outsider {

@@ -6,7 +6,6 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use crate::core::command::Caller;
-use crate::core::identity::acl::is_owner;
 use crate::tables::key::KeyRow;
 
 /// Permission to read a file or to list a directory.
@@ -45,7 +44,7 @@ impl<'a> Inode<'a> {
     }
 
     pub fn is_owned_by(&self, caller: &Caller) -> bool {
-        is_owner(caller, self.owner)
+        caller.is(self.owner)
     }
 
     pub fn is_sticky(&self) -> bool {

@@ -11,7 +11,7 @@ use super::resolve::Resolved;
 use super::subtree::TreeAccess;
 use crate::core::buckets::controls;
 use crate::core::command::Caller;
-use crate::core::identity::acl::{is_owner, owner_of};
+use crate::core::identity::acl::owner_of;
 use crate::core::snapshots::snapshot;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
@@ -105,7 +105,7 @@ impl Permissions<'_> {
     /// so it also covers the root, except that the owner is bound by the mode that she gave it.
     fn is_covered_by_grant(&self, row: &KeyRow) -> bool {
         let is_root = row.generation == 0;
-        self.has_grant && (!row.has_mode() || is_root && !is_owner(self.caller, &self.bucket.owner))
+        self.has_grant && (!row.has_mode() || is_root && !self.caller.is(&self.bucket.owner))
     }
 
     /// Returns whether the entry's own attributes give the caller the permissions `wanted`.
@@ -143,8 +143,8 @@ impl Permissions<'_> {
         key: &[u8],
         initiator: &str,
     ) -> Result<bool, CoreError> {
-        if is_owner(self.caller, initiator) || !self.has_grant {
-            return Ok(is_owner(self.caller, initiator));
+        if self.caller.is(initiator) || !self.has_grant {
+            return Ok(self.caller.is(initiator));
         }
         match self.check(view, key, &[Operation::ListPrefix], Extent::Limited) {
             Err(CoreError::Rejected(_)) => Ok(false),
@@ -159,7 +159,7 @@ impl Permissions<'_> {
 
     /// Returns whether the caller is the user `owner`.
     pub(crate) fn is_user(&self, owner: &str) -> bool {
-        is_owner(self.caller, owner)
+        self.caller.is(owner)
     }
 
     /// Removes from the status of `path` what only its readers, or only superusers, may see.
@@ -249,7 +249,7 @@ impl Permissions<'_> {
                 self.check_unlink(resolved)?;
                 self.check_tree(view, resolved, TreeAccess::Delete, extent)
             }
-            (Operation::Own, Some(row)) if row.has_mode() || !is_owner(self.caller, &self.bucket.owner) => {
+            (Operation::Own, Some(row)) if row.has_mode() || !self.caller.is(&self.bucket.owner) => {
                 self.require_owner(row, resolved)
             }
             (Operation::Share, Some(row)) if !self.is_covered_by_grant(row) => self.require_owner(row, resolved),

@@ -22,7 +22,6 @@ use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess
 use crate::core::directories::path::{Directory, Entry, EntryLocation, child_row_name};
 use crate::core::directories::stat;
 use crate::core::directories::tree::find_file_or_directory;
-use crate::core::identity::acl::is_owner;
 use crate::core::transaction::{Tx, find_bucket};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
@@ -95,7 +94,7 @@ impl Snapshottable {
         }
         let (directory, name) = Self::from_snapshot_name(tx.view, bucket, full_name)?;
         let owner = controls::effective_owner(tx.view, bucket, &directory.row)?;
-        if !(is_owner(caller, owner) || bucket.posix_permissions && caller.superuser) {
+        if !(caller.is(owner) || bucket.posix_permissions && caller.superuser) {
             caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
         }
         Ok((directory, name))

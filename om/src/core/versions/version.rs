@@ -20,14 +20,14 @@ use super::{assigned_id, object_lock};
 use crate::core::command::Address;
 use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::files::storage;
-use crate::core::identity::{access_rules, acl};
+use crate::core::identity::acl;
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::Removal;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, find_bucket};
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::version::{self, VersionId, VersionRow};
@@ -89,7 +89,7 @@ impl Tx<'_> {
     ) -> Result<om::KeyCommitted, CoreError> {
         let mut row = KeyRow { acl: acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?, ..row };
         if let Some(old) = existing.filter(|old| old.owner != row.owner || old.acl != row.acl)
-            && !access_rules::is_strict(self.view)?
+            && !self.view.is_strict(StrictLevel::One)?
         {
             let changes_owner = self.caller.gateway_authorized
                 || row.is_open() && !self.settings.acl_enabled

@@ -18,11 +18,10 @@ use crate::core::buckets::link;
 use crate::core::command::Address;
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::files::file::find_open_file;
-use crate::core::identity::access_rules;
 use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::prepare::convert;
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
@@ -94,7 +93,7 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Option<Self>, CoreError> {
         let principal = subject.acting();
         let has_tenant_account =
-            principal.volume() != S3_VOLUME && (subject.tenancy.is_some() || access_rules::is_strict(view)?);
+            principal.volume() != S3_VOLUME && (subject.tenancy.is_some() || view.is_strict(StrictLevel::One)?);
         let is_confined = is_federated_name(&principal.user) || has_tenant_account && principal.policies.is_some();
         let evaluator =
             Self { view, subject, needs, source: None, bucket: None, is_confined, has_tenant_account, observer: None };
