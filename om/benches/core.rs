@@ -18,7 +18,7 @@ use ozone_kvstore::rocks::{RocksOptions, RocksStore};
 use ozone_kvstore::{Batch, Store};
 use ozone_om::core::command::{
     AclChange, AclTarget, AcquireGrant, Address, BucketChange, Caller, Command, CommandRequest, CommitKey, Conditions,
-    CreateBucket, Data, EventType, InlinePolicy, Layout, ObjectMetadata, Quota, Rename, RequiredAccess,
+    CreateBucket, Data, InlinePolicy, Intent, Layout, ObjectMetadata, Quota, Rename, RequiredAccess,
 };
 use ozone_om::core::{DirectoryCache, NamespaceView, Settings, diff_snapshots, execute, list_keys, lookup};
 use ozone_om::tables::grant::GrantRange;
@@ -111,7 +111,8 @@ fn main() {
         let started = Instant::now();
         let block = Block { id: block.get(), epoch: 1, length: 4096, crc32c: index as u32 ^ 0x5555_aaaa };
         let mut key = commit_command(holder, &address, key_name(index), vec![block], vec![grant.0]);
-        key.metadata.etag_md5 = (index as u128 * 0x9e37_79b9_7f4a_7c15).to_le_bytes().to_vec().into();
+        let etag_md5 = (index as u128 * 0x9e37_79b9_7f4a_7c15).to_le_bytes().to_vec().into();
+        key.intent = Intent::put("root", ObjectMetadata { etag_md5, content_type: 2, ..ObjectMetadata::default() });
         fixture.run(Command::CommitKey(key));
         execute_secs += started.elapsed().as_secs_f64();
         if index % COMMANDS_PER_BATCH == COMMANDS_PER_BATCH - 1 {
@@ -308,15 +309,12 @@ fn commit_command(
 ) -> CommitKey {
     CommitKey {
         holder,
-        owner: "root".into(),
         address: address.clone(),
         bucket: None,
         key,
         length: blocks.iter().map(|block| block.length).sum(),
-        metadata: ObjectMetadata { content_type: 2, ..ObjectMetadata::default() },
         data: Data::Blocks { blocks, grants },
-        append: false,
-        event: EventType::Put,
+        intent: Intent::put("root", ObjectMetadata { content_type: 2, ..ObjectMetadata::default() }),
         conditions: Conditions::default(),
         members: 1,
     }

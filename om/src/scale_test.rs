@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::bulk::{FillOptions, fill};
-use crate::core::command::{AcquireGrant, Address, Command, CommitKey, Conditions, Data, EventType, ObjectMetadata};
+use crate::core::command::{AcquireGrant, Address, Command, CommitKey, Conditions, Data, Intent, ObjectMetadata};
 use crate::core::lifecycle::plan::{self, Cursor, Limits};
 use crate::core::lifecycle::test_support::put_rules;
 use crate::core::{Core, NamespaceView, find_bucket, invariants};
@@ -198,18 +198,18 @@ async fn small_file_key_stays_within_disk_budget() {
             let etag = [hash(n), hash(!n)].map(u64::to_be_bytes).concat();
             propose(Command::CommitKey(CommitKey {
                 holder,
-                owner: "root".into(),
                 address: address(),
                 bucket: None,
                 key: KeyName::new(name(n)).unwrap(),
                 length: 4096,
-                metadata: ObjectMetadata { etag_md5: etag.into(), content_type: 2, ..ObjectMetadata::default() },
                 data: Data::Blocks {
                     blocks: vec![Block { id, epoch: 1, length: 4096, crc32c: hash(n) as u32 }],
                     grants: vec![GrantId(grant.id)],
                 },
-                append: false,
-                event: EventType::Put,
+                intent: Intent::put(
+                    "root",
+                    ObjectMetadata { etag_md5: etag.into(), content_type: 2, ..ObjectMetadata::default() },
+                ),
                 conditions: Conditions::default(),
                 members: 1,
             }))

@@ -20,6 +20,7 @@ use super::queries::read::{self, KeyDetails};
 use super::snapshots::diff;
 use super::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name, put};
 use super::{CoreError, DirectoryCache, NamespaceView, execute, invariants};
+use crate::core::command::Intent;
 use crate::prepare::operations::required_access;
 use crate::tables::grant::GrantRange;
 use crate::tables::key::{EncryptionRow, MetaRow};
@@ -209,7 +210,8 @@ impl MeteredBucket {
         let (block, grant) = self.block(length);
         let data = Data::Blocks { blocks: vec![block], grants: vec![grant] };
         let empty = put(self.address.clone(), key.as_bytes(), "o", "");
-        self.try_run(Command::CommitKey(CommitKey { append: true, length, data, ..empty })).map(|_| block)
+        self.try_run(Command::CommitKey(CommitKey { intent: Intent::Append { checksum: None }, length, data, ..empty }))
+            .map(|_| block)
     }
 
     /// Opens a file, and returns its lease.

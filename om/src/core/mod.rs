@@ -273,7 +273,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
             grant::record_epoch(tx, holder, grant, container, epoch)
         }
         Command::ExpireGrants { grants } => grant::expire(tx, &grants),
-        Command::CommitKey(commit) => key::commit(tx, commit),
+        Command::CommitKey(commit) => keys::commit::commit(tx, commit),
         Command::RewriteKey(request) => rewrite::rewrite(tx, request),
         Command::Work(command) => work::run(tx, command),
         Command::Site(command) => site::run(tx, command),

@@ -19,6 +19,7 @@ use prost::Message;
 use super::command::*;
 use super::permissions::{self, Extent};
 use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
+use crate::core::command::{Intent, NewObject};
 use crate::tables::{LAYOUT, TABLES};
 
 pub(super) const SETTINGS: Settings = Settings {
@@ -236,17 +237,22 @@ pub(super) fn put(address: Address, key: &[u8], owner: &str, bytes: impl Into<By
     let bytes = bytes.into();
     CommitKey {
         holder: client(0),
-        owner: owner.to_owned(),
         address,
         bucket: None,
         key: name(key),
         length: bytes.len() as u64,
-        metadata: ObjectMetadata::default(),
         data: Data::Inline(bytes),
-        append: false,
-        event: EventType::Put,
+        intent: Intent::put(owner, ObjectMetadata::default()),
         conditions: Conditions::default(),
         members: 1,
+    }
+}
+
+impl CommitKey {
+    /// Returns the new object of a [`put`].
+    pub(super) fn object(&mut self) -> &mut NewObject {
+        let Intent::Put(object, _) = &mut self.intent else { panic!("not a PUT") };
+        object
     }
 }
 

@@ -23,6 +23,7 @@ use prost::Message;
 use super::Datanodes;
 use crate::background::key_purge;
 use crate::blocks::scm_client::Scm;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::log::{Call, GroupState, Log};
 use crate::service::test_support::{LocalLog, node};
@@ -243,15 +244,16 @@ impl State {
         let id = blocks[0].id;
         self.run(Command::CommitKey(CommitKey {
             holder: WRITER,
-            owner: "root".into(),
             address,
             bucket: None,
             key,
             length: BLOCK_LENGTH,
-            metadata: ObjectMetadata::default(),
             data: Data::Blocks { blocks, grants },
-            append,
-            event: EventType::Put,
+            intent: if append {
+                Intent::Append { checksum: None }
+            } else {
+                Intent::put("root", ObjectMetadata::default())
+            },
             conditions: Conditions::default(),
             members: 1,
         }));

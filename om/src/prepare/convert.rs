@@ -139,7 +139,8 @@ pub fn conditions(wire: Option<om::Conditions>) -> Result<Conditions, Error> {
     })
 }
 
-fn replica_write(write: om::ReplicaWrite) -> Result<Box<om::ReplicaWrite>, Error> {
+/// Validates the identity of a copied version.
+pub fn replica_write(write: om::ReplicaWrite) -> Result<Box<om::ReplicaWrite>, Error> {
     version(&write.version)?.ok_or_else(|| Error::invalid("a replica needs the ID of its version"))?;
     md5(write.etag_md5.clone())?;
     write.lock.map(lock).transpose()?;
@@ -235,7 +236,7 @@ pub fn bucket_lock(lock: om::BucketLock) -> Result<BucketLockRow, Error> {
 }
 
 /// Parses an object's replication. Returns `None` for an empty string, which selects the bucket's replication.
-fn replication(text: &str) -> Result<Option<Replication>, Error> {
+pub fn replication(text: &str) -> Result<Option<Replication>, Error> {
     if text.is_empty() { Ok(None) } else { Replication::parse_requested(text).map(Some) }
 }
 

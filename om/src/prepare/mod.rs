@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod authorize;
+pub mod commit;
 pub mod convert;
 pub mod identity;
 pub mod operations;

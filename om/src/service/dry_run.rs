@@ -26,12 +26,22 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         match op {
             Op::CommitKey(commit) => {
-                let om::CommitKey { bucket, bucket_id, key, length, meta, append, attributes, .. } = commit;
+                let om::CommitKey { bucket, bucket_id, key, length, meta, append, extends_inline, attributes, .. } =
+                    commit;
                 // An inline value may use less quota than blocks would, and reaches no datanode.
                 let length = if length <= self.inline_max_setting().into() { 0 } else { length };
                 let meta = meta.map(|meta| om::ObjectMeta { encryption: None, ..meta });
-                let commit =
-                    om::CommitKey { bucket, bucket_id, key, length, meta, append, attributes, ..Default::default() };
+                let commit = om::CommitKey {
+                    bucket,
+                    bucket_id,
+                    key,
+                    length,
+                    meta,
+                    append,
+                    extends_inline,
+                    attributes,
+                    ..Default::default()
+                };
                 self.check_commit(context, Command::CommitKey(self.key_commit(context, commit)?)).await?;
             }
             Op::CommitPart(om::CommitPart { bucket, key, upload, part, length, .. }) => {

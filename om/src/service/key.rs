@@ -13,7 +13,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{
-    Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, ObjectMetadata, RewriteKey, SetMeta,
+    Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, NewObject, RewriteKey, SetMeta,
 };
 use crate::core::permissions::{Permissions, hide_attributes};
 use crate::core::queries::list;
@@ -21,6 +21,7 @@ use crate::core::queries::read::{self, KeyDetails};
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
+use crate::prepare::commit::{Description, Purpose};
 use crate::prepare::convert;
 
 /// Maximum number of parts that a lookup reads on a runtime thread. More are read on a blocking thread.
@@ -73,37 +74,32 @@ impl<L: Log> Om<L> {
     /// Validates a `CommitKey`, and returns its command's arguments.
     pub(super) fn key_commit(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<CommitKey, Error> {
         context.clear_owner_override(&mut request.meta);
-        let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
-        convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;
-        let is_bucket_owners = request.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
-        let mut commit = CommitKey {
+        let intent = Purpose::of(&request)?.validate(|object| self.new_object(context, object, request.length))?;
+        let om::CommitKey { blocks, grants, inline, is_inline, inline_crc32c, conditions, .. } = request;
+        Ok(CommitKey {
             holder: context.identity.client,
-            owner: if is_bucket_owners { String::new() } else { context.owner(String::new())? },
             address: convert::address(request.bucket)?,
             bucket: (request.bucket_id != 0).then_some(BucketId(request.bucket_id)),
             key: convert::key(request.key)?,
             length: request.length,
-            metadata: ObjectMetadata {
-                attributes: convert::new_attributes(request.attributes)?,
-                assigned_id: convert::assigned_id(&request.version)?,
-                extends_inline: request.extends_inline,
-                ..convert::object_metadata(request.meta)?
-            },
-            data: convert::data(
-                request.blocks,
-                request.grants,
-                request.inline,
-                request.is_inline,
-                request.inline_crc32c,
-            )?,
-            event: convert::origin(request.origin)?,
-            append: request.append,
-            conditions: convert::conditions(request.conditions)?,
+            data: convert::data(blocks, grants, inline, is_inline, inline_crc32c)?,
+            intent,
+            conditions: convert::conditions(conditions.map(|wire| om::Conditions { replica: None, ..wire }))?,
             members: self.member_count(),
-        };
-        let meta = &mut commit.metadata.meta;
-        self.apply_segments(context, meta, request.segments, request.length, request.is_plaintext)?;
-        Ok(commit)
+        })
+    }
+
+    /// Validates the description of an object that has `length` stored bytes.
+    fn new_object(&self, context: &Context<'_>, object: Description<'_>, length: u64) -> Result<NewObject, Error> {
+        let Description { meta, attributes, segments, is_plaintext, origin } = object;
+        let encryption = meta.and_then(|meta| meta.encryption.as_ref());
+        convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), length)?;
+        let mut metadata = convert::object_metadata(meta.cloned())?;
+        metadata.attributes = convert::new_attributes(attributes.cloned())?;
+        self.apply_segments(context, &mut metadata.meta, segments.to_vec(), length, is_plaintext)?;
+        let is_bucket_owners = meta.is_some_and(|meta| meta.is_bucket_owners);
+        let owner = if is_bucket_owners { String::new() } else { context.owner(String::new())? };
+        Ok(NewObject { owner, metadata, event: convert::origin(origin)? })
     }
 
     pub(super) async fn rewrite_key(&self, context: &Context<'_>, mut request: om::RewriteKey) -> Result<Bytes, Error> {

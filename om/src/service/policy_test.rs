@@ -414,7 +414,8 @@ async fn an_append_to_an_inline_file_needs_no_permission_on_its_directory() {
         let (bucket, key) = (self::lake(), bytes(key));
         Op::CommitKey(om::CommitKey { bucket, key, extends_inline: true, ..Default::default() })
     };
-    let refused = [extend("own"), extend("new"), put("shared")];
+    assert_eq!(lake.run("bob", extend("new")).await.unwrap_err().code, ErrorCode::KeyNotFound);
+    let refused = [extend("own"), put("shared")];
     lake.expect("bob", refused.map(|op| (op, false))).await;
     lake.expect("bob", [(extend("shared"), true)]).await;
 }

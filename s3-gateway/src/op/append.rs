@@ -113,6 +113,7 @@ impl<B: Backend> Gateway<B> {
             // cannot be used to gain it.
             self.authorize_on_found_object(&request, &object, Action::GetObject, &info, "").await?;
         }
+        self.authorize_append(&mut request, &bucket, &info).await?;
         if ![0, info.generation].contains(&conditions.if_generation) {
             return Err(S3Code::PreconditionFailed.into());
         }
@@ -133,10 +134,8 @@ impl<B: Backend> Gateway<B> {
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
             }
         };
-        let (mut commit, body) = (object.planned_commit(&meta.replication, None, !found.is_inline), &mut request.body);
-        if let om::authorize::Op::CommitKey(commit) = &mut commit {
-            commit.extends_inline = found.is_inline;
-        }
+        let commit = object.planned_commit(&meta.replication, None, origin);
+        let body = &mut request.body;
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let (length, tags) = (info.length + stored.length, meta.tags.clone());
         meta.checksum = Some(stored.digests.checksum.to_om()).filter(|_| !found.is_inline);

@@ -21,6 +21,7 @@ use ozone_s3::upload::UploadSettings;
 
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
+use super::object::Origin;
 use super::version::version_of;
 use super::{Bucket, ObjectRef, Request};
 use crate::access::{self, S3RequestContext, is_authorized_after_body, reads_object};
@@ -255,7 +256,7 @@ impl<B: Backend> Gateway<B> {
             verdict => admit(request, bucket, action, verdict)?,
         };
         // As for a native client, the ACLs that allow the write also allow its metadata.
-        self.settle(request, admission, self.target_object(request)?.planned_commit("", None, false)).await
+        self.settle(request, admission, self.target_object(request)?.planned_commit("", None, Origin::Put)).await
     }
 
     /// Authorizes an additional action that reads `version` of an object that has already been looked up.
@@ -478,8 +479,32 @@ impl<B: Backend> Gateway<B> {
             }
             None => return Ok(()),
         };
-        let meta = meta.unwrap_or_default();
-        let mut candidates = access::initial_headers(bucket, &owner, &meta);
+        self.inherit(request, bucket, &owner, meta.unwrap_or_default())
+    }
+
+    /// Authorizes an append again, with the condition keys of its object. The request's own headers have no effect.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the user could not create an object with that metadata.
+    pub(super) async fn authorize_append(
+        &self,
+        request: &mut Request,
+        bucket: &Bucket,
+        info: &om::KeyInfo,
+    ) -> S3Result<()> {
+        if !evaluator(request, Some(bucket), Action::PutObject).policies().any(Policy::needs_new_object) {
+            return Ok(());
+        }
+        self.inherit(request, bucket, &info.owner, info.meta.clone().unwrap_or_default())?;
+        let object = self.target_object(request)?;
+        let admission = self.authorize_key(request, bucket, Action::PutObject, (&object.key, ""))?;
+        self.settle(request, admission, object.planned_commit("", None, Origin::Put)).await
+    }
+
+    /// Gives a request the condition keys of stored metadata. Of the headers that result in exactly this metadata, it
+    /// takes those that the policies allow, because the user could have sent them.
+    fn inherit(&self, request: &mut Request, bucket: &Bucket, owner: &str, meta: om::ObjectMeta) -> S3Result<()> {
+        let mut candidates = access::initial_headers(bucket, owner, &meta);
         request.extras.tags = Some(meta.tags);
         let mut best = 0;
         for (index, headers) in candidates.iter().enumerate() {

@@ -286,7 +286,7 @@ impl<B: Backend> Gateway<B> {
         let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
         let (gateway, version) = (self.clone(), assigned_version.clone());
         let work = async move {
-            let commit = destination.planned_commit(&meta.replication, conditions.clone(), false);
+            let commit = destination.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
             let key = lock.as_ref();
             let stored =
                 gateway.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;

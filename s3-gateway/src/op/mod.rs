@@ -227,10 +227,15 @@ impl ObjectRef {
 
     /// Returns the commit of this object with `replication`, without data, for the OM to authorize. The OM does
     /// not test `conditions`, but a write with `if_absent` needs no permission to replace an object.
-    fn planned_commit(&self, replication: &str, conditions: Option<om::Conditions>, append: bool) -> om::authorize::Op {
+    fn planned_commit(
+        &self,
+        replication: &str,
+        conditions: Option<om::Conditions>,
+        origin: Origin,
+    ) -> om::authorize::Op {
         let meta = Some(om::ObjectMeta { replication: replication.to_owned(), ..Default::default() });
         let (bucket, key) = (Some(self.address()), self.key.clone());
-        om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, conditions, append, ..Default::default() })
+        om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, conditions, ..origin.to_commit() })
     }
 }
 

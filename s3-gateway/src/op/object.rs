@@ -41,6 +41,20 @@ pub(super) enum Origin {
 }
 
 impl Origin {
+    /// Returns a commit with only the fields that tell the OM its purpose.
+    pub(super) fn to_commit(self) -> om::CommitKey {
+        om::CommitKey {
+            append: self == Self::Appended,
+            extends_inline: self == Self::AppendedInline,
+            origin: self.to_om() as i32,
+            version: match self {
+                Self::Copy { version: Some(version) } => format!("{version:032x}"),
+                _ => String::new(),
+            },
+            ..om::CommitKey::default()
+        }
+    }
+
     const fn to_om(self) -> om::KeyOrigin {
         match self {
             Self::Put | Self::Appended | Self::AppendedInline => om::KeyOrigin::Put,
@@ -220,14 +234,7 @@ impl<B: Backend> Gateway<B> {
             meta: Some(meta),
             conditions,
             bucket_id: bucket.id,
-            append: origin == Origin::Appended,
-            extends_inline: origin == Origin::AppendedInline,
-            origin: origin.to_om() as i32,
-            version: match origin {
-                Origin::Copy { version: Some(version) } => format!("{version:032x}"),
-                _ => String::new(),
-            },
-            ..om::CommitKey::default()
+            ..origin.to_commit()
         });
         // Only the commit of an inline value is ever retried.
         let retry_request = request.is_inline.then(|| request.clone());

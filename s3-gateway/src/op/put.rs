@@ -183,7 +183,8 @@ impl<B: Backend> Gateway<B> {
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
-        let (commit, body) = (object.planned_commit(&meta.replication, conditions.clone(), false), &mut request.body);
+        let (commit, body) =
+            (object.planned_commit(&meta.replication, conditions.clone(), Origin::Put), &mut request.body);
         let stored =
             self.store_body(&object, commit, &write_bucket, Bytes::new(), body, algorithm, lock.as_ref()).await?;
         meta.encryption = stored.encryption(lock.as_ref());

@@ -143,7 +143,7 @@ fn every_new_entry_belongs_to_the_bucket_owner_unless_a_mode_needs_its_owner() {
         lake.put(&bob, "parent/object");
         lake.run(&bob, directory(at.clone(), b"directory"));
         let mut file = put(at.clone(), b"file", "bob", "data");
-        file.metadata.attributes = Some(NewAttributes::with_mode(0o600));
+        file.object().metadata.attributes = Some(NewAttributes::with_mode(0o600));
         lake.run(&bob, Command::CommitKey(file));
         let (address, path, holder, mode) = (at.clone(), name(b"open"), "writer".to_owned(), OpenMode::Create);
         let open = OpenFile { address, path, holder, mode, metadata: metadata(), require_parent: false, call_id: 0 };

@@ -25,7 +25,7 @@ pub(crate) fn require_layout(tx: &Tx<'_>, command: &Command) -> Result<(), Error
         Command::SetBucketReplication { replication, .. } => Some(*replication),
         Command::AcquireGrant(acquire) => Some(acquire.replication),
         Command::RewriteKey(rewrite) => Some(rewrite.replication),
-        Command::CommitKey(commit) => commit.metadata.replication,
+        Command::CommitKey(commit) => commit.intent.replication(),
         Command::InitiateUpload(upload) => upload.metadata.replication,
         Command::OpenFile(open) => open.metadata.replication,
         _ => None,
@@ -59,9 +59,12 @@ pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, replication: Replication, 
     Ok(Op::Bucket(read::bucket_info(address.volume.as_str(), address.bucket.as_str(), &row, &used, inline_max)))
 }
 
-/// Returns the replication of a new key whose writer did not request one. This is the bucket's current replication,
+/// Returns the replication of a new key. If its writer did not request one, this is the bucket's current replication,
 /// unless the data was written for a former one.
 pub(crate) fn of_commit(tx: &Tx<'_>, bucket: &BucketRow, commit: &CommitKey) -> Result<Replication, CoreError> {
+    if let Some(requested) = commit.intent.replication() {
+        return Ok(requested);
+    }
     let current = replication_of(bucket.replication);
     if bucket.former_replications.is_empty() {
         return Ok(current);

@@ -5,7 +5,7 @@ use ozone_common::id::{BucketId, ClientId, GrantId};
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_proto::common::v1::Block;
-use ozone_proto::om::v1::S3Acl;
+use ozone_proto::om::v1::{ReplicaWrite, S3Acl};
 
 use super::{Address, NewAttributes};
 use crate::tables::event::EventType;
@@ -25,8 +25,8 @@ pub struct Conditions {
     pub if_none_match: Option<(Bytes, u32)>,
     /// The key must have this generation. 0 skips this check.
     pub if_generation: u64,
-    /// The version of another store that the command copies, with the version that must precede it.
-    pub replica: Option<Box<ozone_proto::om::v1::ReplicaWrite>>,
+    /// The version of another store that a delete or a completed upload copies. A commit has [`Intent::Replica`].
+    pub replica: Option<Box<ReplicaWrite>>,
 }
 
 /// An object's metadata, in the form in which rows store it.
@@ -46,10 +46,6 @@ pub struct ObjectMetadata {
     pub attributes: Option<NewAttributes>,
     /// The object's replication, if it overrides the bucket's.
     pub replication: Option<Replication>,
-    /// The version ID, if the writer chose it.
-    pub assigned_id: Option<AssignedId>,
-    /// Whether the data continues the key's inline value, so that the key keeps its owner, ACLs, tags and attributes.
-    pub extends_inline: bool,
 }
 
 /// An object's data: either references to blocks or an inline value.
@@ -66,13 +62,57 @@ pub enum Data {
     Inline(Bytes),
 }
 
+/// What the writer of a new object chooses.
+#[derive(Clone, Debug)]
+pub struct NewObject {
+    /// The user who owns the object, or an empty string for the bucket's owner.
+    pub owner: String,
+    /// The object's metadata.
+    pub metadata: ObjectMetadata,
+    /// The event type to report in bucket notifications.
+    pub event: EventType,
+}
+
+/// The purpose of a commit. An append has no owner, ACL, tags or lock, so it cannot change those of its key.
+#[derive(Clone, Debug)]
+pub enum Intent {
+    /// Creates or replaces an object or a directory marker, with the version ID that the writer may have chosen.
+    Put(NewObject, Option<AssignedId>),
+    /// Adds a copy of another store's version, with its ID, time, ETag and lock.
+    Replica(NewObject, Box<ReplicaWrite>),
+    /// Adds blocks to the end of a key.
+    Append {
+        /// The checksum of the new blocks.
+        checksum: Option<ChecksumRow>,
+    },
+    /// Replaces an inline value with data that begins with it.
+    ExtendInline {
+        /// The data's replication, if it overrides the bucket's.
+        replication: Option<Replication>,
+    },
+}
+
+impl Intent {
+    /// Returns the intent of an ordinary PUT.
+    pub fn put(owner: &str, metadata: ObjectMetadata) -> Self {
+        Self::Put(NewObject { owner: owner.to_owned(), metadata, event: EventType::Put }, None)
+    }
+
+    /// Returns the replication that the writer has requested.
+    pub(crate) const fn replication(&self) -> Option<Replication> {
+        match self {
+            Self::Put(object, _) | Self::Replica(object, _) => object.metadata.replication,
+            Self::ExtendInline { replication } => *replication,
+            Self::Append { .. } => None,
+        }
+    }
+}
+
 /// Arguments of [`Command::CommitKey`](super::Command::CommitKey).
 #[derive(Clone, Debug)]
 pub struct CommitKey {
     /// The client that holds the grants for the blocks.
     pub holder: ClientId,
-    /// The user who owns the key.
-    pub owner: String,
     /// The bucket that contains the key.
     pub address: Address,
     /// The ID of the bucket for which the data was written. `None` accepts any bucket at `address`.
@@ -81,14 +121,10 @@ pub struct CommitKey {
     pub key: KeyName,
     /// The length of the data in bytes.
     pub length: u64,
-    /// The object's metadata.
-    pub metadata: ObjectMetadata,
     /// The object's blocks or inline value.
     pub data: Data,
-    /// Whether to append the data to the existing key instead of replacing the key.
-    pub append: bool,
-    /// The event type to report in bucket notifications.
-    pub event: EventType,
+    /// What to do with the data.
+    pub intent: Intent,
     /// Preconditions, checked when the command executes.
     pub conditions: Conditions,
     /// The current number of members in the OM group.

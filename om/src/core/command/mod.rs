@@ -24,8 +24,8 @@ pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
 pub use self::identity::{Caller, IdentityChange, Member, Origin, TenantChange};
 pub use self::key::{
-    CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, RewriteKey,
-    RewriteWork, SetMeta,
+    CommitKey, Conditions, Data, DeleteKey, Intent, KeyAndVersion, LockChange, MetaChange, NewObject, ObjectMetadata,
+    RewriteKey, RewriteWork, SetMeta,
 };
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub use self::policies::Policies;

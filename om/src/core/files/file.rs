@@ -27,6 +27,7 @@ use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
+use crate::core::keys::in_place;
 use crate::core::keys::key::{AppendedBlocks, StoredData};
 use crate::core::permissions::hide_attributes;
 use crate::core::queries::list::page_limit;
@@ -142,7 +143,8 @@ fn file_opened_response(
     }
     let info = Some(info);
     // Do not let the writer copy blocks for a merge that would be rejected.
-    let can_merge = tx.has(Feature::ReplacedSlices) || bucket.last_snapshot < row.generation;
+    let can_merge = (tx.has(Feature::ReplacedSlices) || bucket.last_snapshot < row.generation)
+        && (!tx.caller.direct || in_place::may_replace(tx, bucket, row)?);
     let last_block_lengths = if can_merge { encryption::last_block_lengths(row, LAST_BLOCKS_MAX)? } else { Vec::new() };
     let (inline, space_left) = (inline.unwrap_or_default(), quota::space_left(tx, bucket, location)?);
     Ok(Op::FileOpened(om::FileOpened { info, inline, inline_crc32c, last_block_lengths, space_left }))
@@ -204,6 +206,23 @@ pub(crate) fn encryption_of_lease(
     Ok(entry.row.meta.and_then(|meta| meta.encryption).map(Into::into))
 }
 
+/// Returns whether a sync is known to keep the bytes that the file had before its lease.
+fn keeps_earlier_data(
+    tx: &Tx<'_>,
+    bucket: &BucketRow,
+    row: &KeyRow,
+    sync: &SyncFile,
+    replaced_blocks: usize,
+) -> Result<bool, CoreError> {
+    if sync.replace_content {
+        return Ok(row.length == 0);
+    }
+    if row.is_inline() {
+        return in_place::continues_inline(tx, bucket, row, &sync.data, sync.length);
+    }
+    Ok(!tx.caller.direct || row.slices.iter().rev().take(replaced_blocks).all(|slice| slice.committed > row.lease))
+}
+
 /// Adds data to an open file, and closes the file if the request says so.
 pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&sync.address)?;
@@ -240,6 +259,9 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         if sync.offset != end {
             let message = format!("sync starts at offset {}, but the expected offset is {end}", sync.offset);
             return Err(Error::invalid(message).into());
+        }
+        if !keeps_earlier_data(tx, &bucket, &old_row, &sync, replaced_blocks)? {
+            in_place::check_replace(tx, &bucket, &path, &old_row)?;
         }
         if replace_content {
             let mut base_row = KeyRow {

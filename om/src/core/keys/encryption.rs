@@ -256,7 +256,7 @@ mod tests {
         let commit = |lengths: &[u64]| {
             let length: u64 = lengths.iter().copied().map(stored_length).sum();
             let mut commit = put(address.clone(), b"key", "alice", vec![0; length as usize]);
-            commit.metadata = metadata(lengths);
+            commit.object().metadata = metadata(lengths);
             Command::CommitKey(commit)
         };
         let open = || {

@@ -1,4 +1,4 @@
-//! Commands that commit, append to and delete keys, with S3 semantics. A PUT takes a single commit.
+//! Stores and extends the data of keys, and deletes keys with S3 semantics.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,9 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
-use super::encryption::{self, Destination};
+use super::encryption::{self};
 use crate::core::CoreError;
-use crate::core::buckets::replication;
-use crate::core::command::{
-    AclTarget, Address, CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, Operation, RequiredAccess,
-};
-use crate::core::directories::inherit::NewEntry;
+use crate::core::command::{AclTarget, Address, Conditions, Data, DeleteKey, KeyAndVersion, Operation, RequiredAccess};
 use crate::core::directories::path::{Entry, EntryLocation, find_object};
 use crate::core::directories::tree;
 use crate::core::grants::claim::{BLOCKS_PER_COMMIT_MAX, claim};
@@ -29,171 +25,11 @@ use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
-use crate::core::versions::{assigned_id, object_lock, version};
-use crate::tables::Feature;
-use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, KeyRow, MetaRow, SegmentRow, Slice};
+use crate::core::versions::version;
+use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::key::{self, ChecksumRow, KeyRow, SegmentRow, Slice};
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
-
-/// Creates or replaces a key, or appends to one.
-pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError> {
-    let bucket = tx.bucket(&commit.address)?;
-    let id = BucketId(bucket.id);
-    if commit.bucket.is_some_and(|written_for| written_for != id) {
-        // The data was written with the durability and replication of a bucket that has since been deleted.
-        let message = format!("bucket `{}` was deleted and recreated during the write", commit.address);
-        return Err(Error::new(ErrorCode::BucketChanged, message).into());
-    }
-    if commit.append {
-        return append(tx, &bucket, commit);
-    }
-    let (location, existing) =
-        tx.prepare_location(&bucket, &commit.key, true, NewEntry::of_file(commit.metadata.attributes.as_ref()))?;
-    commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
-    let meta = commit.metadata.meta.as_ref();
-    object_lock::check_new(&bucket, meta, tx.stamp.now_ms)?;
-    if commit.length != 0 && tx.has_data {
-        encryption::check_default(tx.view, &bucket, &commit.key, meta, Destination::NewKey)?;
-    }
-    if meta.and_then(|meta| meta.encryption.as_ref()).is_some_and(|encryption| !encryption.segments.is_empty()) {
-        tx.require(Feature::Segments, "writing an encrypted file")?;
-    }
-    if let Some(assigned) = commit.metadata.assigned_id
-        && !assigned_id::is_available(
-            tx.view,
-            &bucket,
-            (&location.name, existing.as_ref()),
-            tx.stamp.sequence,
-            assigned,
-        )?
-    {
-        let message = format!(
-            "cannot commit `{}` as version `{}`: versioning is no longer enabled, the ID is in use, or the key was \
-             overwritten too often during the write",
-            commit.key,
-            VersionId::Assigned(assigned)
-        );
-        return Err(Error::new(ErrorCode::BucketChanged, message).into());
-    }
-    if commit.length > OBJECT_LENGTH_MAX {
-        let message = format!("object size of {} bytes exceeds the maximum of {OBJECT_LENGTH_MAX}", commit.length);
-        return Err(Error::new(ErrorCode::TooLarge, message).into());
-    }
-    let replication = match commit.metadata.replication {
-        Some(requested) => requested,
-        None => replication::of_commit(tx, &bucket, &commit)?,
-    };
-    let meta = match &existing {
-        _ if !commit.metadata.extends_inline => commit.metadata.meta,
-        Some(old) => with_tags_and_grants_of(old, commit.metadata.meta),
-        None => return Err(key_not_found(&commit.key).into()),
-    };
-    let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
-        tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
-    let owner = tx.stored_owner(&bucket, commit.owner);
-    let (owner, attributes) = tx.ownership_of_object(
-        &bucket,
-        &location.ancestors,
-        existing.as_ref(),
-        (owner, None),
-        commit.metadata.attributes,
-    )?;
-    let row = KeyRow {
-        generation: tx.stamp.sequence,
-        modified_ms: tx.stamp.now_ms,
-        length: commit.length,
-        etag_md5: commit.metadata.etag_md5,
-        etag_parts: commit.metadata.etag_parts,
-        slices,
-        content_type: commit.metadata.content_type,
-        meta: tx.with_choice(&bucket, meta, commit.metadata.replication),
-        attributes,
-        checksum: commit.metadata.checksum,
-        inline_replicas: inline_copies,
-        inline_crc32c,
-        assigned_id: commit.metadata.assigned_id,
-        upload: Bytes::new(),
-        owner,
-        replication: key::replication_number(replication),
-        has_fallback,
-        ..KeyRow::default()
-    };
-    let row = tx.as_replica(&bucket, &commit.key, commit.conditions.replica.as_deref(), row)?;
-    if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
-        if row.length != 0 {
-            return Err(Error::new(
-                ErrorCode::NotAFile,
-                format!("`{}` is a directory path and cannot contain data", commit.key),
-            )
-            .into());
-        }
-        tx.enqueue_directory_event(&bucket, commit.event, &commit.key, &row)?;
-        return tree::put_directory_marker(tx, &bucket, &location, existing, row);
-    }
-    let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
-    let committed = match &existing {
-        Some(old) if commit.metadata.extends_inline => {
-            let mut row =
-                KeyRow { owner: old.owner.clone(), acl: old.acl.clone(), attributes: old.attributes.clone(), ..row };
-            row.set_target(old.target().unwrap_or_else(|| row.replication()));
-            tx.put_version(&bucket, &location, Some(old), row)?
-        }
-        _ => tx.put_key(&bucket, &location, existing.as_ref(), row)?,
-    };
-    tx.enqueue_created_event(&bucket, commit.event, &commit.key, length, &committed, etag)?;
-    Ok(Op::KeyCommitted(committed))
-}
-
-/// Returns `meta` with the tags and the S3 ACL of `old`. An append is authorized to change neither.
-fn with_tags_and_grants_of(old: &KeyRow, meta: Option<MetaRow>) -> Option<MetaRow> {
-    let MetaRow { tags, s3_acl, .. } = old.meta.clone().unwrap_or_default();
-    let meta = MetaRow { tags, s3_acl, ..meta.unwrap_or_default() };
-    meta.unless_empty()
-}
-
-/// Appends data to a key atomically: a reader sees either all of the new data or none of it.
-fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, CoreError> {
-    let key = &commit.key;
-    version::require_unversioned(bucket, "appending to a key", "write the whole key in one commit")?;
-    let Entry { location, row } =
-        find_object(tx.view, bucket, key.as_bytes(), None)?.ok_or_else(|| key_not_found(key))?;
-    commit.conditions.check(key, Some(&row))?;
-    if row.is_open() {
-        return Err(Error::new(ErrorCode::LeaseHeld, format!("cannot append to `{key}`: it is an open file")).into());
-    }
-    let Data::Blocks { blocks, grants } = commit.data else {
-        return Err(Error::invalid("cannot append inline data").into());
-    };
-    if row.is_subdirectory() || row.is_inline() || row.encryption().is_some() {
-        let message = format!("cannot append to `{key}`: it is a directory, an inline value or encrypted");
-        return Err(Error::new(ErrorCode::NotSupported, message).into());
-    }
-    encryption::check_default(tx.view, bucket, key, None, Destination::ExistingKey)?;
-    if commit.metadata.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-        return Err(Error::invalid(format!("cannot append encrypted data to `{key}`, which is not encrypted")).into());
-    }
-    let id = BucketId(bucket.id);
-    let has_fallback = claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
-    let checksum = commit.metadata.checksum.as_ref();
-    let (length, sequence, segments) = (commit.length, tx.stamp.sequence, Vec::new());
-    let appended = AppendedBlocks {
-        blocks: &blocks,
-        length,
-        born: &|_| sequence,
-        modified_ms: tx.stamp.now_ms,
-        checksum,
-        replaced_blocks: 0,
-        segments,
-        has_fallback,
-    };
-    let row = tx.append(id, &location, &row, appended)?;
-    let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
-    let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
-    tx.enqueue_created_event(bucket, EventType::Put, key, row.length, &committed, (Bytes::new(), 0))?;
-    Ok(Op::KeyCommitted(committed))
-}
 
 /// The blocks to append to a key.
 pub(crate) struct AppendedBlocks<'a> {

@@ -1,7 +1,9 @@
 //! Keys: commits, deletes, rewrites, preconditions and metadata changes.
 
+pub(crate) mod commit;
 pub(super) mod condition;
 pub(crate) mod encryption;
+pub(crate) mod in_place;
 pub(super) mod key;
 pub(super) mod metadata;
 pub(super) mod rewrite;

@@ -10,6 +10,7 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{CompletedPart, om_response::Op};
 
 use crate::core::buckets::quota;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::test_support::{CoreFixture, Outcome, address, bucket, client, name, put};
 use crate::core::{find_bucket, invariants, list};
@@ -154,7 +155,7 @@ fn keys_use_their_requested_replication() {
         let commit = CommitKey {
             length: LENGTH,
             data: Data::Blocks { blocks, grants },
-            metadata: metadata_with(requested),
+            intent: Intent::put("alice", metadata_with(requested)),
             ..put(test.address.clone(), b"key", "alice", "")
         };
         let outcome = test.fixture.run(Command::CommitKey(commit));
@@ -166,8 +167,10 @@ fn keys_use_their_requested_replication() {
     // An OM group of one member stores one replica of an inline value, which is enough only for replication ONE.
     let mut test = Test::new();
     for (requested, expected) in [(None, Err(ErrorCode::TooLarge)), (Some(Replication::ONE), Ok(()))] {
-        let commit =
-            CommitKey { metadata: metadata_with(requested), ..put(test.address.clone(), b"key", "alice", "x") };
+        let commit = CommitKey {
+            intent: Intent::put("alice", metadata_with(requested)),
+            ..put(test.address.clone(), b"key", "alice", "x")
+        };
         assert_eq!(test.fixture.run(Command::CommitKey(commit)).map(|_| ()), expected, "{requested:?}");
     }
 }
@@ -307,7 +310,10 @@ fn two_replicas_need_a_finalized_upgrade() {
         let metadata = ObjectMetadata { replication: Some(replication), ..ObjectMetadata::default() };
         for command in [
             Command::CreateBucket(CreateBucket { replication, ..other }),
-            Command::CommitKey(CommitKey { metadata, ..put(existing.clone(), b"key", "alice", "") }),
+            Command::CommitKey(CommitKey {
+                intent: Intent::put("alice", metadata),
+                ..put(existing.clone(), b"key", "alice", "")
+            }),
             Command::SetBucketReplication { address: existing, replication, members: 1 },
         ] {
             assert_eq!(test.fixture.run(command).map(drop), expected);

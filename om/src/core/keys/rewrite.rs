@@ -15,7 +15,7 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
-use crate::core::CoreError;
+use super::in_place;
 use crate::core::command::{RewriteKey, RewriteWork};
 use crate::core::directories::path::{Entry, find_object};
 use crate::core::grants::claim::claim;
@@ -27,6 +27,7 @@ use crate::core::transaction::{Tx, bucket_address};
 use crate::core::versions::{object_lock, version};
 use crate::core::work::queue::find_copy;
 use crate::core::work::task::{Object, Task};
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
@@ -53,6 +54,14 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     }
     // A user can forge other bytes with the same CRC32C, so a lock forbids a rewrite as it forbids a delete.
     object_lock::check_delete(tx, old, false).map_err(|error| rejected(error.code, &error.message))?;
+    if tx.caller.direct && tx.settings.enforces_acls(&tx.caller) {
+        in_place::check_replace(tx, &bucket, &name, old)?;
+        // The copy also keeps the ETag, the time and the version ID. A concat must rewrite its inline files.
+        let may_be_concat = old.is_inline() && !old.versioned;
+        if !may_be_concat && !in_place::is_owned(tx, &bucket, old)? && tx.view.is_strict(StrictLevel::Two)? {
+            return Err(rejected(ErrorCode::PermissionDenied, "only its owner, the bucket's owner or an admin may"));
+        }
+    }
     let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.length)?;
     let row = KeyRow {
         replication: key::replication_number(replication),

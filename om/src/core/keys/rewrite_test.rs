@@ -8,6 +8,7 @@ use ozone_common::replication::Replication;
 use ozone_proto::om::v1 as om;
 
 use super::replication_test::{LENGTH, Test};
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::queries::read::{self, KeySelector};
 use crate::core::test_support::{client, delete, directory, name, put, seeds};
@@ -138,7 +139,12 @@ fn rewrite_fails_without_effect_unless_the_key_is_unchanged_closed_and_unlocked(
     let append: Change = |test| {
         let (blocks, grants) = test.block_of(Replication::THREE, 1);
         let data = Data::Blocks { blocks, grants };
-        Command::CommitKey(CommitKey { append: true, length: 1, data, ..put(test.address.clone(), b"key", "bob", "") })
+        Command::CommitKey(CommitKey {
+            intent: Intent::Append { checksum: None },
+            length: 1,
+            data,
+            ..put(test.address.clone(), b"key", "bob", "")
+        })
     };
     let remove: Change = |test| delete(test.address.clone(), b"key");
     let open: Change = |test| {

@@ -135,7 +135,7 @@ impl Test {
         let tags = if tag { vec![Pair { name: "t".into(), value: "1".into() }] } else { Vec::new() };
         let encryption = EncryptionRow { overhead: overhead as u64, ..EncryptionRow::default() };
         let encryption = Some(encryption).filter(|_| overhead != 0);
-        commit.metadata.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
+        commit.object().metadata.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
         self.fixture.run(Command::CommitKey(commit)).unwrap();
         self.push_version(key, self.version(false, length as u64, tag));
     }

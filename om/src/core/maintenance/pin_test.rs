@@ -21,6 +21,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
 use crate::background::key_purge;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::directories::path::find_object;
 use crate::core::fsck::repair::FsckCommand;
@@ -234,7 +235,9 @@ impl Test {
         let count = if self.fixture.one_in(12) { 32 } else { 1 + self.fixture.rng.below(2) };
         let ((blocks, grants), append) = (self.write(replication, count), appended_to.is_some());
         let (data, length) = (Data::Blocks { blocks, grants }, count * LENGTH);
-        self.run(Command::CommitKey(CommitKey { data, length, append, ..put(address, key.as_bytes(), "o", "") }))
+        let empty = put(address, key.as_bytes(), "o", "");
+        let intent = if append { Intent::Append { checksum: None } } else { empty.intent };
+        self.run(Command::CommitKey(CommitKey { data, length, intent, ..empty }))
     }
 
     fn rewrite(&mut self, address: Address, key: KeyName) -> Option<Op> {

@@ -16,6 +16,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 use super::model::{Bucket, Grant, Object, Upload};
 use super::{BLOCK_MAX, GRANT_TTL_MS, Test, block_id};
 use crate::core::ShardMap;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::test_support::{SETTINGS, address, client, name};
 use crate::tables::grant::GrantRange;
@@ -228,15 +229,12 @@ impl Test {
         let md5 = Bytes::from(vec![self.random_below(2) as u8; 16]);
         let outcome = self.run(Command::CommitKey(CommitKey {
             holder: client(writer),
-            owner: "w".into(),
             address: address(&path),
             bucket: None,
             key: name(&key),
             length,
-            metadata: ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() },
             data: Data::Blocks { blocks: blocks.clone(), grants },
-            append: false,
-            event: EventType::Put,
+            intent: Intent::put("w", ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() }),
             conditions,
             members: 1,
         }));
@@ -266,15 +264,12 @@ impl Test {
         let length = bytes.len() as u64;
         let outcome = self.run(Command::CommitKey(CommitKey {
             holder: client(0),
-            owner: "o".into(),
             address: address(&path),
             bucket: None,
             key: name(&key),
             length,
-            metadata: ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() },
             data: Data::Inline(bytes.clone()),
-            append: false,
-            event: EventType::Put,
+            intent: Intent::put("o", ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() }),
             conditions,
             members,
         }));

@@ -182,7 +182,7 @@ fn object_belongs_to_its_writer_and_keeps_the_restrictions_that_it_replaces() {
         assert_eq!(ownership(&mut test, "public/f"), ("bob".into(), expected), "{owner} {mode:o}");
     }
     let mut file = put(bucket_address(), b"public/f", "bob", "new");
-    file.metadata.attributes = Some(NewAttributes::with_mode(0o644));
+    file.object().metadata.attributes = Some(NewAttributes::with_mode(0o644));
     test.run(&bob, "put public/f", Command::CommitKey(file)).unwrap();
     assert_eq!(ownership(&mut test, "public/f"), ("bob".into(), Some(0o644)));
 }

@@ -42,8 +42,6 @@ pub enum Operation {
         /// Whether an existing file is overwritten.
         replace: bool,
     },
-    /// Rewrites an inline file in order to append to it. If the path is not a file's, this is a `Create`.
-    ExtendInline,
     /// Creates a directory with its missing ancestors, unless it exists.
     MakeDirectory,
     /// Writes to a file that is already open. The ancestors' permissions do not matter.
@@ -229,12 +227,6 @@ impl Permissions<'_> {
                 self.check_new_entry(resolved)?;
                 let replaced = entry.as_ref().filter(|row| *replace && row.is_directory() == path.ends_with(b"/"));
                 replaced.map_or(Ok(()), |row| self.require(row, WRITE, here))
-            }
-            (Operation::ExtendInline, Some(row)) if !row.is_directory() && !path.ends_with(b"/") => {
-                self.require(row, WRITE, here)
-            }
-            (Operation::ExtendInline, _) => {
-                self.check_operation(view, path, resolved, &Operation::Create { replace: true }, extent)
             }
             (Operation::MakeDirectory | Operation::RenameTo { .. }, None) => self.check_new_entry(resolved),
             // HDFS ignores the sticky bit here, which would let any user replace another's file in `/tmp`.

@@ -14,7 +14,7 @@ use ozone_proto::om::v1 as om;
 
 use super::{Site, rounds};
 use crate::core::buckets::replication;
-use crate::core::command::CommitKey;
+use crate::core::command::{CommitKey, Intent};
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
 use crate::core::directories::{times, tree};
 use crate::core::keys::encryption::{self, Destination};
@@ -182,7 +182,11 @@ pub(super) fn step(
 }
 
 fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, commit: CommitKey) -> Result<KeyRow, CoreError> {
-    let (replication, meta) = (replication::of_commit(tx, bucket, &commit)?, commit.metadata.meta);
+    let replication = replication::of_commit(tx, bucket, &commit)?;
+    let Intent::Put(object, None) = commit.intent else {
+        return Err(Error::invalid(format!("the copy of `{}` must be a whole file", commit.key)).into());
+    };
+    let meta = object.metadata.meta;
     if commit.length != 0 {
         encryption::check_default(tx.view, bucket, &commit.key, meta.as_ref(), Destination::NewKey)?;
     }

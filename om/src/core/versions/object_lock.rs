@@ -154,7 +154,7 @@ mod tests {
 
         fn put_version(&mut self, lock: Option<LockRow>) -> Result<VersionId, ErrorCode> {
             let mut commit = put(self.bucket.clone(), b"k", "alice", "x");
-            commit.metadata.meta = lock.map(|lock| MetaRow { lock: Some(lock), ..MetaRow::default() });
+            commit.object().metadata.meta = lock.map(|lock| MetaRow { lock: Some(lock), ..MetaRow::default() });
             match self.fixture.run(Command::CommitKey(commit))? {
                 Op::KeyCommitted(committed) => Ok(VersionId::parse(&committed.version).unwrap()),
                 other => panic!("{other:?}"),

@@ -4,6 +4,7 @@ use ozone_common::ErrorCode;
 use ozone_proto::om::v1::{self as om, ReplicaWrite, om_response::Op};
 
 use super::version;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::invariants;
 use crate::core::queries::read::{KeySelector, find_key};
@@ -48,8 +49,11 @@ impl Test {
     }
 
     fn put(&mut self, write: impl Into<Option<ReplicaWrite>>) -> Result<String, ErrorCode> {
-        let conditions = Conditions { replica: write.into().map(Box::new), ..Conditions::default() };
-        self.run(Command::CommitKey(CommitKey { conditions, ..put(copies(), b"k", "alice", "data") }))
+        let mut commit = put(copies(), b"k", "alice", "data");
+        if let Some(write) = write.into() {
+            commit.intent = Intent::Replica(commit.object().clone(), Box::new(write));
+        }
+        self.run(Command::CommitKey(commit))
     }
 
     fn delete(&mut self, id: &str, write: impl Into<Option<ReplicaWrite>>) -> Result<String, ErrorCode> {

@@ -8,6 +8,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 
 use super::{assigned_id, version};
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::invariants;
 use crate::core::queries::{list, read};
@@ -106,8 +107,8 @@ impl Test {
     /// Commits a version with an assigned ID, and adds it to the model if the commit succeeds.
     fn try_put_as(&mut self, key: &[u8], id: AssignedId) -> Result<String, ErrorCode> {
         let bytes = self.fixture.sequence.to_be_bytes().to_vec();
-        let metadata = ObjectMetadata { assigned_id: Some(id), ..ObjectMetadata::default() };
-        let commit = CommitKey { metadata, ..put(address(&self.path), key, "o", bytes.clone()) };
+        let mut commit = put(address(&self.path), key, "o", bytes.clone());
+        commit.intent = Intent::Put(commit.object().clone(), Some(id));
         let Reply::KeyCommitted(committed) = self.fixture.run(Command::CommitKey(commit))? else { panic!() };
         let version = Version { id: committed.version.clone(), generation: committed.generation, bytes: Some(bytes) };
         self.model.keys.entry(key.to_vec()).or_default().push(version);

@@ -17,6 +17,7 @@ use super::progress::{self, Time};
 use super::queue::{self, Acknowledgment, Demand};
 use super::scan::{self, Limits, Plan};
 use super::task::Object;
+use crate::core::command::Intent;
 use crate::core::command::*;
 use crate::core::find_bucket;
 use crate::core::lifecycle::test_support::{put_rules, run_due_work};
@@ -134,7 +135,7 @@ impl Test {
         let (blocks, grants) = self.data(granted, length);
         let empty = put(self.address(), key.as_bytes(), "o", "");
         let data = Data::Blocks { blocks, grants };
-        self.bucket.try_run(Command::CommitKey(CommitKey { length, metadata, data, ..empty }))
+        self.bucket.try_run(Command::CommitKey(CommitKey { length, intent: Intent::put("o", metadata), data, ..empty }))
     }
 
     pub fn put(&mut self, key: &str, granted: Replication) {

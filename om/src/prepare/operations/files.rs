@@ -79,7 +79,7 @@ declare! { |r|
     // The response to an append contains the file's state and its inline bytes, so an append is also a read.
     OpenFile = "OPEN_FILE", Change, User, key(&r.bucket, &r.path), NO_LIST => {
         s3: needs::bucket(&r.bucket)?
-            .put(&r.path, r.meta.as_ref())
+            .put(&r.path, needs::opened_meta(r))
             .veto_if(r.path.ends_with(b"/"), A::PutObject, || needs::key(&without_slash(&r.path)))
             .grant_if(r.mode() == OpenMode::Append, A::GetObject, || Target::Entry(r.path.clone())),
         native: if r.mode() == OpenMode::Append {

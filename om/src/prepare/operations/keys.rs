@@ -8,9 +8,10 @@ use ozone_iam::Action as A;
 use super::NO_LIST;
 use super::Resource::{Cluster, Grant};
 use super::resource::{bucket, key};
-use crate::core::command::Operation::{Access, Create, ExtendInline, ListPrefix, Share, Stat, StatAll, Unlink};
+use crate::core::command::Operation::{Access, Create, ListPrefix, Share, Stat, StatAll, Unlink};
 use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
+use crate::prepare::commit::Purpose;
 use crate::prepare::policy::needs::{self, Needs, Target, listing, upload};
 
 declare! { |r|
@@ -30,26 +31,18 @@ declare! { |r|
     Authorize = "AUTHORIZE", SelfCheckedRead, Data,
         super::wrapped(r).map_or(Cluster, |op| super::classify(&op).1), NO_LIST => rule_only
     CommitKey = "COMMIT_KEY", Change, Data, key(&r.bucket, &r.key), NO_LIST => {
-        s3: if r.append || r.extends_inline {
-            needs::bucket(&r.bucket)?.append(&r.key, r.meta.as_ref())
-        } else {
-            needs::bucket(&r.bucket)?.put(&r.key, r.meta.as_ref())
-        },
-        native: if r.append {
-            access::key(&r.bucket, &r.key, Right::Write, Access(WRITE))
-        } else {
-            let replace = !r.conditions.as_ref().is_some_and(|conditions| conditions.if_absent);
-            let operation = if r.extends_inline { ExtendInline } else { Create { replace } };
-            access::create(&r.bucket, &r.key, operation, r.attributes.as_ref())
-        },
+        s3: Purpose::of(r)?.s3_actions(r)?,
+        native: Purpose::of(r)?.required_access(r),
     }
-    // A rewrite discards the old data even in a versioned bucket, so it counts as a delete too.
+    // A rewrite discards the old data even in a versioned bucket, so it counts as a read, a write and a delete.
     RewriteKey = "REWRITE_KEY", Change, User, key(&r.bucket, &r.key), NO_LIST => {
         s3: needs::bucket(&r.bucket)?
+            .veto(A::GetObject, needs::key(&r.key))
             .veto(A::PutObject, needs::key(&r.key))
             .veto(A::DeleteObject, needs::key(&r.key))
             .veto(A::DeleteObjectVersion, needs::key(&r.key)),
         native: Ok([
+            access::key(&r.bucket, &r.key, Right::Read, Access(READ))?,
             access::key(&r.bucket, &r.key, Right::Write, Access(WRITE))?,
             access::key(&r.bucket, &r.key, Right::Delete, Access(WRITE))?,
         ].concat()),

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ozone_common::Error;
 use ozone_common::time::Utc;
 use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, acl_from_om, remaining_retention_days};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
+use super::needs::opened_meta;
+use crate::prepare::commit::Purpose;
 use crate::prepare::principal::Principal;
 use crate::prepare::tenancy::Tenancy;
 use crate::tables::key::Pair;
@@ -60,13 +63,13 @@ pub struct Change {
 
 impl Change {
     /// Returns the properties of `op`.
-    pub fn of(op: &Op) -> Self {
+    pub fn of(op: &Op) -> Result<Self, Error> {
         let write = |creates| Self { creates: Some(creates), ..Self::default() };
-        match op {
-            Op::CommitKey(r) => write(true).with_meta(r.meta.as_ref()).with_conditions(r.conditions.as_ref()),
+        Ok(match op {
+            Op::CommitKey(r) => write(true).with_meta(Purpose::of(r)?.meta()).with_conditions(r.conditions.as_ref()),
             Op::CompleteUpload(r) => write(true).with_conditions(r.conditions.as_ref()),
             Op::OpenFile(r) => {
-                Self { if_absent: r.mode() == om::OpenMode::Create, ..write(true) }.with_meta(r.meta.as_ref())
+                Self { if_absent: r.mode() == om::OpenMode::Create, ..write(true) }.with_meta(opened_meta(r))
             }
             Op::ConcatFiles(_) => write(true),
             Op::CreateDirectory(_) => Self { if_absent: true, ..write(true) },
@@ -80,7 +83,7 @@ impl Change {
             Op::SetS3Acl(r) => Self { acl: r.acl.clone(), ..Self::default() },
             Op::CreateBucket(r) => Self { bucket_tags: r.tags.clone().into_iter().collect(), ..Self::default() },
             _ => Self::default(),
-        }
+        })
     }
 
     fn with_meta(self, meta: Option<&om::ObjectMeta>) -> Self {

@@ -48,7 +48,7 @@ pub(crate) fn check_for(
 ) -> Result<Policies, Error> {
     let Some(mut needs) = operations::s3_actions(op)? else { return Ok(Policies::default()) };
     needs.check_lengths()?;
-    needs.change = context::Change::of(op);
+    needs.change = context::Change::of(op)?;
     // This listing shows only the buckets that the caller owns or may describe, so it needs no `Allow` of its own.
     let requires_allow = requires_allow && !matches!(op, Op::ListBuckets(_));
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))

@@ -139,20 +139,13 @@ impl Needs {
 
     /// Adds the actions that write the object `name` with `meta`.
     pub fn put(self, name: &Bytes, meta: Option<&om::ObjectMeta>) -> Self {
-        let needs = self.append(name, meta);
-        let Some(om::ObjectMeta { acl, tags, .. }) = meta else { return needs };
-        needs
+        let needs = self.grant(Action::PutObject, key(name));
+        let Some(om::ObjectMeta { acl, lock, tags, .. }) = meta else { return needs };
+        let lock = lock.as_ref();
+        Self { tags: tags.clone(), ..needs }
             .veto_if(!tags.is_empty(), Action::PutObjectTagging, || key(name))
             .veto_if(acl.is_some(), Action::PutObjectAcl, || key(name))
             .veto_if(is_public(acl.as_ref()), Action::PutObjectAcl, || Target::PublicAcl)
-    }
-
-    /// Adds the actions that append to the object `name`, which keeps its tags and its S3 ACL whatever `meta` has.
-    pub fn append(self, name: &Bytes, meta: Option<&om::ObjectMeta>) -> Self {
-        let needs = self.grant(Action::PutObject, key(name));
-        let Some(om::ObjectMeta { lock, tags, .. }) = meta else { return needs };
-        let lock = lock.as_ref();
-        Self { tags: tags.clone(), ..needs }
             .grant_if(lock.is_some_and(|lock| lock.mode != 0), Action::PutObjectRetention, || key(name))
             .grant_if(lock.is_some_and(|lock| lock.held.is_some()), Action::PutObjectLegalHold, || key(name))
     }
@@ -256,6 +249,11 @@ pub fn update_bucket(request: &om::UpdateBucket) -> Result<Needs, Error> {
     }
     needs.vetoes.append(&mut needs.grants);
     Ok(needs.administer())
+}
+
+/// Returns the metadata that opening a file gives it. An append ignores the request's.
+pub fn opened_meta(request: &om::OpenFile) -> Option<&om::ObjectMeta> {
+    request.meta.as_ref().filter(|_| request.mode() != om::OpenMode::Append)
 }
 
 pub fn set_attributes(request: &om::SetAttributes) -> Result<Needs, Error> {
