@@ -43,6 +43,8 @@ pub enum Feature {
     VolumeCreator,
     /// All members enforce level 2 of the strict access rules.
     StrictLevelTwo,
+    /// The OM's own times beside one that a client has asserted. Earlier builds would drop them from a changed row.
+    OwnTimes,
 }
 
 impl Feature {
@@ -68,7 +70,7 @@ impl Feature {
             | Self::TwoReplicas
             | Self::HdfsAttributes
             | Self::VolumeCreator => 3,
-            Self::StrictLevelTwo => 4,
+            Self::StrictLevelTwo | Self::OwnTimes => 4,
         }
     }
 

@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–49 in use.
+/// A key or directory. Tags 1–29, 32 and 40–51 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -148,6 +148,12 @@ pub struct KeyRow {
     /// If a mirror's round wrote the file, the identity of its data in the source. An interrupted round resumes by it.
     #[prost(fixed64, tag = "49")]
     pub mirrored: u64,
+    /// If a client has set `modified_ms` back, the time that the key had before; otherwise 0.
+    #[prost(uint64, tag = "50")]
+    pub backdated_from_ms: u64,
+    /// If a replica write has asserted `modified_ms`, the time of that write; otherwise 0.
+    #[prost(uint64, tag = "51")]
+    pub copied_ms: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.
@@ -563,6 +569,16 @@ impl KeyRow {
     /// Returns whether a replica write copied the version from another store.
     pub const fn is_copy(&self) -> bool {
         !self.foreign_id.is_empty()
+    }
+
+    /// Returns the time from which lifecycle rules count the version's age. No later request can move it back.
+    pub fn age_start_ms(&self) -> u64 {
+        self.modified_ms.max(self.backdated_from_ms)
+    }
+
+    /// Returns the time at which this version made its predecessor noncurrent, whatever time its writer has asserted.
+    pub fn succession_ms(&self) -> u64 {
+        self.age_start_ms().max(self.copied_ms)
     }
 
     /// Returns whether the entry has a mode of its own, rather than the default for its type.

@@ -61,7 +61,7 @@ impl<'a> Evaluator<'a> {
         let (row, path, (start_ms, newer)) = match row {
             ItemRow::Key(row) if !row.is_directory() && !row.is_open() => {
                 let Some(path) = self.path(key::split(&item.row_key)?.1)? else { return Ok(found) };
-                (row, path, (row.modified_ms, None))
+                (row, path, (row.age_start_ms(), None))
             }
             ItemRow::Version(version @ VersionRow { row: Some(row), .. }) if !version.is_marker() => {
                 let name = past::split(&item.row_key)?.0;
@@ -129,7 +129,7 @@ impl<'a> Evaluator<'a> {
         Ok(rules
             .iter()
             .filter(|rule| covers(rule, &path, row))
-            .filter_map(|rule| rule.expiry_ms(row.modified_ms))
+            .filter_map(|rule| rule.expiry_ms(row.age_start_ms()))
             .min())
     }
 
@@ -147,7 +147,7 @@ impl<'a> Evaluator<'a> {
             if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? {
                 return Ok(None);
             }
-            return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.modified_ms)).min());
+            return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.age_start_ms())).min());
         };
         let due_ms = rules.iter().filter_map(|rule| rule.noncurrent_expiry_ms(noncurrent_ms, newer)).min();
         Ok(due_ms.map(|ms| ms.max(lock.until_ms)))
@@ -164,8 +164,8 @@ impl<'a> Evaluator<'a> {
         let current = key::get(self.view, id, name)?;
         // A version became noncurrent when its successor was written.
         let noncurrent_ms = match (newer.first(), &current) {
-            (Some((_, value)), _) => decode::<VersionRow>(version::TABLE, value.clone())?.into_row().modified_ms,
-            (None, Some(current)) => current.modified_ms,
+            (Some((_, value)), _) => decode::<VersionRow>(version::TABLE, value.clone())?.into_row().succession_ms(),
+            (None, Some(current)) => current.succession_ms(),
             (None, None) => return Ok(None),
         };
         // Without a current row, the newest row is the latest delete marker, which is not noncurrent.

@@ -82,6 +82,9 @@ impl Tx<'_> {
             }
             (row.etag_md5, row.etag_parts) = (write.etag_md5.clone(), write.etag_parts);
         }
+        if self.has(Feature::OwnTimes) {
+            row.copied_ms = self.stamp.now_ms;
+        }
         row.is_replica = self.caller.is_other_site;
         Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
     }
