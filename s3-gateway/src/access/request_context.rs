@@ -30,6 +30,8 @@ pub(crate) struct Extras {
     pub is_other_site: bool,
     /// Whether the gateway itself reads a leased bucket, which no policy or rate limit restricts.
     pub is_site_worker: bool,
+    /// Whether the new object is retained for 0 days without a date, although its bucket has a default retention.
+    pub skips_default_retention: bool,
     /// The request's replica write, once it is authorized.
     pub replica: Option<Box<ozone_client::proto::om::v1::ReplicaWrite>>,
 }
@@ -155,6 +157,9 @@ impl RequestContext for S3RequestContext<'_> {
             ConditionKey::ObjectCreation => optional(self.creates_object().map(|creates| creates.to_string())),
             ConditionKey::RetentionDays => {
                 let dates = self.header("x-amz-object-lock-retain-until-date");
+                if dates.is_empty() && self.request.extras.skips_default_retention {
+                    return vec!["0".into()];
+                }
                 let times = dates.iter().filter_map(|date| parse_iso_8601(date));
                 times.map(|until_ms| remaining_retention_days(until_ms, self.now_ms).to_string().into()).collect()
             }

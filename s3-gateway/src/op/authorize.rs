@@ -27,7 +27,7 @@ use super::{Bucket, ObjectRef, Request};
 use crate::access::{self, S3RequestContext, is_authorized_after_body, reads_object};
 use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
-use crate::object_meta::{LEGAL_HOLD, LOCK_MODE, LOCK_UNTIL, TAGGING_COUNT};
+use crate::object_meta::{LEGAL_HOLD, LOCK_MODE, LOCK_UNTIL, TAGGING_COUNT, parse_lock};
 use crate::route::{Op, Target};
 
 /// The basis on which a request is allowed to proceed.
@@ -188,6 +188,28 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
+    /// Authorizes a replica write to destroy `version` of its key, if that exists and has data.
+    ///
+    /// # Errors
+    /// `AccessDenied` unless the S3 rules allow deleting it.
+    pub(super) async fn authorize_replacing_version(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        version: &str,
+    ) -> S3Result<()> {
+        let object = self.target_object(request)?;
+        let subject = Subject { version: Some(version), ..Subject::key(&object.key) };
+        if self.evaluate(request, Some(bucket), Action::DeleteObjectVersion, subject) == Verdict::Allowed {
+            return Ok(());
+        }
+        match self.stat_as(request, Admission::ByS3Rules, &object, version).await {
+            Ok(info) if !info.delete_marker => Err(access_denied(request, Action::DeleteObjectVersion)),
+            Err(error) if !is_missing(&error) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Lets a replica take the request, if the S3 rules allow its user to replicate the key. The flag never lets a
     /// request add a version other than by a replica write, or delete one with data.
     ///
@@ -255,8 +277,12 @@ impl<B: Backend> Gateway<B> {
             Verdict::Undecided if is_writer_owned => return Ok(()),
             verdict => admit(request, bucket, action, verdict)?,
         };
-        // As for a native client, the ACLs that allow the write also allow its metadata.
-        self.settle(request, admission, self.target_object(request)?.planned_commit("", None, Origin::Put)).await
+        // As for a native client, the ACLs that allow the write also allow its metadata, except for some locks.
+        let lock = if action == Action::PutObjectRetention { parse_lock(&request.headers)? } else { None };
+        let object = self.target_object(request)?;
+        let meta = Some(om::ObjectMeta { lock, ..Default::default() });
+        let commit = om::CommitKey { bucket: Some(object.address()), key: object.key, meta, ..Default::default() };
+        self.settle(request, admission, om::authorize::Op::CommitKey(commit)).await
     }
 
     /// Authorizes an additional action that reads `version` of an object that has already been looked up.

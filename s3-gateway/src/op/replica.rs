@@ -15,6 +15,9 @@ use crate::object_meta::{parse_lock, set_lock_headers};
 use crate::response::Response;
 use crate::route::Op;
 
+/// The ID of a version that was written without versioning. A key has at most one, so a copy with it replaces another.
+const NULL: &str = "null";
+
 pub(super) fn is_requested(request: &Request) -> bool {
     request.headers.contains_key(VERSION_ID)
 }
@@ -48,16 +51,22 @@ impl<B: Backend> Gateway<B> {
         if let Some(headers) = request.extras.upload_headers.as_mut().filter(|_| write.lock.is_some()) {
             set_lock_headers(headers, &lock);
         }
-        let for_lock = [
+        // A copy never gets the default retention, so omitting the lock is a choice of retention too.
+        let has_default = action == Action::ReplicateObject && bucket.lock.is_some_and(|default| default.mode != 0);
+        request.extras.skips_default_retention = has_default;
+        let further = [
             write.lock.map(|_| Action::PutObject),
-            (lock.mode != 0).then_some(Action::PutObjectRetention),
+            (lock.mode != 0 || has_default).then_some(Action::PutObjectRetention),
             lock.held.map(|_| Action::PutObjectLegalHold),
         ];
-        for action in [action].into_iter().chain(for_lock.into_iter().flatten()) {
+        for action in [action].into_iter().chain(further.into_iter().flatten()) {
             self.authorize_also(request, &bucket, action, key.as_bytes())?;
             if request.admission != Admission::ByS3Rules {
                 return Err(access_denied(request, action));
             }
+        }
+        if write.version == NULL && !write.after_version.is_empty() && bucket.versioning() == om::Versioning::Enabled {
+            self.authorize_replacing_version(request, &bucket, NULL).await?;
         }
         request.extras.replica = Some(Box::new(write));
         Ok(())

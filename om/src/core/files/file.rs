@@ -33,7 +33,7 @@ use crate::core::permissions::hide_attributes;
 use crate::core::queries::list::page_limit;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, empty_response};
-use crate::core::versions::version;
+use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
@@ -87,6 +87,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` already exists")).into());
             }
             encryption::check_open(tx, &bucket, &path, metadata.meta.as_ref(), Destination::NewKey)?;
+            object_lock::check_new(tx, &bucket, metadata.meta.as_ref())?;
             super::storage::choose(tx, &bucket, &location, &mut metadata)?;
             // An unset access time would follow the modification time.
             if let Some(new) = metadata.attributes.as_mut().filter(|new| new.requested.accessed_ms == 0) {

@@ -116,7 +116,7 @@ impl Target {
             tx.prepare_location(bucket, key, true, NewEntry::of_file(metadata.attributes.as_ref()))?;
         conditions.check(key, existing.as_ref().filter(|row| !row.implicit))?;
         let meta = metadata.meta.as_ref();
-        object_lock::check_new(bucket, meta, tx.stamp.now_ms)?;
+        object_lock::check_new(tx, bucket, meta)?;
         if written.length != 0 && tx.has_data {
             encryption::check_default(tx.view, bucket, key, meta, Destination::NewKey)?;
         }

@@ -166,7 +166,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, CoreErro
             conditions.check(key, existing.map(VersionRow::into_row).as_ref())?;
         }
         let bypass = tx.may_bypass(&bucket, *bypass);
-        let deleted = tx.delete_versions(&bucket, key.as_bytes(), &[version], bypass)?;
+        let deleted = tx.delete_versions(&bucket, key.as_bytes(), &[(version, bypass)])?;
         let deleted = deleted.into_iter().next().transpose()?.unwrap_or_default();
         tx.enqueue_deleted_event(&bucket, key, &deleted, true)?;
         return Ok(Op::KeyDeleted(deleted));
@@ -201,7 +201,7 @@ pub(crate) fn delete_many(
     // The view does not include this command's own deletes. So delete a repeated key only once, and delete all versions
     // of a key in one step.
     let mut seen = BTreeSet::new();
-    let mut versions: BTreeMap<KeyName, Vec<(usize, VersionId)>> = BTreeMap::new();
+    let mut versions: BTreeMap<KeyName, Vec<(usize, (VersionId, bool))>> = BTreeMap::new();
     // Process directory markers last and deepest first, so that a directory's contents are deleted before the check of
     // whether the directory is empty.
     let mut keys: Vec<(usize, Result<KeyAndVersion, Error>)> = keys.into_iter().enumerate().collect();
@@ -225,7 +225,8 @@ pub(crate) fn delete_many(
                     (Err(CoreError::Rejected(error)), _) => Err(error),
                     (Err(stop), _) => return Err(stop),
                     (Ok(()), Some(version)) => {
-                        versions.entry(key).or_default().push((index, version));
+                        // The policies have been evaluated for this version alone.
+                        versions.entry(key).or_default().push((index, (version, tx.may_bypass(&bucket, bypass))));
                         Ok(om::KeyDeleted::default())
                     }
                     (Ok(()), None) => match find_object(tx.view, &bucket, key.as_bytes(), None) {
@@ -251,10 +252,9 @@ pub(crate) fn delete_many(
     {
         return Err(Error::invalid(format!("key `{key}` is listed both with and without a version ID")).into());
     }
-    let bypass = tx.may_bypass(&bucket, bypass);
     for (key, requested) in versions {
-        let ids: Vec<VersionId> = requested.iter().map(|(_, version)| version.clone()).collect();
-        for ((index, _), deleted) in requested.iter().zip(tx.delete_versions(&bucket, key.as_bytes(), &ids, bypass)?) {
+        let ids: Vec<_> = requested.iter().map(|(_, version)| version.clone()).collect();
+        for ((index, _), deleted) in requested.iter().zip(tx.delete_versions(&bucket, key.as_bytes(), &ids)?) {
             match deleted {
                 Ok(deleted) => {
                     tx.enqueue_deleted_event(&bucket, &key, &deleted, true)?;

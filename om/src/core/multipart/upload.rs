@@ -42,7 +42,7 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     let bucket_row = tx.bucket(&initiate.address)?;
     let bucket = BucketId(bucket_row.id);
     check_name(&bucket_row, initiate.key.as_bytes())?;
-    object_lock::check_new(&bucket_row, initiate.metadata.meta.as_ref(), tx.stamp.now_ms)?;
+    object_lock::check_new(tx, &bucket_row, initiate.metadata.meta.as_ref())?;
     check_default(tx.view, &bucket_row, &initiate.key, initiate.metadata.meta.as_ref(), Destination::NewKey)?;
     if bucket_row.layout() == Layout::FileSystemOptimized && Path::parse(initiate.key.as_bytes())?.is_directory {
         return Err(Error::new(

@@ -8,10 +8,13 @@ use ozone_common::{Error, ErrorCode};
 
 use crate::core::command::LockChange;
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Versioning};
 use crate::tables::key::{KeyRow, LockRow, MetaRow};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// How long before its commit a writer may have computed a date that equals the default retention.
+const UPLOAD_TIME_MS: u64 = DAY_MS / 24;
 /// The retention mode in which the retention period can only be extended.
 const COMPLIANCE: u32 = 2;
 
@@ -29,12 +32,24 @@ pub(super) fn not_enabled() -> Error {
 }
 
 /// Validates the lock in the metadata of a new key or upload.
-pub(crate) fn check_new(bucket: &BucketRow, meta: Option<&MetaRow>, now_ms: u64) -> Result<(), Error> {
-    match meta.and_then(|meta| meta.lock.as_ref()) {
-        None => Ok(()),
-        Some(_) if bucket.lock.is_none() => Err(not_enabled()),
-        Some(lock) => check_time(lock, now_ms),
+pub(crate) fn check_new(tx: &Tx<'_>, bucket: &BucketRow, meta: Option<&MetaRow>) -> Result<(), CoreError> {
+    let Some(lock) = meta.and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
+    let default = bucket.lock.as_ref().ok_or_else(not_enabled)?;
+    check_time(lock, tx.stamp.now_ms)?;
+    let default_until_ms = retain_until_ms(default, tx.stamp.now_ms).saturating_sub(UPLOAD_TIME_MS);
+    if lock.mode != 0 && (lock.mode < default.mode || lock.until_ms < default_until_ms) {
+        check_weakening(tx, bucket, "choose less than the bucket's default retention")?;
     }
+    Ok(())
+}
+
+/// Checks that more than a native ACL allows the caller to weaken a protection, because WRITE does not imply that.
+fn check_weakening(tx: &Tx<'_>, bucket: &BucketRow, action: &str) -> Result<(), CoreError> {
+    if tx.may_bypass(bucket, true) || !tx.settings.enforces_acls(&tx.caller) || !tx.view.is_strict(StrictLevel::Two)? {
+        return Ok(());
+    }
+    let text = format!("user `{}` may not {action}: that needs a policy, or ownership of the bucket", tx.caller.user);
+    Err(Error::new(ErrorCode::PermissionDenied, text).into())
 }
 
 fn check_time(lock: &LockRow, now_ms: u64) -> Result<(), Error> {
@@ -101,9 +116,9 @@ pub(crate) fn change(
     bucket: &BucketRow,
     lock: Option<LockRow>,
     change: &LockChange,
-) -> Result<LockRow, Error> {
+) -> Result<LockRow, CoreError> {
     if bucket.lock.is_none() {
-        return Err(not_enabled());
+        return Err(not_enabled().into());
     }
     let (mut lock, now_ms) = (lock.unwrap_or_default(), tx.stamp.now_ms);
     if let Some((mode, until_ms)) = change.retention {
@@ -114,9 +129,12 @@ pub(crate) fn change(
                 "the version is retained until {}; retention can only be extended",
                 Utc::from_ms(lock.until_ms)
             );
-            return Err(Error::new(ErrorCode::ObjectLocked, text));
+            return Err(Error::new(ErrorCode::ObjectLocked, text).into());
         }
         (lock.mode, lock.until_ms) = (mode, until_ms);
+    }
+    if lock.legal_hold == Some(true) && change.legal_hold == Some(false) {
+        check_weakening(tx, bucket, "remove a legal hold")?;
     }
     lock.legal_hold = change.legal_hold.or(lock.legal_hold);
     Ok(lock)

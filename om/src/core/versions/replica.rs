@@ -114,7 +114,7 @@ impl Tx<'_> {
             let reason = "only a copied delete marker can be removed, not a client's delete in this cluster";
             return Err(refused(ErrorCode::InvalidBucketState, key, reason));
         }
-        let mut deleted = self.delete_versions(bucket, name, std::slice::from_ref(id), false)?;
+        let mut deleted = self.delete_versions(bucket, name, &[(id.clone(), false)])?;
         Ok(deleted.pop().transpose()?.unwrap_or_default())
     }
 

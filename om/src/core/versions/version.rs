@@ -261,13 +261,12 @@ impl Tx<'_> {
     }
 
     /// Permanently deletes versions of a key, except locked ones, and returns a result for each. If the latest version
-    /// is deleted, the newest remaining version replaces it.
+    /// is deleted, the newest remaining version replaces it. Each ID has whether it may bypass governance retention.
     pub fn delete_versions(
         &mut self,
         bucket: &BucketRow,
         name: &[u8],
-        versions: &[VersionId],
-        bypass: bool,
+        versions: &[(VersionId, bool)],
     ) -> Result<Vec<Result<om::KeyDeleted, Error>>, CoreError> {
         let (id, location) = (BucketId(bucket.id), EntryLocation { name: name.to_vec(), ancestors: Vec::new() });
         let current = key::get(self.view, id, name)?;
@@ -277,7 +276,7 @@ impl Tx<'_> {
         };
         let mut deleted_generations = BTreeSet::new();
         let mut deleted = Vec::with_capacity(versions.len());
-        for version_id in versions {
+        for (version_id, bypass) in versions {
             if let Err(invalid) = replica::check_form(bucket, version_id) {
                 deleted.push(Err(invalid));
                 continue;
@@ -293,7 +292,7 @@ impl Tx<'_> {
             let old = if is_latest { None } else { version::get(self.view, id, name, generation)? };
             let old = old.filter(|old| old.row.as_ref().is_some_and(is_requested));
             let row = if is_latest { current.as_ref() } else { old.as_ref().and_then(|old| old.row.as_ref()) };
-            if let Some(Err(locked)) = row.map(|row| object_lock::check_delete(self, row, bypass)) {
+            if let Some(Err(locked)) = row.map(|row| object_lock::check_delete(self, row, *bypass)) {
                 deleted.push(Err(locked));
                 continue;
             }
