@@ -16,6 +16,9 @@ pub struct Aliases {
     pub live: Option<Vec<u8>>,
     /// For a path in the trash, the paths that it may have had before. A `Deny` on any of them denies the request.
     pub originals: Vec<Vec<u8>>,
+    /// The further paths that it has had if its client knew the bucket as `/VOLUME/BUCKET` or `/tmp`. Hadoop keeps that
+    /// name in the trash, and through a link it can be any name.
+    pub unmounted: Vec<Vec<u8>>,
 }
 
 impl Aliases {
@@ -26,11 +29,48 @@ impl Aliases {
             .filter(|(directory, name, _)| !name.is_empty() && (has_directories || directory.is_empty()))
             .map(|(directory, _, rest)| [directory, rest].concat());
         // A move to the trash writes there, and must not need the permission to write the original path.
-        let trashed = split_trash(live.as_deref().unwrap_or(path))
-            .filter(|(_, original)| has_directories && action != Action::PutObject && !original.is_empty());
-        let originals = trashed.map_or_else(Vec::new, |(_, original)| without_suffixes(original));
-        Self { live, originals }
+        if !has_directories || action == Action::PutObject {
+            return Self { live, ..Self::default() };
+        }
+        let path = live.as_deref().unwrap_or(path);
+        let originals = earlier_paths(path, |typed| vec![without_reserved(typed)]);
+        let mut unmounted = earlier_paths(path, |typed| {
+            let rest = without_reserved(typed);
+            let in_bucket = [without_components(rest, 2), rest.strip_prefix(b"tmp/")];
+            [typed, rest].into_iter().chain(in_bucket.into_iter().flatten()).collect()
+        });
+        unmounted.retain(|path| !originals.contains(path));
+        Self { live, originals, unmounted }
     }
+}
+
+/// Returns the paths that an entry may have had before one or more moves to a trash. `keys_of` returns the keys for
+/// which a client may have typed a path.
+fn earlier_paths(path: &[u8], keys_of: fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> {
+    let typed_in = |path: &[u8]| split_trash(path).map_or_else(Vec::new, |(_, typed)| without_suffixes(typed));
+    let mut pending = typed_in(path);
+    // The paths that lose no digits are the most likely, so the limit must cut them last.
+    pending.reverse();
+    let mut found: Vec<Vec<u8>> = Vec::new();
+    while let Some(typed) = pending.pop().filter(|_| found.len() < ORIGINALS_MAX) {
+        for key in keys_of(&typed) {
+            if !key.is_empty() && !found.iter().any(|known| known == key) {
+                pending.extend(typed_in(key).into_iter().rev());
+                found.push(key.to_vec());
+            }
+        }
+    }
+    found
+}
+
+fn without_components(path: &[u8], count: usize) -> Option<&[u8]> {
+    path.splitn(count + 1, |byte| *byte == b'/').nth(count)
+}
+
+/// Removes `.reserved/raw/` and `.reserved/volumes/VOLUME/BUCKET/` from the start of a path.
+fn without_reserved(path: &[u8]) -> &[u8] {
+    let path = path.strip_prefix(b".reserved/raw/").unwrap_or(path);
+    path.strip_prefix(b".reserved/volumes/").and_then(|rest| without_components(rest, 2)).unwrap_or(path)
 }
 
 /// Returns `path`, and each path from which it results by appending digits to one component. Both O3 and Hadoop append
@@ -80,9 +120,19 @@ mod tests {
         ];
         for (path, has_directories, live, originals) in cases {
             let originals = originals.iter().map(|path| path.as_bytes().to_vec()).collect();
-            let expected = Aliases { live: live.map(Vec::from), originals };
+            let expected = Aliases { live: live.map(Vec::from), originals, unmounted: Vec::new() };
             assert_eq!(Aliases::of(path.as_bytes(), Action::GetObject, has_directories), expected, "{path}");
             assert!(Aliases::of(path.as_bytes(), Action::PutObject, has_directories).originals.is_empty());
+        }
+    }
+
+    #[test]
+    fn finds_the_key_behind_each_name_that_a_client_can_type() {
+        let names = ["", "v/b/", "tmp/", "tmp17/", ".reserved/raw/v/b/", ".reserved/volumes/v/b/", ".reserved9/raw/"];
+        let trashes = [".Trash/u/Current/", "user/u/.Trash/Current/", ".Trash/w/Current/v/b/user5/u/.Trash/Current/"];
+        for path in trashes.iter().flat_map(|trash| names.map(|name| format!("{trash}{name}hr/pay"))) {
+            let Aliases { originals, unmounted, .. } = Aliases::of(path.as_bytes(), Action::GetObject, true);
+            assert!([originals, unmounted].concat().contains(&b"hr/pay".to_vec()), "{path}");
         }
     }
 

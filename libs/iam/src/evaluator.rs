@@ -14,6 +14,12 @@ use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_o
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
 const EXAMPLES_MAX: usize = 64;
 
+/// The actions with which a user reads an object, or can give herself the permission to.
+const REVEALING: [Action; 4] =
+    [Action::GetObject, Action::GetObjectVersion, Action::PutObjectAcl, Action::PutObjectVersionAcl];
+/// The end of a key that only a wildcard matches, because policies are UTF-8.
+const UNNAMED: &[u8] = b"\xff";
+
 /// The result of evaluating an action, from the most to the least restrictive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[must_use]
@@ -118,7 +124,7 @@ impl<'a> Evaluator<'a> {
     /// Decides `action` under the query's own path, and under its other paths if it is in a snapshot or in the trash.
     pub fn decide(&self, action: Action, query: Query<'_>, context: &dyn RequestContext) -> Verdict {
         let path = query.key.or(query.prefix);
-        let Aliases { live, originals } =
+        let Aliases { live, originals, unmounted } =
             path.map(|path| Aliases::of(path, action, self.scope.has_directories)).unwrap_or_default();
         // An ACL that is stored in a snapshot may have been revoked since.
         let acl = query.acl.filter(|_| live.is_none()).map(acl_from_om);
@@ -128,7 +134,7 @@ impl<'a> Evaluator<'a> {
             identity: self.caller.policies,
             session: self.caller.session,
         };
-        let at = |path: Option<&[u8]>, only_deny: bool| {
+        let decide_at = |path: Option<&[u8]>, only_deny: bool, observer: Option<Observer<'_>>| {
             let resource = self.resource(query.key.and(path));
             let context = Context { evaluator: self, prefix: path.filter(|_| query.key.is_none()), protocol: context };
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
@@ -138,13 +144,32 @@ impl<'a> Evaluator<'a> {
                 true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
                 false => self.verdict(&request, &rules),
             };
-            if let Some(observe) = self.observer {
+            if let Some(observe) = observer {
                 observe(&request, &rules, verdict);
             }
             verdict
         };
-        let live = live.iter().map(|alias| at(Some(alias.as_slice()), false));
-        live.chain(originals.iter().map(|alias| at(Some(alias.as_slice()), true))).fold(at(path, false), Verdict::min)
+        let mut verdict = decide_at(path, false, self.observer);
+        if let Some(live) = &live {
+            verdict = verdict.min(decide_at(Some(live), false, self.observer));
+        }
+        if originals.is_empty() {
+            return verdict;
+        }
+        let needs_allow = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
+        let unobserved = |path: &[u8]| decide_at(Some(path), !needs_allow, None);
+        for original in &originals {
+            verdict = verdict.min(decide_at(Some(original), true, self.observer));
+        }
+        // Only one of these was the entry's path. It must be possible that the user had access there, and no rule may
+        // single one of them out. A rule that refuses all unnamed keys would also refuse the paths that never existed.
+        let candidates = Vec::from_iter(originals.iter().chain(&unmounted).map(|path| (unobserved(path), path)));
+        let general = unobserved(UNNAMED);
+        let exception = candidates.iter().min().filter(|(found, _)| *found < general);
+        match exception.or(candidates.iter().max()).filter(|(found, _)| *found < verdict) {
+            Some((_, path)) => decide_at(Some(path), !needs_allow, self.observer),
+            None => verdict,
+        }
     }
 
     /// Returns the policies of the caller, the session and the bucket.
@@ -190,8 +215,7 @@ impl<'a> Evaluator<'a> {
         let (resource, to) = (self.resource(Some(from)), self.resource(Some(to)));
         let context = Context { evaluator: self, prefix: None, protocol: context };
         let granting = Self { caller: Caller { session: None, restrictions: &[], ..self.caller }, ..*self };
-        let actions = [Action::GetObject, Action::GetObjectVersion, Action::PutObjectAcl, Action::PutObjectVersionAcl];
-        actions.into_iter().any(|action| {
+        REVEALING.into_iter().any(|action| {
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
             granting.policies().any(|policy| policy.may_allow_more_at(&request, &to))
         })
@@ -287,14 +311,7 @@ impl RequestContext for Context<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    struct NoKeys;
-
-    impl RequestContext for NoKeys {
-        fn values(&self, _: &ConditionKey) -> Vec<Cow<'_, str>> {
-            Vec::new()
-        }
-    }
+    use crate::condition::EmptyContext;
 
     #[test]
     fn the_account_is_the_tenant_only_under_strict_rules() {
@@ -314,7 +331,7 @@ mod tests {
             let scope =
                 Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true, joins_names };
             let evaluator = Evaluator { caller, scope, observer: None };
-            let context = Context { evaluator: &evaluator, prefix: None, protocol: &NoKeys };
+            let context = Context { evaluator: &evaluator, prefix: None, protocol: &EmptyContext };
             let keys = [ConditionKey::PrincipalAccount, ConditionKey::ResourceAccount];
             assert_eq!(keys.map(|key| context.values(&key).concat()), expected);
         }

@@ -164,9 +164,9 @@ pub fn set_attributes(request: &om::SetAttributes) -> Required {
 
 pub fn rename(request: &om::RenameKey) -> Required {
     let om::RenameKey { bucket, from, to, replace, .. } = request;
-    let is_trash = |path: &[u8]| trash::contains(path) || trash::split(path).is_some();
     // A superuser empties the trash, so moving a tree there requires the permissions to delete it.
-    let removal = if is_trash(to) && !is_trash(from) { Operation::Delete } else { Operation::Unlink };
+    let enters_trash = trash::root_of(to).is_some_and(|root| trash::root_of(from) != Some(root));
+    let removal = if enters_trash { Operation::Delete } else { Operation::Unlink };
     let addition = Operation::RenameTo { replace: *replace };
     Ok([
         key(bucket, from, Right::Delete, removal)?,

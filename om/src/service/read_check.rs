@@ -78,7 +78,7 @@ impl<L: Log> Om<L> {
         Ok(CallerRights { settings, caller: context.caller(), subject, buckets, tenancies })
     }
 
-    fn read_check(&self, context: &Context<'_>) -> ReadCheck {
+    pub(super) fn read_check(&self, context: &Context<'_>) -> ReadCheck {
         ReadCheck {
             settings: self.config.settings(),
             caller: context.caller(),

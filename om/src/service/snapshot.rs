@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use ozone_common::Error;
+use ozone_common::acl::Right;
 use ozone_common::id::DirectoryId;
 use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::NamespaceView;
 use crate::core::command::Command;
 use crate::core::snapshots::{diff, snapshot, snapshottable};
+use crate::core::{NamespaceView, StrictLevel};
 use crate::log::Log;
 use crate::prepare::convert;
 
@@ -96,7 +97,13 @@ impl<L: Log> Om<L> {
         request: om::DiffSnapshots,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
+        let mut listing = self.read_check(context);
         self.read_blocking_checked(context, move |view, permissions| {
+            if view.is_strict(StrictLevel::Two)? {
+                // A diff shows the names that a listing of the bucket would.
+                listing.required.iter_mut().for_each(|required| required.right = Right::List);
+                listing.run(view)?;
+            }
             Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, permissions)?)))
         })
         .await

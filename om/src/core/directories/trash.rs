@@ -40,6 +40,36 @@ pub(crate) fn contains(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
 }
 
+/// Returns `.Trash` or `user/USER/.Trash`, if `path` is that directory or is inside it.
+pub(crate) fn root_of(path: &[u8]) -> Option<&[u8]> {
+    let mut parts = path.split(|byte| *byte == b'/');
+    let start = if path.starts_with(b"user/") { parts.by_ref().take(2).map(|part| part.len() + 1).sum() } else { 0 };
+    (parts.next()? == TRASH.as_bytes()).then(|| &path[..start + TRASH.len()])
+}
+
+/// Checks that an entry stays protected if it moves to `path` below `ancestors`, and that is in a trash.
+pub(crate) fn check_destination(
+    tx: &Tx<'_>,
+    bucket: &BucketRow,
+    path: &KeyName,
+    ancestors: &[Arc<Directory>],
+) -> Result<(), Error> {
+    let Some(((user, original), home)) = split(path.as_bytes()).zip(ancestors.get(1)) else { return Ok(()) };
+    if original.strip_prefix(b".reserved/raw/").unwrap_or(original).starts_with(b".reserved/.inodes/") {
+        let text = "cannot move an inode path to the trash, where policies need the original path; use that path";
+        return Err(Error::new(ErrorCode::InvalidPath, text));
+    }
+    // Any user can create a directory in `.Trash`, with any name and mode.
+    let user = String::from_utf8_lossy(user);
+    let is_callers = contains(path.as_bytes()) && user == trash_home(&tx.caller.user);
+    let owner = owner_of(&home.row, bucket);
+    if bucket.posix_permissions && is_callers && owner != bucket.owner && !tx.caller.is(owner) {
+        let text = format!("cannot move to the trash: `{TRASH}/{user}` belongs to `{owner}`");
+        return Err(Error::new(ErrorCode::PermissionDenied, text));
+    }
+    Ok(())
+}
+
 /// Returns the path of the caller's trash, with a trailing slash.
 pub(crate) fn home(caller: &Caller) -> Vec<u8> {
     format!("{TRASH}/{}/", trash_home(&caller.user)).into_bytes()
@@ -100,14 +130,7 @@ pub(crate) fn move_to_trash(
     // The move can create directories in the trash, but a quota must never prevent a delete.
     tx.enforces_quotas = false;
     let (location, existing) = tx.prepare_location(bucket, &target, false, NewEntry::File)?;
-    if let Some(home) = location.ancestors.get(1).filter(|_| bucket.posix_permissions)
-        && owner_of(&home.row, bucket) != bucket.owner
-        && !tx.caller.is(owner_of(&home.row, bucket))
-    {
-        let (path, owner) = (String::from_utf8_lossy(&own_trash), owner_of(&home.row, bucket));
-        let text = format!("cannot move to the trash: `{}` belongs to `{owner}`", path.trim_end_matches('/'));
-        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
-    }
+    check_destination(tx, bucket, &target, &location.ancestors)?;
     if existing.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }

@@ -190,6 +190,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
         }
         remove_rename_target(tx, id, to, &existing, is_directory)?;
     }
+    trash::check_destination(tx, &bucket, to, &ancestors)?;
     if trash::contains(to.as_bytes()) {
         tx.require_no_snapshots(id, &source.row)?;
     }

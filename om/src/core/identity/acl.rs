@@ -301,8 +301,8 @@ impl ReachedBucket {
                 }
                 let Some(row) = find_row(view, bucket, key, version.as_ref())? else { return Ok(()) };
                 let right = match right {
-                    // Creating an existing directory changes nothing in it.
-                    Right::Create if row.is_subdirectory() => return Ok(()),
+                    // Creating an existing directory changes nothing in it, but a marker replaces its metadata.
+                    Right::Create if row.is_subdirectory() && (row.implicit || !required.overwrites()) => return Ok(()),
                     Right::Create => Right::Write,
                     right => right,
                 };
@@ -436,7 +436,8 @@ pub(crate) fn path_allows(
             return Ok(false);
         }
         let action = if right == Right::Read { Action::GetObject } else { Action::PutObject };
-        for original in Aliases::of(path, action, true).originals {
+        let Aliases { originals, unmounted, .. } = Aliases::of(path, action, true);
+        for original in originals.into_iter().chain(unmounted) {
             if !allows(&original)? {
                 return Ok(false);
             }
@@ -650,6 +651,11 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
         AclTarget::Bucket(address) => {
             let mut row = find_bucket_or_link(tx.view, address)?;
             let changed = apply(&mut row.acl, &row.owner, change)?;
+            if let Some(source) = link::target(&row)?.filter(|_| !changed && matches!(change, AclChange::Remove(_))) {
+                let text =
+                    format!("link `{address}` has no such entry; to revoke access, change its source `{source}`");
+                return Err(Error::invalid(text).into());
+            }
             tx.put_bucket(&row)?;
             acl_info(&row.owner, &row.acl, changed)
         }
@@ -684,7 +690,9 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
                 AclChange::Add(_) => false,
                 AclChange::Set(entries) => entries.is_empty(),
                 AclChange::Remove(entries) => {
-                    row.acl.is_empty() && entries.iter().all(|entry| is_owner_entry(entry, &row.owner))
+                    row.acl.is_empty()
+                        && !entries.is_empty()
+                        && entries.iter().all(|entry| is_owner_entry(entry, &row.owner))
                 }
             };
             let changed = if delete_row {

@@ -94,6 +94,11 @@ impl RequiredAccess {
         self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::MakeDirectory))
     }
 
+    /// Returns whether a new object may replace the target.
+    pub(crate) fn overwrites(&self) -> bool {
+        self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::Create { replace: true }))
+    }
+
     /// Returns whether a change needs permissions on the directories below its path.
     pub(crate) fn covers_tree(&self) -> bool {
         self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::Delete))

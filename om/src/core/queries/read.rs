@@ -199,7 +199,10 @@ pub(crate) fn find_key(
     };
     let found = match &selector.version {
         Some(version) => {
-            let found = version::find(view, &bucket, name.as_bytes(), version)?;
+            // A mirror stages entries below `.snapshot`, under names that its policies do not know.
+            let is_staged = bucket.layout() == Layout::FileSystemOptimized
+                && name.as_bytes().starts_with(snapshot::SNAPSHOT_DIRECTORY);
+            let found = version::find(view, &bucket, name.as_bytes(), version)?.filter(|_| !is_staged);
             if found.is_none() && content == 0 {
                 let text = format!("key `{name}` has no version `{version}`");
                 return Err(Error::new(ErrorCode::VersionNotFound, text).into());

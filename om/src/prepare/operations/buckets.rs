@@ -122,9 +122,7 @@ declare! { |r|
         native: access::snapshot_directory(&r.bucket, Right::List, &r.prefix),
     }
     DiffSnapshots = "SNAPSHOT_DIFF", SelfCheckedRead, User, bucket(&r.bucket), NO_LIST => {
-        s3: needs::bucket(&r.bucket)?
-            .grant(A::ListBucket, snapshot_listing(&r.from))
-            .grant(A::ListBucket, snapshot_listing(&r.to)),
+        s3: needs::diff(r)?,
         native: access::diff(r),
     }
     ListSnapshottable = "LIST_SNAPSHOTTABLE_DIRECTORIES", SelfCheckedRead, User, bucket(&r.bucket), NO_LIST => {

@@ -308,8 +308,10 @@ impl<'a> Evaluator<'a> {
         let has_trash = is_source && may_contain_trash(&top);
         let (rules, context) = (self.rules(), self.conditions(Query::default()));
         let is_uniform = |selection| {
+            // Only a read in the trash needs an `Allow` on the original path.
+            let on_originals = if action == Action::GetObject { selection } else { Statements::Deny };
             rules.is_uniform_below(action, &top, selection, &context)
-                && (!has_trash || rules.is_uniform_below(action, b"", Statements::Deny, &context))
+                && (!has_trash || rules.is_uniform_below(action, b"", on_originals, &context))
         };
         if is_uniform(Statements::All) {
             let any = [&top[..], b"x"].concat();

@@ -191,6 +191,14 @@ pub fn snapshot_listing(name: &str) -> Target {
     Target::Listing(snapshot_directory(name), Bytes::new())
 }
 
+/// Returns the listing of the directory that a diff compares, which only the name of its first snapshot has.
+pub fn diff(request: &om::DiffSnapshots) -> Result<Needs, Error> {
+    let (directory, _, subdirectory) = crate::core::snapshots::diff::split_name(&request.from);
+    let slash = if subdirectory.is_empty() || subdirectory.ends_with('/') { "" } else { "/" };
+    let prefix = Bytes::from([directory, subdirectory, slash].concat());
+    Ok(bucket(&request.bucket)?.grant(Action::ListBucket, Target::Listing(prefix, Bytes::new())))
+}
+
 pub fn snapshot_directory(name: &str) -> Bytes {
     Bytes::copy_from_slice(&name.as_bytes()[..name.rfind('/').map_or(0, |slash| slash + 1)])
 }
