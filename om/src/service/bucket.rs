@@ -1,6 +1,7 @@
 //! Handlers for volume and bucket requests.
 
 use bytes::Bytes;
+use md5::{Digest, Md5};
 use ozone_common::name::{S3_VOLUME, VolumeName};
 use ozone_common::peer::PeerRole;
 use ozone_common::tag::BUCKET_TAGS_MAX;
@@ -20,6 +21,19 @@ use crate::tables;
 fn reserved(name: &str) -> Error {
     let text = format!("{name} is reserved for the root of the filesystem (`fs.root`), and only admins may create it");
     Error::new(ErrorCode::PermissionDenied, text)
+}
+
+/// Refuses to create the bucket that other users know as `/tmp`, because its owner could read their files. That is
+/// `/tmp/tmp` if they share it, and otherwise the MD5 of a user's name.
+fn check_tmp_name(address: &Address, user: &str) -> Result<(), Error> {
+    let name = address.bucket.as_str();
+    let own = format!("{:032x}", u128::from_be_bytes(Md5::digest(user).into()));
+    let is_digest = name.len() == own.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if address.volume.as_str() != "tmp" || name == own || name != "tmp" && !is_digest {
+        return Ok(());
+    }
+    let text = format!("bucket `{address}` is reserved for the `/tmp` of other users, and only admins may create it");
+    Err(Error::new(ErrorCode::PermissionDenied, text))
 }
 
 impl<L: Log> Om<L> {
@@ -151,6 +165,9 @@ impl<L: Log> Om<L> {
             || context.identity.admin
             || request.root_mode.is_some()
             || !self.enforces_acls(context.identity) && !self.is_root_volume(&address.volume);
+        if !context.identity.admin && request.root_mode.is_none() && self.enforces_acls(context.identity) {
+            check_tmp_name(&address, &context.identity.user)?;
+        }
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
         self.check_new_owner(context, &address, &owner).await?;
         let source = request.source.map(|source| convert::address(Some(source))).transpose()?;

@@ -65,6 +65,8 @@ pub enum Operation {
     SetGroup(String),
     /// Sets or removes the extended attribute with this name.
     ChangeAttribute(String),
+    /// Changes the entry's replication or storage policies, which the files of all users in a directory inherit.
+    ChangeStorage,
 }
 
 /// The permissions of a caller who is not a superuser, in a bucket with POSIX permissions.
@@ -254,10 +256,12 @@ impl Permissions<'_> {
             (Operation::ChangeAttribute(name), _) if !name.starts_with(USER_NAMESPACE) => {
                 Err(denied(format!("User doesn't have permission for xattr: {name}")))
             }
-            (Operation::ChangeAttribute(_), Some(row)) => match self.inode(row).is_sticky() {
-                true => self.require_owner(row, resolved),
-                false => self.require(row, WRITE, here),
-            },
+            (Operation::ChangeAttribute(_) | Operation::ChangeStorage, Some(row)) => {
+                match self.inode(row).is_sticky() {
+                    true => self.require_owner(row, resolved),
+                    false => self.require(row, WRITE, here),
+                }
+            }
             _ => Ok(()),
         }
     }

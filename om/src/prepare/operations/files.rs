@@ -9,7 +9,9 @@ use ozone_proto::om::v1::OpenMode;
 use super::Resource::Cluster;
 use super::resource::{bucket, key};
 use super::{ITEMS_MAX, NO_LIST};
-use crate::core::command::Operation::{Access, Create, Delete, List, MakeDirectory, Own, ReadInline, ReadTree, Stat};
+use crate::core::command::Operation::{
+    Access, ChangeStorage, Create, Delete, List, MakeDirectory, Own, ReadInline, ReadTree, Stat,
+};
 use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
 use crate::prepare::policy::needs::{self, Target, snapshot_listing, without_slash};
@@ -67,7 +69,7 @@ declare! { |r|
             true => needs::bucket(&r.bucket)?.administer(),
             false => needs::bucket(&r.bucket)?.grant(A::PutObject, Target::Entry(r.path.clone())),
         },
-        native: access::key(&r.bucket, &r.path, Right::Write, Access(WRITE)),
+        native: access::key(&r.bucket, &r.path, Right::Write, ChangeStorage),
     }
     ConcatFiles = "CONCAT_FILES", Change, User, key(&r.bucket, &r.target),
         (r.sources.len(), DELETE_KEYS_MAX, "sources") => {

@@ -211,6 +211,10 @@ record Changes(Generator g) {
 
   private Step setStoragePolicy() {
     String path = g.any();
+    // Only O3 protects a directory's policies by the sticky bit.
+    if (g.run.isSticky(path)) {
+      return mkdirs();
+    }
     if (g.chance(30)) {
       return g.change("unsetStoragePolicy", List.of(path), "", (c, out) -> c.fs().unsetStoragePolicy(c.path(path)));
     }
@@ -221,6 +225,9 @@ record Changes(Generator g) {
 
   private Step setErasureCodingPolicy() {
     String path = g.directory();
+    if (g.run.isSticky(path)) {
+      return mkdirs();
+    }
     String policy = "RS-6-3-1024k";
     // Neither cluster has the datanodes to write with the policy.
     return g.change("setErasureCodingPolicy", List.of(path), policy + ", and back", (c, out) -> {
