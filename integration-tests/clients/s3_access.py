@@ -100,6 +100,8 @@ def policies_of_users_and_groups_count_within_a_second():
             subprocess.run([os.environ["OZONE_PROGRAM"], "s3", "policy", "detach", name, "-u", BOB], capture_output=True)
         ozone("s3", "group", "remove", "access-dev", BOB)
         ozone("s3", "policy", "detach", "access-write", "-g", "access-dev")
+        ozone("s3", "policy", "unrestrict", "-u", BOB)
+        ozone("s3", "policy", "unrestrict", "-g", "access-dev")
         for name in ("access-read", "access-write", "access-none"):
             ozone("s3", "policy", "delete", name)
 

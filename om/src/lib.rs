@@ -32,5 +32,5 @@ pub use self::core::identity::policy::PER_IDENTITY_MAX;
 pub use config::Config;
 pub use prepare::site::check_site_rules;
 pub use server::{Handle, check_files, init, init_member, member_config, recover, start};
-pub use service::{check_access_key, check_identity_name, check_name, check_policy};
+pub use service::{check_access_key, check_external_name, check_identity_name, check_name, check_policy};
 pub use tables::restore::mark_restored;

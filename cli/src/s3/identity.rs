@@ -163,12 +163,25 @@ pub(super) fn info(cluster: &ClusterArgs, output: Output, identity: IdentityName
     })
 }
 
+/// Joins names with spaces, and quotes those that contain one.
+pub(super) fn names(names: &[String]) -> String {
+    let quoted = names.iter().map(|name| if name.contains(' ') { format!("{name:?}") } else { name.clone() });
+    if names.is_empty() { "-".to_owned() } else { quoted.collect::<Vec<_>>().join(" ") }
+}
+
+/// Lists attached policies, or says that a restriction has outlasted them.
+pub(super) fn policies(policies: &[String], is_restricted: bool) -> String {
+    match policies {
+        [] if is_restricted => "- (still restricted; see `ozone s3 policy unrestrict`)".to_owned(),
+        _ => names(policies),
+    }
+}
+
 fn describe(identity: &om::Identity) -> String {
     let (kind, others) = if identity.group { ("Group", "Users") } else { ("User", "Groups") };
-    let names = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
     let mut pairs = vec![
         (kind, render::name(identity.name.as_bytes())),
-        ("Policies", names(&identity.policies)),
+        ("Policies", policies(&identity.policies, identity.is_restricted)),
         (others, names(&identity.others)),
     ];
     if !identity.access_keys.is_empty() {
@@ -189,6 +202,8 @@ struct IdentityJson<'a> {
     groups: Option<&'a [String]>,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     access_keys: &'a [String],
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_restricted: bool,
 }
 
 impl<'a> From<&'a om::Identity> for IdentityJson<'a> {
@@ -200,6 +215,7 @@ impl<'a> From<&'a om::Identity> for IdentityJson<'a> {
             users: others.filter(|_| identity.group),
             groups: others.filter(|_| !identity.group),
             access_keys: &identity.access_keys,
+            is_restricted: identity.is_restricted,
         }
     }
 }

@@ -59,9 +59,16 @@ pub enum Command {
         whom: IdentityArgs,
     },
     /// Detach a policy from a user or group
+    ///
+    /// With level 2 of the strict access rules, a user who is left without a policy stays restricted.
     Detach {
         /// Name of the policy
         name: String,
+        #[command(flatten)]
+        whom: IdentityArgs,
+    },
+    /// Let a user, or a group's users, create and use their own buckets again whenever they have no policy
+    Unrestrict {
         #[command(flatten)]
         whom: IdentityArgs,
     },
@@ -144,6 +151,9 @@ impl Command {
             }
             Self::Detach { name, whom: identity } => {
                 change(cluster, output, identity.into(), IdentityChange::DetachPolicy, vec![name])
+            }
+            Self::Unrestrict { whom: identity } => {
+                change(cluster, output, identity.into(), IdentityChange::Unrestrict, vec![String::new()])
             }
         }
     }

@@ -164,12 +164,11 @@ fn time_or_dash(ms: u64) -> String {
 }
 
 fn describe(user: &om::UserInfo) -> String {
-    let names = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
     let pairs = render::pairs([
         ("User", render::name(user.name.as_bytes())),
         ("State", state(user).to_owned()),
-        ("Policies", names(&user.policies)),
-        ("Groups", names(&user.groups)),
+        ("Policies", identity::policies(&user.policies, user.is_restricted)),
+        ("Groups", identity::names(&user.groups)),
     ]);
     if user.access_keys.is_empty() {
         return pairs;
@@ -200,6 +199,7 @@ struct UserJson<'a> {
     keys: Vec<KeyJson<'a>>,
     is_admin: bool,
     is_suspended: bool,
+    is_restricted: bool,
 }
 
 /// The JSON output for an access key.
@@ -230,6 +230,7 @@ impl<'a> From<&'a om::UserInfo> for UserJson<'a> {
             keys: user.access_keys.iter().map(to_key).collect(),
             is_admin: user.admin,
             is_suspended: user.is_suspended,
+            is_restricted: user.is_restricted,
         }
     }
 }

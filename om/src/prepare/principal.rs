@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::name::S3_VOLUME;
+use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Policy, is_federated_name, plain_name, stored_identity_policy};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::TenantRole;
@@ -34,6 +35,8 @@ pub(crate) struct Principal {
     pub is_tenant_admin: bool,
     /// Whether the name belongs to a tenant that has revoked the user, or has never assigned the user.
     pub is_unassigned: bool,
+    /// Whether the user has lost policies, and no admin has lifted the restriction since.
+    pub is_restricted: bool,
     /// The time until which the user is suspended, or 0.
     pub suspended_until_ms: u64,
     /// The names under which a tenant's user is one user in the tenant, if the access rules are strict.
@@ -59,11 +62,25 @@ impl Principal {
             policies: has_policies.then(|| documents.iter().map(parse).collect()),
             is_tenant_admin: row.role >= TenantRole::TenantAdmin as u32,
             is_unassigned: tenant::is_unassigned(view, user)?,
+            is_restricted: row.is_restricted,
             suspended_until_ms: user_state::suspended_until_ms(view, user, &row)?,
             is_tenant_user: row.role != 0,
             groups,
             member,
         })
+    }
+
+    /// Fails with `PermissionDenied` if no call may be made for the user. `now_ms` returns the time.
+    pub fn require_admitted(&self, now_ms: impl FnOnce() -> u64) -> Result<(), Error> {
+        if self.suspended_until_ms != 0 && now_ms() < self.suspended_until_ms {
+            return Err(user_state::suspended(&self.user));
+        }
+        // A connection outlives its credential by up to a second, and the revocation has removed the user's `Deny`.
+        if self.is_unassigned {
+            let text = format!("user `{}` is not assigned to the tenant", self.user);
+            return Err(Error::new(ErrorCode::PermissionDenied, text));
+        }
+        Ok(())
     }
 
     fn tenant(&self) -> Option<&str> {

@@ -16,7 +16,7 @@ use super::principal::{Principal, Recent};
 use crate::config::groups_in;
 use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Member, RequiredAccess};
-use crate::core::identity::{tenant, user_state};
+use crate::core::identity::tenant;
 use crate::core::{CoreError, NamespaceView};
 
 /// The tenant that contains the target of a request, under strict access rules.
@@ -33,13 +33,12 @@ impl Tenancy {
     /// Returns the caller's names and groups in the tenant.
     ///
     /// # Errors
-    /// `PermissionDenied` if the tenant's user is suspended. Only a federated user's suspension ends by itself.
+    /// `PermissionDenied` if the tenant's user is suspended or revoked. Only a federated user's suspension ends by
+    /// itself.
     pub fn active_member(&self) -> Result<Option<Arc<Member>>, Error> {
         let Some(principal) = &self.principal else { return Ok(None) };
-        match principal.suspended_until_ms {
-            0 => Ok(principal.member.clone()),
-            _ => Err(user_state::suspended(&principal.user)),
-        }
+        principal.require_admitted(|| 0)?;
+        Ok(principal.member.clone())
     }
 }
 
@@ -102,7 +101,10 @@ impl TenancyResolver {
             })?,
             None => caller.clone(),
         };
-        let principal = Some(principal).filter(|it| it.member.as_ref().is_some_and(|member| *member.tenant == *tenant));
+        // The revocation of a user who had policies must not leave the plain name in the tenant without them.
+        let is_revoked = principal.is_unassigned && principal.is_restricted;
+        let principal = Some(principal)
+            .filter(|it| is_revoked || it.member.as_ref().is_some_and(|member| *member.tenant == *tenant));
         Ok(Some(Tenancy { is_behind_link: *tenant != *volume, tenant, principal }))
     }
 }

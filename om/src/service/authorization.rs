@@ -12,7 +12,6 @@ use ozone_rpc::session::IncomingCall;
 use super::{Context, Om, reply};
 use crate::config::Config;
 use crate::core::command::Policies;
-use crate::core::identity::user_state;
 use crate::log::Log;
 use crate::prepare::authorize::Rule;
 use crate::prepare::identity::{CredentialKind, Identity, PeerKind};
@@ -123,14 +122,7 @@ impl<L: Log> Om<L> {
             return Ok(context);
         }
         let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
-        if principal.suspended_until_ms != 0 && self.now_ms() < principal.suspended_until_ms {
-            return Err(user_state::suspended(&identity.user));
-        }
-        // A connection outlives its credential by up to a second, and the revocation has removed the user's `Deny`.
-        if principal.is_unassigned {
-            let text = format!("user `{}` is not assigned to the tenant", identity.user);
-            return Err(Error::new(ErrorCode::PermissionDenied, text));
-        }
+        principal.require_admitted(|| self.now_ms())?;
         // A session policy cancels a superuser's privileges, as it does an admin's.
         let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
         // The operations with this rule change volumes, and a tenant's user has no second name there.

@@ -31,15 +31,17 @@ pub fn check_policy(document: &str) -> Result<(), Error> {
         .map_err(|error| malformed(error.to_string()))
 }
 
-/// Validates the name of a user or group that policies are attached to. An identity provider chooses federated names,
-/// and they never serve as access keys, so they may contain any printable character.
+/// Validates the name of a user that policies are attached to.
 pub fn check_identity_name(name: String, kind: &str) -> Result<String, Error> {
-    if !is_federated_name(&name) {
-        return check_name(name, kind);
-    }
-    if name.len() > USER_LENGTH_MAX || name.contains(char::is_control) {
+    if is_federated_name(&name) { check_external_name(name, kind) } else { check_name(name, kind) }
+}
+
+/// Validates the name of a group, or of a federated user. A directory or an identity provider chooses such names, and
+/// they never serve as access keys, so they may contain any printable character.
+pub fn check_external_name(name: String, kind: &str) -> Result<String, Error> {
+    if name.trim().is_empty() || name.len() > USER_LENGTH_MAX || name.contains(char::is_control) {
         return Err(Error::invalid(format!(
-            "invalid {kind} name `{}`: expected at most {USER_LENGTH_MAX} bytes without control characters",
+            "invalid {kind} name `{}`: expected 1 to {USER_LENGTH_MAX} bytes without control characters",
             name.escape_debug()
         )));
     }
@@ -63,11 +65,15 @@ impl<L: Log> Om<L> {
         request: om::ChangeIdentity,
     ) -> Result<Bytes, Error> {
         let kind = if request.group { IdentityKind::Group } else { IdentityKind::User };
-        let name = check_identity_name(request.name, if request.group { "group" } else { "user" })?;
+        let name = match kind {
+            IdentityKind::Group => check_external_name(request.name, "group")?,
+            IdentityKind::User => check_identity_name(request.name, "user")?,
+        };
         let target = request.what;
         let change = match (om::IdentityChange::try_from(request.change), kind) {
             (Ok(om::IdentityChange::AttachPolicy), _) => IdentityChange::Attach(target),
             (Ok(om::IdentityChange::DetachPolicy), _) => IdentityChange::Detach(target),
+            (Ok(om::IdentityChange::Unrestrict), _) => IdentityChange::Unrestrict,
             (Ok(om::IdentityChange::AddUser), IdentityKind::Group) => {
                 IdentityChange::AddUser(check_identity_name(target, "user")?)
             }
@@ -194,11 +200,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_federated_names_may_contain_separators() {
+    async fn only_groups_and_federated_users_may_contain_separators() {
         let fixture = setup(10, |_| {});
         call_as(&fixture, "root", put_policy(READ_POLICY)).await.unwrap();
         let (user, group) = ("oidc.ci:repo:acme/lake:ref:refs/heads/main", "oidc:/Équipe A/cn=x,ou=y");
-        for op in [attach(user, false), attach(group, true)] {
+        for op in [attach(user, false), attach(group, true), attach("a/b", true)] {
             call_as(&fixture, "root", op).await.unwrap();
         }
         for (federated, groups) in [(user, vec![]), ("oidc:eve", vec![group.to_owned()])] {
@@ -207,7 +213,9 @@ mod tests {
         }
         let access_key = RequestOp::GetSecret(om::GetSecret { user: user.into(), create: true, another: false });
         let too_long = format!("oidc:{}", "x".repeat(USER_LENGTH_MAX));
-        for op in [attach("a/b", true), attach("oidc:a\nb", true), attach(&too_long, false), access_key] {
+        for op in
+            [attach("a/b", false), attach(" ", true), attach("oidc:a\nb", true), attach(&too_long, false), access_key]
+        {
             assert_eq!(call_as(&fixture, "root", op).await.err(), Some(ErrorCode::InvalidArgument));
         }
         fixture.check_invariants();

@@ -103,7 +103,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::access_key::check_access_key;
 use self::authorization::AuditGuard;
-pub use self::identity::{check_identity_name, check_policy};
+pub use self::identity::{check_external_name, check_identity_name, check_policy};
 pub use self::secret::check_name;
 use crate::background::key_use::KeyUses;
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};

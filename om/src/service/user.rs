@@ -90,7 +90,8 @@ impl<L: Log> Om<L> {
         if groups.len() > GROUPS_MAX || user.is_empty() && !groups.is_empty() {
             return Err(Error::invalid(format!("a user has at most {GROUPS_MAX} groups, and an anonymous one none")));
         }
-        groups = groups.into_iter().map(|group| check_identity_name(group, "group")).collect::<Result<_, _>>()?;
+        groups =
+            groups.into_iter().map(|group| super::check_external_name(group, "group")).collect::<Result<_, _>>()?;
         groups.extend(identity.asserted_groups.iter().filter(|_| is_self).cloned());
         let groups = if user.is_empty() { groups } else { self.external_groups(&user, &groups).await? };
         let (is_admin, is_for_admin) = (!user.is_empty() && self.config.is_admin(&user), identity.admin);

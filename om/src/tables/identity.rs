@@ -3,8 +3,8 @@
 //! - `identity`: kind ‖ name → [`IdentityRow`].
 //! - `policy`: name → [`PolicyRow`].
 //!
-//! A user has a row only if the user has policies, groups, additional access keys, a tenant or a suspension. A user
-//! without a row has the permissions of an AWS account.
+//! A user has a row only if the user has policies, groups, additional access keys, a tenant, a restriction or a
+//! suspension. A user without a row has the permissions of an AWS account.
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table};
@@ -23,7 +23,7 @@ pub enum IdentityKind {
     Group,
 }
 
-/// A user or group. Tags 1–5 in use.
+/// A user or group. Tags 1–6 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IdentityRow {
     /// The names of the attached policies.
@@ -42,6 +42,21 @@ pub struct IdentityRow {
     /// The time until which the user is suspended, in milliseconds since the Unix epoch. `u64::MAX` has no end.
     #[prost(uint64, tag = "5")]
     pub suspended_until_ms: u64,
+    /// Whether the user, or each member of the group, lacks the permissions of an account even without a policy.
+    #[prost(bool, tag = "6")]
+    pub is_restricted: bool,
+}
+
+impl IdentityRow {
+    /// Returns whether the row takes the permissions of an account from its user or its members.
+    pub const fn restricts(&self) -> bool {
+        self.is_restricted || !self.policies.is_empty()
+    }
+
+    /// Returns whether the row has only what outlasts the deletion of a user or group.
+    pub const fn is_remnant(&self) -> bool {
+        self.policies.is_empty() && self.memberships.is_empty() && self.access_keys.is_empty() && self.role == 0
+    }
 }
 
 /// An identity policy. Tags 1–4 in use.
@@ -101,6 +116,7 @@ mod tests {
     #[test]
     fn matches_documented_examples() {
         let row = IdentityRow {
+            is_restricted: false,
             policies: vec!["readonly".into()],
             memberships: vec!["dev".into()],
             access_keys: vec!["OZ7".into()],

@@ -15,6 +15,7 @@
 
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
 use ozone_s3::upload::UploadSettings;
@@ -92,6 +93,7 @@ fn admit(request: &Request, bucket: &Bucket, action: Action, verdict: Verdict) -
 pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, action: Action) -> Evaluator<'a> {
     let account = request.identity.account();
     let volume = &*account.volume;
+    let has_tenant_account = account.is_strict && volume != S3_VOLUME;
     let caller = Caller {
         user: &account.user,
         volume,
@@ -102,18 +104,23 @@ pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, ac
         session: request.identity.session_policy(),
         // An S3 request cannot name another volume.
         is_confined: true,
-        has_tenant_account: account.has_two_names(),
+        has_tenant_account,
     };
     let scope = match bucket {
-        Some(bucket) => bucket.scope(action, volume),
+        Some(bucket) => bucket.scope(action, volume, has_tenant_account),
         None => {
             let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
-            Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true, joins_names: false }
+            Scope {
+                name,
+                addressed_volume: volume,
+                volume,
+                bucket: None,
+                has_directories: true,
+                joins_names: has_tenant_account,
+            }
         }
     };
-    // A bucket's lookup tells the tenant of its source, but not that of a link itself or of a new bucket.
-    let joins_names = scope.joins_names || scope.volume == volume && account.has_two_names();
-    Evaluator { caller, scope: Scope { joins_names, ..scope }, observer: None }
+    Evaluator { caller, scope, observer: None }
 }
 
 /// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.

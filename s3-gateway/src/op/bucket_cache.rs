@@ -53,10 +53,11 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Describes the bucket for a decision on `action`. `addressed_volume` is the requester's S3 volume.
+    /// Describes the bucket for a decision on `action`. `addressed_volume` is the requester's S3 volume, and
+    /// `is_tenant` says whether that is a tenant's under strict access rules.
     ///
     /// Deleting a link is authorized against the link itself, and every other action against its source bucket.
-    pub fn scope<'a>(&'a self, action: Action, addressed_volume: &'a str) -> Scope<'a> {
+    pub fn scope<'a>(&'a self, action: Action, addressed_volume: &'a str, is_tenant: bool) -> Scope<'a> {
         let (volume, rules) = match (&self.info.source, action) {
             (Some(_), Action::DeleteBucket) => (
                 addressed_volume,
@@ -66,7 +67,7 @@ impl Bucket {
             (None, _) => (addressed_volume, self.rules()),
         };
         let has_directories = self.layout != "OBJECT_STORE";
-        let joins_names = volume == self.tenant;
+        let joins_names = volume == self.tenant || volume == addressed_volume && is_tenant;
         Scope { name: &self.name, addressed_volume, volume, bucket: Some(rules), has_directories, joins_names }
     }
 

@@ -185,11 +185,13 @@ impl Declarations {
             all.policies.insert(name, document);
         }
         for (name, user) in &all.users {
-            check_identity(name, "user", user.policies.as_deref(), None)
+            check_identity_name(name.clone(), "user")
+                .and_then(|_| check_identity(user.policies.as_deref(), None))
                 .map_err(|error| within("users", name, error))?;
         }
         for (name, Group { users, policies }) in &all.groups {
-            let checked = check_identity(name, "group", policies.as_deref(), users.as_deref());
+            let checked = ozone_om::check_external_name(name.clone(), "group")
+                .and_then(|_| check_identity(policies.as_deref(), users.as_deref()));
             checked.map_err(|error| within("groups", name, error))?;
         }
         for (name, Quiet(entry)) in file.access_keys {
@@ -223,11 +225,10 @@ fn check_owner(owner: Option<&String>) -> Result<()> {
     owner.map_or(Ok(()), |owner| check_identity_name(owner.clone(), "owner").map(drop))
 }
 
-fn check_identity(name: &str, kind: &str, policies: Option<&[String]>, users: Option<&[String]>) -> Result<()> {
-    check_identity_name(name.to_owned(), kind)?;
+fn check_identity(policies: Option<&[String]>, users: Option<&[String]>) -> Result<()> {
     let (policies, users) = (policies.unwrap_or_default(), users.unwrap_or_default());
     if policies.len() > PER_IDENTITY_MAX {
-        return Err(Error::invalid(format!("a {kind} can have at most {PER_IDENTITY_MAX} policies")));
+        return Err(Error::invalid(format!("a user or group can have at most {PER_IDENTITY_MAX} policies")));
     }
     for names in [policies, users] {
         let mut seen = BTreeSet::new();

@@ -242,6 +242,10 @@ fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec
             all.push(AclEntry { rights: permissions, ..mask });
         }
     }
+    // The stored text has these separators, so such an entry would be read as one for another name.
+    if let Some(entry) = all.iter().find(|entry| entry.name.contains([':', ','])) {
+        return Err(Error::invalid(format!("Invalid ACL: the name `{}` contains `:` or `,`.", entry.name)));
+    }
     all.sort_unstable();
     if all.windows(2).any(|pair| pair[0].has_same_key(&pair[1])) {
         return Err(Error::invalid("Invalid ACL: multiple entries with same scope, type and name."));

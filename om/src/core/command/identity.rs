@@ -144,6 +144,8 @@ pub enum IdentityChange {
     AddUser(String),
     /// Removes the named user from the group.
     RemoveUser(String),
+    /// Ends the restriction that earlier policies have left.
+    Unrestrict,
 }
 
 /// A change to a user of a tenant.

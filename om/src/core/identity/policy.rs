@@ -8,12 +8,12 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Op as RowOp, Read, Table};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::CoreError;
 use crate::core::command::IdentityChange;
 use crate::core::queries::list::{page_limit, scan_from};
 use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
-use crate::tables::{corrupt, decode, encode};
+use crate::tables::{Feature, corrupt, decode, encode};
 
 /// LIMIT: policies per user or group, and groups per user. Both limits are 10 in IAM.
 pub const PER_IDENTITY_MAX: usize = 10;
@@ -21,6 +21,9 @@ pub const PER_IDENTITY_MAX: usize = 10;
 const USERS_MAX: usize = 5000;
 /// LIMIT: policies per page of a listing. Each policy can be 6 KiB long.
 const POLICIES_PER_PAGE_MAX: usize = 100;
+
+/// The policy of a restricted user who has no other. It matches no request.
+const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","NotAction":"*","Resource":"*"}]}"#;
 
 fn entity_not_found(message: String) -> CoreError {
     Error::new(ErrorCode::EntityNotFound, message).into()
@@ -87,6 +90,11 @@ pub(crate) fn put_policy(tx: &mut Tx<'_>, name: &str, document: Option<String>) 
     Ok(empty_response())
 }
 
+/// Returns whether a user stays restricted after losing her policies, instead of getting an account's permissions.
+fn keeps_restrictions(tx: &Tx<'_>) -> Result<bool, CoreError> {
+    Ok(tx.has(Feature::StrictLevelTwo) && tx.view.is_strict(StrictLevel::Two)?)
+}
+
 /// Attaches or detaches a policy of a user or group, or changes a group's members.
 pub(crate) fn change(
     tx: &mut Tx<'_>,
@@ -105,7 +113,9 @@ pub(crate) fn change(
         IdentityChange::Detach(policy) => {
             remove_name(&mut row.policies, policy, "attached policy", name)?;
             decrement_attachments(tx, policy)?;
+            row.is_restricted |= row.policies.is_empty() && keeps_restrictions(tx)?;
         }
+        IdentityChange::Unrestrict => row.is_restricted = false,
         IdentityChange::AddUser(user) => {
             let mut member = identity::get(tx.view, IdentityKind::User, user)?;
             if add_name(&mut row.memberships, user, USERS_MAX, "users per group")? {
@@ -117,6 +127,7 @@ pub(crate) fn change(
             remove_name(&mut row.memberships, user, "member", name)?;
             let mut member = identity::get(tx.view, IdentityKind::User, user)?;
             member.memberships.retain(|group| group != name);
+            member.is_restricted |= row.restricts() && keeps_restrictions(tx)?;
             put_identity(tx, IdentityKind::User, user, &member);
         }
     }
@@ -143,16 +154,22 @@ fn decrement_attachments(tx: &mut Tx<'_>, policy: &str) -> Result<(), CoreError>
 }
 
 /// Removes a user from all groups and detaches the user's policies, so that a later user with the same name does not
-/// inherit them. A suspension remains, so that the removal lets nobody in.
+/// inherit them. A suspension and a restriction remain, so that the removal lets nobody in.
 pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Result<(), CoreError> {
     row.policies.iter().try_for_each(|policy| decrement_attachments(tx, policy))?;
+    let mut was_restricted = row.restricts();
     for group in &row.memberships {
         let mut group_row: IdentityRow =
             latest(tx, identity::TABLE, &IdentityKind::Group.key(group))?.unwrap_or_default();
+        was_restricted |= group_row.restricts();
         group_row.memberships.retain(|member| member != user);
         put_identity(tx, IdentityKind::Group, group, &group_row);
     }
-    let remaining = IdentityRow { suspended_until_ms: row.suspended_until_ms, ..IdentityRow::default() };
+    let remaining = IdentityRow {
+        suspended_until_ms: row.suspended_until_ms,
+        is_restricted: was_restricted && keeps_restrictions(tx)?,
+        ..IdentityRow::default()
+    };
     put_identity(tx, IdentityKind::User, user, &remaining);
     Ok(())
 }
@@ -160,25 +177,45 @@ pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Res
 /// Returns the names of all policies that apply to a user: directly, through the groups in `row`, and through `groups`,
 /// which are managed outside the OM.
 pub(crate) fn names(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<BTreeSet<String>> {
-    let mut names: BTreeSet<String> = row.policies.iter().cloned().collect();
-    for group in row.memberships.iter().chain(groups) {
-        names.extend(identity::get(view, IdentityKind::Group, group)?.policies);
-    }
-    Ok(names)
+    Ok(with_groups(view, row, groups)?.policies.into_iter().collect())
 }
 
-/// Returns the documents of the policies that [`names`] returns, in the same order.
+/// Returns a user's row with the policies and restrictions of all her groups.
+fn with_groups(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<IdentityRow> {
+    let mut merged = row.clone();
+    for name in row.memberships.iter().chain(groups) {
+        let group = identity::get(view, IdentityKind::Group, name)?;
+        merged.policies.extend(group.policies);
+        merged.is_restricted |= group.is_restricted;
+    }
+    Ok(merged)
+}
+
+/// Returns the documents of the policies that [`names`] returns, in the same order. The result is empty only for a
+/// user who has the permissions of an account.
 pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<Vec<String>> {
     let document = |name: &String| match identity::policy(view, name)? {
         Some(row) => Ok(row.document),
         None => Err(corrupt(identity::POLICIES, format_args!("attached policy `{name}` is missing"))),
     };
-    names(view, row, groups)?.iter().map(document).collect()
+    let merged = with_groups(view, row, groups)?;
+    if merged.policies.is_empty() && merged.is_restricted {
+        return Ok(vec![EMPTY_POLICY.to_owned()]);
+    }
+    BTreeSet::from_iter(merged.policies).iter().map(document).collect()
 }
 
 fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Identity {
-    let IdentityRow { policies, memberships: others, access_keys, role, .. } = row;
-    om::Identity { name, group: kind == IdentityKind::Group, policies, others, access_keys, role: role as i32 }
+    let IdentityRow { policies, memberships: others, access_keys, role, is_restricted, .. } = row;
+    om::Identity {
+        name,
+        group: kind == IdentityKind::Group,
+        policies,
+        others,
+        access_keys,
+        role: role as i32,
+        is_restricted,
+    }
 }
 
 /// Returns one page of policies.
@@ -207,12 +244,16 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListIdentities) -> Result<om::
     let after = kind.key(&request.start_after);
     let after = Bound::Excluded(after.as_slice());
     for entry in scan_from(view, identity::TABLE, &kind.key(&request.prefix), after)? {
+        let (key, value) = entry?;
+        let row: IdentityRow = decode(identity::TABLE, value)?;
+        if row.is_remnant() && row.suspended_until_ms == 0 {
+            continue;
+        }
         if page.identities.len() == limit {
             page.truncated = true;
             break;
         }
-        let (key, value) = entry?;
-        page.identities.push(identity_info(kind, identity::name(&key)?, decode(identity::TABLE, value)?));
+        page.identities.push(identity_info(kind, identity::name(&key)?, row));
     }
     Ok(page)
 }
@@ -272,7 +313,7 @@ mod tests {
         fixture.run(change(IdentityKind::User, "bob", Detach("read".into()))).unwrap();
         documents_of(&mut fixture, "bob", &[]);
         let users = list(&fixture.store, &om::ListIdentities::default()).unwrap();
-        assert_eq!(users.identities, [], "an empty identity has no row");
+        assert_eq!(users.identities, [], "an empty identity is not listed");
         let groups = list(&fixture.store, &om::ListIdentities { groups: true, ..Default::default() }).unwrap();
         assert_eq!(groups.identities.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["ops"]);
     }

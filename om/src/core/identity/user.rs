@@ -17,7 +17,7 @@ use crate::tables::secret::{self, SecretRow};
 pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om::UserInfo> {
     let row = identity::get(view, IdentityKind::User, &name)?;
     let is_suspended = now_ms < user_state::suspended_until_ms(view, &name, &row)?;
-    let IdentityRow { policies, memberships: groups, access_keys, role, .. } = row;
+    let IdentityRow { policies, memberships: groups, access_keys, role, is_restricted, .. } = row;
     let mut keys = Vec::new();
     for access_key in [name.clone()].into_iter().chain(access_keys) {
         if let Some(row) = secret::get_owned(view, &name, &access_key)? {
@@ -27,7 +27,16 @@ pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om:
         }
     }
     let role = role as i32;
-    Ok(om::UserInfo { name, access_keys: keys, policies, groups, role, is_suspended, ..om::UserInfo::default() })
+    Ok(om::UserInfo {
+        name,
+        access_keys: keys,
+        policies,
+        groups,
+        role,
+        is_suspended,
+        is_restricted,
+        ..om::UserInfo::default()
+    })
 }
 
 /// Returns one page of users, in the order of their names.
@@ -48,8 +57,8 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
     for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
         let (key, value) = entry?;
         let row: IdentityRow = decode(identity::TABLE, value)?;
-        // A deleted user's row can remain with nothing but a suspension that has ended.
-        if now_ms < row.suspended_until_ms || (IdentityRow { suspended_until_ms: 0, ..row }) != IdentityRow::default() {
+        // A deleted user's row can remain with nothing but a restriction, or a suspension that has ended.
+        if now_ms < row.suspended_until_ms || !row.is_remnant() {
             names.insert(identity::name(&key)?);
             count += 1;
         }

@@ -111,7 +111,7 @@ export function FirstPolicyNote() {
 export function detach(policy: string, kind: Kind, name: string) {
   confirm({
     title: `Detach ${policy} from ${name}?`,
-    body: "What the policy allows or denies ends within a second. A user who is left without any policy can create buckets and use her own.",
+    body: "What the policy allows or denies ends within a second. A user who is left without any policy stays restricted until you run “ozone s3 policy unrestrict”. Below level 2 of the strict access rules, she can at once create buckets and use her own.",
     submit: "Detach policy",
     onSubmit: () => api.delete("/policy/attachments", { query: { policy, kind, name } }),
   });
@@ -158,7 +158,7 @@ export function AttachedPolicies({ kind, name, policies }: { kind: Kind; name: s
         empty={
           <Empty title="No policies attached">
             {kind === "user"
-              ? "Unless a group has a policy, the user can create buckets and use her own."
+              ? "Unless she or a group of hers has had a policy, the user can create buckets and use her own."
               : "Attach a policy to give permissions to all members."}
           </Empty>
         }
