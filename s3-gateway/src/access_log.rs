@@ -65,6 +65,8 @@ pub(crate) struct Batch {
     pub owner: String,
     /// The destination bucket and key format.
     pub destination: om::Logging,
+    /// The user who chose the destination, if her permissions apply.
+    pub author: Option<om::Author>,
     /// The time of the first line, in milliseconds since the Unix epoch.
     pub started_ms: u64,
     /// The log lines, each ending in a newline.
@@ -125,6 +127,8 @@ pub(crate) struct LogEntry<'a> {
     pub volume: &'a str,
     pub bucket: &'a str,
     pub owner: &'a str,
+    /// See [`Batch::author`]. It is not part of the line.
+    pub author: Option<&'a om::Author>,
     pub time_ms: u64,
     /// The client's IP address.
     pub client: IpAddr,
@@ -237,12 +241,14 @@ impl AccessLog {
             bucket: entry.bucket.to_owned(),
             owner: entry.owner.to_owned(),
             destination: destination.clone(),
+            author: entry.author.cloned(),
             started_ms: entry.time_ms,
             text: String::new(),
             has_failed: false,
             flush_size: FLUSH_SIZE,
         });
-        if batch.has_failed && batch.destination != *destination {
+        if batch.has_failed && (batch.destination != *destination || batch.author.as_ref() != entry.author) {
+            batch.author = entry.author.cloned();
             (batch.destination, batch.has_failed, batch.flush_size) = (destination.clone(), false, FLUSH_SIZE);
         }
         let previous_size = batch.text.len();
@@ -320,6 +326,7 @@ mod tests {
 
     fn entry<'a>(headers: &'a LoggedHeaders, bucket: &'a str) -> LogEntry<'a> {
         LogEntry {
+            author: None,
             volume: "s3v",
             bucket,
             owner: "alice",

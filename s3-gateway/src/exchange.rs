@@ -159,6 +159,7 @@ pub(crate) async fn handle_request<B: Backend>(
             volume: bucket.source.as_ref().map_or(volume, |source| &source.volume),
             bucket: &bucket.name,
             owner: &bucket.owner,
+            author: bucket.log_author.as_ref(),
             time_ms: gateway.env.clock.now_ms(),
             client: peer.client,
             user: info.identity.as_ref().map_or("", |identity| identity.user()),

@@ -36,6 +36,8 @@ fn objects_in(buckets: &[&BucketWork], field: fn(&WorkProgress) -> Option<WorkAm
 pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<ConversionStatus> {
     let having = |field| summary.buckets.iter().filter(move |work| amount(work, field).keys > 0);
 
+    problems.extend(summary.stopped_jobs.iter().map(|cause| Code::JobStopped.with(format!("O3 {cause}."))));
+
     let (converting, idle): (Vec<_>, Vec<_>) = having(|it| it.below).partition(|work| is_converting(work));
     let unlisted = (summary.buckets_below as usize).saturating_sub(converting.len() + idle.len());
     if let Some(first) = idle.first() {

@@ -288,6 +288,11 @@ impl Condition {
         matches!(self.key, ConditionKey::ExistingTag(_))
     }
 
+    /// Returns whether the condition tests the ID of a version.
+    pub fn uses_version(&self) -> bool {
+        matches!(self.key, ConditionKey::VersionId)
+    }
+
     /// Returns whether the condition restricts access to specific users, networks or addresses, which makes its
     /// statement non-public (S3 User Guide, "The meaning of public").
     pub fn is_narrow(&self) -> bool {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use ozone_common::name::S3_VOLUME;
 use ozone_proto::om::v1 as om;
 
-use crate::alias::Aliases;
+use crate::alias::{Aliases, may_contain_trash};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
 use crate::principal::{arn_of, plain_name, short_name};
 use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
@@ -170,6 +170,20 @@ impl<'a> Evaluator<'a> {
             Some((_, path)) => decide_at(Some(path), !needs_allow, self.observer),
             None => verdict,
         }
+    }
+
+    /// Decides `action` for all keys that can ever start with `prefix`. Returns `None` if a rule may except some of them.
+    pub fn decide_prefix(&self, action: Action, prefix: &[u8], context: &dyn RequestContext) -> Option<Verdict> {
+        // The last component may be the beginning of `user/` or `.Trash/`.
+        let mut completions =
+            [&b"user/"[..], b".Trash/"].into_iter().flat_map(|name| (0..=name.len()).map(|start| &name[start..]));
+        let has_trash =
+            self.scope.has_directories && completions.any(|rest| may_contain_trash(&[prefix, rest].concat()));
+        let is_uniform = self.is_uniform_below(action, prefix, Statements::Exceptions, context)
+            && (!has_trash || self.is_uniform_below(action, b"", Statements::Deny, context));
+        let at =
+            |key: &[u8]| self.decide(action, Query { key: Some(key), owner: Some(""), ..Query::default() }, context);
+        is_uniform.then(|| at(prefix).min(at(&[prefix, UNNAMED].concat())))
     }
 
     /// Returns the policies of the caller, the session and the bucket.

@@ -58,6 +58,8 @@ pub enum Statements {
     All,
     /// The statements whose effect is `Deny`.
     Deny,
+    /// The statements that can withhold access from some resources: a `Deny`, or one with `NotResource`.
+    Exceptions,
 }
 
 /// A validated bucket, identity or session policy.
@@ -146,10 +148,19 @@ impl Policy {
     /// resources can stand for a whole directory.
     pub fn is_uniform_below(&self, request: &AccessRequest<'_>, selection: Statements) -> bool {
         let AccessRequest { requester, action, resource, context } = *request;
-        let is_selected = |statement: &&Statement| selection == Statements::All || statement.effect == Effect::Deny;
+        let is_selected = |statement: &&Statement| match selection {
+            Statements::All => true,
+            Statements::Deny => statement.effect == Effect::Deny,
+            Statements::Exceptions => {
+                statement.effect == Effect::Deny || matches!(statement.resources, Resources::Exclude(_))
+            }
+        };
         let is_relevant = |statement: &&Statement| statement.actions.contains(action) && statement.names(requester);
         self.statements.iter().filter(is_selected).filter(is_relevant).all(|statement| {
-            !statement.conditions.iter().any(Condition::uses_existing_tags)
+            let selects_objects = |condition: &Condition| {
+                condition.uses_existing_tags() || selection == Statements::Exceptions && condition.uses_version()
+            };
+            !statement.conditions.iter().any(selects_objects)
                 && statement.patterns().iter().all(|pattern| pattern.is_uniform_below(resource, context))
         })
     }

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use ozone_common::Error;
 use ozone_common::id::BucketId;
+use ozone_proto::om::v1::SettingKind;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -73,6 +74,11 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
     let Some(bucket) = in_turn.next().map(|(bucket, _)| *bucket) else { return Ok(Step::Idle) };
     // The turn passes on even if this step fails, so that one bucket cannot block the others.
     progress.next_bucket = bucket.get() + 1;
+    if let Some(error) = om.job_refusal(bucket, SettingKind::Lifecycle).await? {
+        tracing::warn!(%error, %bucket, "lifecycle rules are stopped; checking again within an hour");
+        progress.buckets.remove(&bucket);
+        return Ok(Step::Again);
+    }
     let mut cursor = progress.buckets.insert(bucket, Cursor::default()).unwrap_or_default();
     let started = om.env.clock.boot();
     let planned =

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::SettingKind;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -111,7 +112,7 @@ async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: 
         if let Some(peer) = probe.peer.filter(|peer| roles::is_news(&site, *peer)) {
             om.propose_site(SiteCommand::NotePeer(id, revision, peer)).await?;
         }
-        Ok::<_, Error>(probe)
+        om.job_refusal(id, SettingKind::SiteRules).await?.map_or(Ok(probe), Err)
     };
     let probe = match check.await {
         Ok(probe) => probe,

@@ -708,6 +708,11 @@ impl Checker {
                 self.violations.push(format!("usage row exists for missing bucket {bucket}"));
             }
         }
+        for (row_key, _) in rows(view, setting::AUTHORS)? {
+            if view.get(setting::TABLE, &row_key)?.is_none() {
+                self.violations.push(format!("the author of {:?} has no setting", setting::split(&row_key)?));
+            }
+        }
         for (row_key, _) in rows(view, setting::TABLE)? {
             let (bucket, kind) = setting::split(&row_key)?;
             if !with_settings.contains(&bucket.get()) {

@@ -80,7 +80,7 @@ pub struct Identity {
     pub gateway_authorized: bool,
     /// Whether an S3 gateway's client copies another site's changes.
     pub is_other_site: bool,
-    /// Whether an S3 gateway itself reads for site replication. Only the KMS then checks the user.
+    /// Whether an S3 gateway itself reads for site replication. The permissions of the rule's author then apply.
     pub is_site_worker: bool,
     /// The kind of the user's credential.
     pub credential: CredentialKind,

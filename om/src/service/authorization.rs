@@ -54,9 +54,9 @@ impl<L: Log> Drop for AuditGuard<'_, L> {
 /// The cached inputs of authorization.
 pub(super) struct Caches {
     pub os_groups: OsGroups,
-    principals: PrincipalCache,
+    pub principals: PrincipalCache,
     pub tenancies: TenancyResolver,
-    buckets: Arc<BucketRulesCache>,
+    pub buckets: Arc<BucketRulesCache>,
 }
 
 impl Caches {
@@ -103,7 +103,11 @@ impl<L: Log> Om<L> {
             gateway_authorized,
             policies,
         };
-        if identity.is_site_worker && matches!(action, Action::LookupKey | Action::ListVersions) {
+        if identity.is_site_worker
+            && let om_request::Op::LookupKey(om::LookupKey { bucket, .. })
+            | om_request::Op::ListVersions(om::ListVersions { bucket, .. }) = op
+        {
+            Box::pin(self.check_replicated_read(bucket, op)).await?;
             return Ok(Context { required_access: Vec::new(), ..context });
         }
         // Only a gateway may set a write stream, but it does so with the writer's permissions.

@@ -33,6 +33,7 @@ mod fuzz_test;
 mod grant;
 mod identity;
 pub(crate) mod inline_limit;
+mod job;
 mod key;
 #[cfg(test)]
 mod linearizability_test;
@@ -203,6 +204,8 @@ impl Context<'_> {
             uses_access_key: self.uses_access_key(),
             always_checks_acls: self.identity.always_checks_acls(),
             is_other_site: self.identity.is_other_site,
+            asserted_groups: self.identity.asserted_groups.clone(),
+            session_policy: self.identity.session_policy.clone(),
             origin: self.identity.origin.clone(),
         }
     }

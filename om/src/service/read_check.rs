@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_request;
 
 use super::{Context, Om};
-use crate::core::command::{Caller, RequiredAccess};
+use crate::core::command::{Caller, Policies, RequiredAccess};
 use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
@@ -34,13 +34,13 @@ impl ReadCheck {
     }
 }
 
-/// Checks other reads for the caller of a request that covers many buckets or files.
+/// Checks further operations for a user: the caller of a request that covers many buckets or files, or a job's author.
 pub(super) struct CallerRights {
-    settings: Settings,
-    caller: Caller,
-    subject: Subject,
-    buckets: Arc<BucketRulesCache>,
-    tenancies: TenancyResolver,
+    pub settings: Settings,
+    pub caller: Caller,
+    pub subject: Subject,
+    pub buckets: Arc<BucketRulesCache>,
+    pub tenancies: TenancyResolver,
 }
 
 impl CallerRights {
@@ -59,13 +59,24 @@ impl CallerRights {
 
     /// Returns the check that `op` would get as a call of its own.
     pub fn check_for(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<ReadCheck, CoreError> {
-        let (required, own) = (operations::required_access(op)?, (&self.subject.principal, self.subject.is_admin));
+        let requires_allow = self.settings.enforces_acls(&self.caller);
+        self.check(view, operations::required_access(op)?, |subject| {
+            policy::check_for(op, subject, &self.buckets, requires_allow)
+        })
+    }
+
+    /// Returns a check of `required` and of the policies, for whoever the caller is in the target's tenant.
+    pub fn check(
+        &self,
+        view: &NamespaceView<'_>,
+        required: Vec<RequiredAccess>,
+        policies: impl FnOnce(Subject) -> Result<Policies, Error>,
+    ) -> Result<ReadCheck, CoreError> {
+        let own = (&self.subject.principal, self.subject.is_admin);
         // The rows of one view do not change, so the cache need not expire.
         let tenancy = self.tenancies.resolve(|| view, own, &required, Duration::ZERO)?;
         let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
-        let requires_allow = self.settings.enforces_acls(&self.caller);
-        let policies =
-            policy::check_for(op, Subject { tenancy, ..self.subject.clone() }, &self.buckets, requires_allow)?;
+        let policies = policies(Subject { tenancy, ..self.subject.clone() })?;
         Ok(ReadCheck { settings: self.settings, caller: Caller { policies, member, ..self.caller.clone() }, required })
     }
 }

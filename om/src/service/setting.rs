@@ -11,6 +11,7 @@ use prost::Message;
 use super::{Context, Om, reply};
 use crate::background::notify;
 use crate::config::Config;
+use crate::core::buckets::job::Job;
 use crate::core::buckets::{controls, link, setting};
 use crate::core::command::{Address, Command, SettingKind};
 use crate::core::identity::tenant;
@@ -154,6 +155,7 @@ impl<L: Log> Om<L> {
                 Err(error) => return Err(error.into()),
             };
             check_document(&self.config, source.as_ref().unwrap_or(&address), kind, document)?;
+            Box::pin(self.check_new_job(context, &address, kind, document)).await?;
         }
         let put = Command::PutSetting { address, caller: context.caller(), kind, document: request.document };
         self.propose_change(context, put).await
@@ -189,6 +191,7 @@ impl<L: Log> Om<L> {
             revision if revision == request.known_settings => Vec::new(),
             _ => setting::all(&view, BucketId(info.id))?,
         };
+        let logging = if info.settings == 0 { None } else { Job::get(&view, BucketId(info.id), SettingKind::Logging)? };
         let owner = setting::owner(&view, &address)?;
         let has_lists = self.config.enforces_acls() || is_shared;
         Ok(reply(Op::BucketFound(om::BucketFound {
@@ -198,6 +201,7 @@ impl<L: Log> Om<L> {
             has_lists,
             has_public_native_acl,
             tenant,
+            log_author: logging.map(|job| job.author),
             takes_replicas: Feature::Work.is_in(self.log.layout()?),
         })))
     }

@@ -112,6 +112,7 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         // ORDER: only a caller who may set these rules makes the OM use the remote's key.
         self.check_commit(context, command(None)).await?;
+        self.check_new_job(context, &address, om::SettingKind::SiteRules, &new.encode_to_vec().into()).await?;
         let (bucket, name) = (address.clone(), new.remote().to_owned());
         let read = self.read_blocking(move |view| Ok((Site::find(view, &bucket)?, remotes::get(view, &name)?)));
         let (site, remote) = read.await?;

@@ -14,6 +14,7 @@ use parking_lot::MutexGuard;
 
 use super::site::Probe;
 use super::{Context, Om, reply};
+use crate::core::buckets::job::Job;
 use crate::core::command::{Command, SiteCommand};
 use crate::core::site::{Site, pages, queue, rounds};
 use crate::log::Log;
@@ -103,7 +104,9 @@ impl<L: Log> Om<L> {
             for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
                 let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
                 if site.state.ready != 0 || has_retries || rounds::offer(&site, now_ms).is_some() {
-                    due.push((site.rules(view)?, site.remote(view)?, site));
+                    let job = Job::get(view, site.id, om::SettingKind::SiteRules)?.filter(|job| !job.author.is_admin);
+                    let user = job.map_or_else(|| site.bucket.owner.clone(), |job| job.author.user);
+                    due.push((site.rules(view)?, site.remote(view)?, user, site));
                 }
             }
             Ok(due)
@@ -112,7 +115,7 @@ impl<L: Log> Om<L> {
         let (now, mut sites) = (self.env.clock.boot(), self.sites());
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
-        for (rules, (remote, revision), site) in due {
+        for (rules, (remote, revision), user, site) in due {
             let tracked = sites.buckets.entry(site.id).or_default();
             let Some(is_foreign) = tracked.passed_probe(revision).map(|probe| probe.peer.is_none()) else { continue };
             // Another store would keep the versions of both workers.
@@ -128,7 +131,7 @@ impl<L: Log> Om<L> {
                 remote: Some(self.with_secret(remote)?),
                 is_foreign,
                 round: rounds::offer(&site, now_ms),
-                owner: site.bucket.owner,
+                owner: user,
                 lease_ms: LEASE.as_millis() as u64,
             });
         }

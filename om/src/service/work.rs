@@ -169,7 +169,8 @@ impl<L: Log> Om<L> {
                 let read = self.read_blocking(move |view| {
                     Ok((progress::summary(view, time)?, meta::get(view, GlobalCounter::Buckets)?))
                 });
-                let (summary, buckets) = read.await?;
+                let (mut summary, buckets) = read.await?;
+                summary.stopped_jobs = self.stopped_jobs().await?;
                 *cached = Some((self.env.clock.boot() + Duration::from_millis(buckets), summary.clone()));
                 summary
             }

@@ -45,6 +45,8 @@ pub enum Feature {
     StrictLevelTwo,
     /// The OM's own times beside one that a client has asserted. Earlier builds would drop them from a changed row.
     OwnTimes,
+    /// The authors of a bucket's rules and of its conversion. Earlier builds would not update them.
+    Authors,
 }
 
 impl Feature {
@@ -70,7 +72,7 @@ impl Feature {
             | Self::TwoReplicas
             | Self::HdfsAttributes
             | Self::VolumeCreator => 3,
-            Self::StrictLevelTwo | Self::OwnTimes => 4,
+            Self::StrictLevelTwo | Self::OwnTimes | Self::Authors => 4,
         }
     }
 

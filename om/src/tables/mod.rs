@@ -56,6 +56,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (bucket::TABLE, TableOptions::Resident),
     (bucket::NAMES, TableOptions::Resident),
     (setting::TABLE, TableOptions::Rows),
+    (setting::AUTHORS, TableOptions::Rows),
     (lifecycle::TABLE, TableOptions::Queue),
     (work::TABLE, TableOptions::Queue),
     (work::QUEUE, TableOptions::Queue),

@@ -1,6 +1,7 @@
 //! Bucket settings, such as the policy, CORS rules and lifecycle rules.
 //!
-//! `setting`: bucket id ‖ kind → document.
+//! - `setting`: bucket id ‖ kind → document.
+//! - `author`: bucket id ‖ kind → [`Author`](ozone_proto::om::v1::Author).
 //!
 //! Each setting has its own row, so that a long policy does not enlarge the bucket's row, which every command reads.
 
@@ -13,6 +14,8 @@ use super::{corrupt, split_u64};
 
 /// The table of bucket settings.
 pub const TABLE: Table = Table("setting");
+/// The authors of the settings that start background work.
+pub const AUTHORS: Table = Table("author");
 
 /// Returns the row key of a setting.
 pub fn key(bucket: BucketId, kind: SettingKind) -> [u8; 9] {

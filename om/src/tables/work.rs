@@ -143,7 +143,7 @@ impl Amount {
 }
 
 /// The state of one kind of work in one bucket. A cursor is the last subject that a pass has visited: it is empty at
-/// the start of the pass, and absent after its end. Tags 1–17 in use.
+/// the start of the pass, and absent after its end. Tags 1–18 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct StateRow {
     /// The rows in [`Lane::Ready`].
@@ -197,6 +197,9 @@ pub struct StateRow {
     /// Whether a snapshot was deleted, so that skipped objects must be evaluated again after the current passes.
     #[prost(bool, tag = "17")]
     pub is_rescan_due: bool,
+    /// Whether an admin started the last conversion.
+    #[prost(bool, tag = "18")]
+    pub is_admins: bool,
 }
 
 impl StateRow {

@@ -229,7 +229,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Deletes an empty bucket.
     pub(super) async fn delete_bucket(&self, request: Request) -> S3Result<Response> {
-        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
+        let (ctx, address) = (self.ctx_with_session(&request), request.bucket_address()?);
         let delete = om::DeleteBucket { address: Some(address.clone()) };
         self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
         match self.client.delete_bucket(&ctx, delete.clone()).await {

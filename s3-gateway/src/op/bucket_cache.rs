@@ -48,6 +48,8 @@ pub(crate) struct Bucket {
     pub has_public_native_acl: bool,
     /// Whether all OMs understand replica writes.
     pub takes_replicas: bool,
+    /// The user for whom the access log is written, if her permissions apply to it.
+    pub log_author: Option<om::Author>,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -245,6 +247,7 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         has_native_acls: found.has_lists,
         has_public_native_acl: found.has_public_native_acl,
         takes_replicas: found.takes_replicas,
+        log_author: found.log_author,
         settings,
     })
 }

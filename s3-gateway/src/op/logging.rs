@@ -86,7 +86,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Sets a bucket's logging configuration. The target bucket must have the same owner, because logs are written as
+    /// Sets a bucket's logging configuration. The target bucket must have the same owner, because the logs belong to
     /// that user.
     pub(super) async fn put_bucket_logging(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
@@ -135,8 +135,26 @@ impl<B: Backend> Gateway<B> {
         if will_retry { self.access_log.requeue(batch) } else { self.access_log.discard(&batch) }
     }
 
+    /// Checks that `author` could write `log` herself. The call is a native one, so the OM applies her policies.
+    async fn authorize_log(&self, author: &om::Author, log: &ObjectRef) -> S3Result<()> {
+        if author.is_deleted {
+            return Err(S3Error::new(S3Code::AccessDenied, format!("user `{}` was deleted", author.user)));
+        }
+        let policy = Some(&*author.session_policy).filter(|policy| !policy.is_empty());
+        let mut ctx = CallContext::new("access-log", Some(author.user.as_str().into()), self.timeout())
+            .with_protocol(ozone_common::telemetry::Protocol::Native, true);
+        if policy.is_some() || !author.groups.is_empty() {
+            ctx = ctx.with_session(&author.groups, policy);
+        }
+        if let Ok(address) = author.address.parse() {
+            ctx = ctx.with_origin(address, self.request_ids.gateway_id());
+        }
+        Ok(self.client.authorize(&ctx, log.planned_commit("", None, Origin::Put)).await?)
+    }
+
     async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
-        let ctx = CallContext::new("access-log", Some(batch.owner.as_str().into()), self.timeout());
+        let user = batch.author.as_ref().map_or(&batch.owner, |author| &author.user);
+        let ctx = CallContext::new("access-log", Some(user.as_str().into()), self.timeout());
         let ctx = ctx.with_protocol(ozone_common::telemetry::Protocol::S3, false).authorized();
         let key = batch.key(self.env.clock.now_ms(), &self.config.region, self.env.rng.next_u64());
         let (volume, bucket) = (batch.volume.clone(), batch.destination.bucket.clone());
@@ -151,6 +169,9 @@ impl<B: Backend> Gateway<B> {
         if is_foreign || !bucket.is_owned_by(&batch.owner) {
             return Err(S3Code::AccessDenied.into());
         }
+        if let Some(author) = batch.author.as_ref().filter(|author| !author.is_admin) {
+            self.authorize_log(author, &object).await?;
+        }
         let text = bytes::Bytes::copy_from_slice(batch.text.as_bytes());
         let mut checksum = Hasher::new(Algorithm::Crc64Nvme);
         checksum.update(&text);
@@ -158,11 +179,12 @@ impl<B: Backend> Gateway<B> {
             etag_md5: md5(&text).to_vec().into(),
             checksum: Some(checksum.finish().to_om()),
             headers: [("content-type".to_owned(), "text/plain".to_owned())].into(),
+            is_bucket_owners: !bucket.is_owned_by(user),
             ..Default::default()
         };
         let length = text.len() as u64;
         let _reservation = self.reserve_write(length).await?;
-        let lock = self.new_object_key(&batch.owner, &HeaderMap::new(), &bucket).await?;
+        let lock = self.new_object_key(user, &HeaderMap::new(), &bucket).await?;
         let (mut writer, salt) = self.open_writer(&object, &bucket, Some(length), lock.as_ref())?;
         writer.write(text).await?;
         let written = writer.finish(&object.ctx).await?;
@@ -231,6 +253,7 @@ mod tests {
 
         let (gateway, headers) = (&fixture.gateway, LoggedHeaders::default());
         let line = LogEntry {
+            author: None,
             volume: "s3v",
             bucket: "bucket",
             owner: "alice",
@@ -254,6 +277,21 @@ mod tests {
         let key = fixture.backend.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
         let log = fixture.send(call("GET", format!("/logs/{}", String::from_utf8_lossy(&key)))).await.ok();
         assert_eq!((&log.body[..], log.header("content-type")), (batch.text.as_bytes(), Some("text/plain")));
+
+        fixture.backend.state.lock().native_acl_users = Some(vec!["alice"]);
+        let denial = ozone_common::Error::new(ozone_common::ErrorCode::PermissionDenied, "a policy denies it");
+        let author = om::Author { user: "alice".into(), ..Default::default() };
+        for (author, refusal, is_written) in [
+            (om::Author { is_admin: true, ..author.clone() }, Some(denial.clone()), true),
+            (author.clone(), Some(denial), false),
+            (om::Author { is_deleted: true, ..author.clone() }, None, false),
+            (author, None, true),
+        ] {
+            fixture.backend.state.lock().fail_authorize = refusal;
+            gateway.access_log.record(&LogEntry { author: Some(&author), ..line }, &batch.destination);
+            let outcome = gateway.deliver_batch(&gateway.access_log.take(true).pop().unwrap()).await;
+            assert_eq!(outcome.is_ok(), is_written, "{author:?}");
+        }
 
         // A tenant's bucket of the name `alice` must not write to her bucket outside the tenant.
         fixture.send(call("PUT", "/logs").tenant("acme")).await.ok();

@@ -186,6 +186,12 @@ impl Request {
         }
     }
 
+    /// Adds the groups and the policy of the caller's session to `ctx`, if the caller has one.
+    fn add_session(&self, ctx: CallContext) -> CallContext {
+        let Some(claims) = self.identity.session().map(|session| &session.claims) else { return ctx };
+        ctx.with_session(&claims.groups, Some(&*claims.policy).filter(|policy| !policy.is_empty()))
+    }
+
     /// Returns the context for calls to the cluster on the caller's behalf, with a deadline of `timeout` from now.
     fn call_context(&self, admission: Admission, timeout: Duration) -> CallContext {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
@@ -253,6 +259,11 @@ impl<B: Backend> Gateway<B> {
     /// notifications.
     fn ctx_with(&self, request: &Request, admission: Admission) -> CallContext {
         request.call_context(admission, self.timeout()).with_origin(request.peer.client, self.request_ids.gateway_id())
+    }
+
+    /// Like [`Self::ctx`], with the caller's session. The OM needs that to tell whose a bucket's rules are.
+    fn ctx_with_session(&self, request: &Request) -> CallContext {
+        request.add_session(self.ctx(request))
     }
 
     /// Returns a reference to the request's target object.

@@ -198,13 +198,10 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
     async fn remove_directory(&self, directory: &str, to_trash: bool) -> Result<()> {
         let request = self.authorized_delete(directory).await?;
         // The gateway has decided only on the directory. For a native call, the OM applies the policies to its contents.
-        let mut ctx =
-            CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.timeout())
-                .with_protocol(Protocol::Native, request.peer.secure)
-                .with_origin(request.peer.client, self.gateway.request_ids.gateway_id());
-        if let Some(claims) = request.identity.session().map(|session| &session.claims) {
-            ctx = ctx.with_session(&claims.groups, Some(&*claims.policy).filter(|policy| !policy.is_empty()));
-        }
+        let ctx = CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.timeout())
+            .with_protocol(Protocol::Native, request.peer.secure)
+            .with_origin(request.peer.client, self.gateway.request_ids.gateway_id());
+        let ctx = request.add_session(ctx);
         let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
         let delete =
             om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 };

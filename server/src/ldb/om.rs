@@ -1,6 +1,6 @@
 //! Decodes the OM's rows (docs/internals/formats/om-rows.md).
 
-use ozone_client::proto::om::v1::{CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SiteRole};
+use ozone_client::proto::om::v1::{Author, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SiteRole};
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
@@ -33,6 +33,7 @@ rows! {
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
+        backdated_from_ms copied_ms
     }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
@@ -65,6 +66,7 @@ rows! {
     deleted::DeletedRow { not_before_ms ranges bytes_before }
     deleted::DeletedPartsRow { not_before_ms bucket upload replication; text cursor }
     deleted::DeletedDirectoryRow { not_before_ms bucket directory removed; text cursor }
+    Author { user is_admin address groups session_policy is_deleted }
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
     expiry::BackfillRow { done; text cursor }
@@ -85,7 +87,7 @@ rows! {
     work::Amount { keys bytes }
     work::StateRow {
         ready failed skipped done queue_cursor review_cursor count_cursor unconverted below fallback queued_conversions
-        is_converting is_cancelled started started_ms copies_retained is_rescan_due
+        is_converting is_cancelled started started_ms copies_retained is_rescan_due is_admins
     }
     event::EventRow {
         event_type version time_ms length etag_md5 etag_parts user generation source_address request_id gateway
@@ -95,7 +97,7 @@ rows! {
     event::DeliveryRow { event rule_id region bucket_owner }
     secret::SecretRow { created_ms user is_root expires_ms last_used_ms, secret secret_key encrypted }
     delegation::TokenRow { expires_ms is_login, secret password encrypted digest }
-    identity::IdentityRow { policies memberships access_keys role suspended_until_ms }
+    identity::IdentityRow { policies memberships access_keys role suspended_until_ms is_restricted }
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {
         keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
@@ -155,6 +157,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         volume::USAGE => ("", message::<volume::VolumeUsageRow>),
         bucket::TABLE => ("", message::<bucket::BucketRow>),
         bucket::NAMES | setting::TABLE => ("bucket", as_text),
+        setting::AUTHORS => ("bucket", message::<Author>),
         acl::TABLE => ("bucket", message::<acl::PrefixRow>),
         lifecycle::TABLE if row_key.starts_with(&expiry::UPLOAD_AGES) => {
             let (initiated_ms, upload) = expiry::split_upload_age(row_key).map_err(|error| error.to_string())?;

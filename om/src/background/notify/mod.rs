@@ -113,7 +113,9 @@ pub(super) fn report_dropped(bucket: BucketId, target: Option<&str>, count: u64,
         DropReason::QueueFull => (&WARNINGS[0], "the queue is full"),
         DropReason::BucketDeleted => (&WARNINGS[1], "the bucket was deleted before its events were dispatched"),
         DropReason::Expired => (&WARNINGS[2], "the target fails or rejects the events, which are more than a day old"),
-        DropReason::Denied => (&WARNINGS[3], "the target's `volumes` do not include the bucket's volume"),
+        DropReason::Denied => {
+            (&WARNINGS[3], "the target's `volumes` omit the bucket's, or the rule's author may not list it")
+        }
     };
     if let Some(suppressed) = warnings.pass() {
         tracing::warn!(%bucket, target_name = target, count, cause, suppressed, "dropped event notifications");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, counter, gauge};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::SettingKind;
 
 use super::backlog::{Backlog, Batch, Outcome, Round, Settled};
 use super::{accepts_volume, kafka, report_dropped, scan, webhook};
@@ -75,9 +76,23 @@ impl Worker {
             None => Step::Idle,
         };
 
-        let is_denied = |batch: &Batch| accepts_volume(&om.config, &self.target, &batch.queue.volume) == Some(false);
-        let (denied, allowed): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_denied);
-        let outcomes = self.send(om, &allowed).await;
+        let mut allowed = Vec::new();
+        let mut denied = Vec::new();
+        let mut unchecked = Vec::new();
+        for batch in batches {
+            match om.job_refusal(batch.bucket, SettingKind::Notification).await {
+                _ if accepts_volume(&om.config, &self.target, &batch.queue.volume) == Some(false) => denied.push(batch),
+                Ok(Some(_)) => denied.push(batch),
+                Ok(None) => allowed.push(batch),
+                Err(error) => unchecked.push((batch, error)),
+            }
+        }
+        let mut outcomes = self.send(om, &allowed).await;
+        // A failed lookup of one author's groups must not delay the events of other buckets.
+        for (batch, error) in unchecked {
+            outcomes.push(vec![Outcome::Failed(error); batch.events.len()]);
+            allowed.push(batch);
+        }
         let (now, expiry_ms) = (om.env.clock.boot(), om.time().expiry_ms);
         let (mut rows, mut dropped) = (Vec::new(), Vec::new());
         for (batch, outcomes) in allowed.iter().zip(outcomes) {

@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::admin_quota::QuotaRights;
-use super::{controls, quota, volume};
+use super::{controls, job, quota, volume};
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
@@ -98,6 +98,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     }
     for (kind, document) in &create.settings {
         tx.batch.put(setting::TABLE, setting::key(BucketId(row.id), *kind).to_vec(), document.clone());
+        job::record(tx, &tx.caller.as_author(), BucketId(row.id), *kind, true);
     }
     let name = bucket::key(volume_name.as_str(), bucket_name.as_str());
     tx.batch.put(bucket::TABLE, name.clone(), encode(&row));
@@ -222,6 +223,10 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         );
     }
     if row.settings_revision != 0 {
+        for kind in job::KINDS {
+            job::check_change(tx.view, &tx.caller, id, kind)?;
+            job::record(tx, &tx.caller.as_author(), id, kind, false);
+        }
         queue::dispatch_last(tx, id)?;
         let (start, end) = (setting::first_key(id), setting::first_key(BucketId(row.id + 1)));
         tx.batch.delete_range(setting::TABLE, start.to_vec(), end.to_vec());

@@ -3,6 +3,7 @@
 pub(super) mod admin_quota;
 pub(super) mod bucket;
 pub(crate) mod controls;
+pub(crate) mod job;
 pub(crate) mod link;
 pub(crate) mod quota;
 pub(super) mod replication;

@@ -9,11 +9,11 @@ use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
-use crate::core::CoreError;
 use crate::core::command::{Address, Command, CommitKey, Data};
 use crate::core::grants::grant::get_held;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, find_bucket_or_link};
+use crate::core::{CoreError, StrictLevel};
 use crate::tables::Feature;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{replication_number, replication_of};
@@ -43,6 +43,18 @@ pub(crate) fn set(tx: &mut Tx<'_>, address: &Address, replication: Replication, 
     if row.link.is_some() {
         let text = format!("bucket `{address}` is a link: update its source bucket instead");
         return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    let work = crate::tables::work::state(tx.view, &row)?;
+    if work.is_converting
+        && work.is_admins
+        && work.has_work()
+        && !tx.caller.admin
+        && tx.view.is_strict(StrictLevel::Two)?
+    {
+        let text = format!(
+            "an admin is converting bucket `{address}`; until that ends, only an admin may change its replication"
+        );
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     let former = std::mem::replace(&mut row.replication, replication_number(replication));
     if former != row.replication {

@@ -9,6 +9,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
+use super::job;
 use crate::core::command::{Address, Caller, SettingKind};
 use crate::core::directories::path;
 use crate::core::transaction::{Tx, empty_response, find_bucket, find_bucket_or_link};
@@ -41,6 +42,8 @@ pub(crate) fn put(
         let text = format!("bucket `{address}` is a link: update its source bucket instead");
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
+    job::check_change(tx.view, caller, BucketId(row.id), kind)?;
+    let has_document = document.is_some();
     let key = setting::key(BucketId(row.id), kind).to_vec();
     let notifies = if kind == SettingKind::Notification {
         // Earlier events belong to the rules that this command replaces.
@@ -58,6 +61,7 @@ pub(crate) fn put(
         None if setting::get(tx.view, BucketId(row.id), kind)?.is_none() => return Ok(empty_response()),
         None => tx.batch.delete(setting::TABLE, key),
     }
+    job::record(tx, &caller.as_author(), BucketId(row.id), kind, has_document);
     row.settings_revision = tx.stamp.sequence;
     row.has_notifications = notifies;
     tx.put_bucket(&row)?;

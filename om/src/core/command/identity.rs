@@ -38,6 +38,10 @@ pub struct Caller {
     pub always_checks_acls: bool,
     /// Whether the request copies another site's changes.
     pub is_other_site: bool,
+    /// The groups in `groups` that an identity provider asserted.
+    pub asserted_groups: Vec<String>,
+    /// The policy that restricts the user's session, or empty.
+    pub session_policy: String,
     /// The origin of the request.
     pub origin: Origin,
 }

@@ -82,6 +82,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (bucket::NAMES, Content::NoBlocks),
     (acl::TABLE, Content::NoBlocks),
     (setting::TABLE, Content::NoBlocks),
+    (setting::AUTHORS, Content::NoBlocks),
     (event::TABLE, Content::NoBlocks),
     (event::QUEUES, Content::NoBlocks),
     (event::DELIVERIES, Content::NoBlocks),

@@ -12,6 +12,7 @@ use ozone_proto::om::v1::om_response::Op;
 
 use super::{credentials, policy, user};
 use crate::core::CoreError;
+use crate::core::buckets::job;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::volume::{self, VolumeRow};
@@ -116,6 +117,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
 }
 
 fn delete(tx: &mut Tx<'_>, names: &[String], is_federated: bool) -> Result<Op, CoreError> {
+    job::orphan(tx, names)?;
     for name in names {
         let mut row = credentials::end_all(tx, name)?;
         if is_federated && tx.has(Feature::UserState) {

@@ -7,6 +7,7 @@ use ozone_kvstore::Read;
 
 use super::{Site, roles};
 use crate::core::CoreError;
+use crate::core::buckets::job;
 use crate::core::transaction::Tx;
 use crate::tables::site::{REMOTES, RemoteRow};
 use crate::tables::{self, decode, encode};
@@ -32,6 +33,7 @@ pub(super) fn put(tx: &mut Tx<'_>, row: RemoteRow) -> Result<(), CoreError> {
     if others.len() >= REMOTES_MAX {
         return Err(Error::invalid(format!("remote `{name}` would exceed the maximum of {REMOTES_MAX}")).into());
     }
+    job::keep_replication_authors(tx)?;
     // Another endpoint or account may have other buckets of the same names.
     if old.iter().any(|old| old.endpoint != row.remote.endpoint || old.access_key != row.remote.access_key) {
         for mut site in Site::all(tx.view)? {

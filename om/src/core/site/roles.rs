@@ -90,15 +90,16 @@ pub(super) fn set_rules(
     peer: Option<om::SitePeer>,
 ) -> Result<(), CoreError> {
     let (caller, old) = (tx.caller.clone(), site.rules(tx.view)?);
-    setting::put(tx, address, &caller, SettingKind::SiteRules, rules.map(encode))?;
+    caller.require_owner(&site.bucket.owner, format_args!("bucket `{address}`"))?;
     if site.is_mirror() && !caller.admin && (rules.is_some() || site.bucket.site.is_some()) {
         let text = format!("bucket `{address}` has directories, which only admins mirror, with `ozone site replicate`");
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
+    if rules.is_none() && site.role.is_read_only() && site.role.has_rules && !caller.admin {
+        return site.refuse("is not the primary, so only an admin can remove its rules and forget unsent changes");
+    }
+    setting::put(tx, address, &caller, SettingKind::SiteRules, rules.map(encode))?;
     let Some(rules) = rules else {
-        if site.role.is_read_only() && site.role.has_rules && !caller.admin {
-            return site.refuse("is not the primary, so only an admin can remove its rules and forget unsent changes");
-        }
         stop(tx, site);
         return Ok(());
     };
@@ -135,6 +136,12 @@ fn require_history(site: &Site) -> Result<(), CoreError> {
     Ok(())
 }
 
+/// Returns whether an admin has let the owner of a bucket name `remote`.
+pub(crate) fn is_allowed(remote: &om::Remote, address: &Address) -> bool {
+    let paths = [format!("/{}", address.volume), format!("/{}/{}", address.volume, address.bucket)];
+    paths.iter().any(|path| remote.allowed.contains(path))
+}
+
 fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules) -> Result<(), CoreError> {
     require_history(site)?;
     match (site.is_mirror(), rules.interval_ms) {
@@ -143,12 +150,11 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules) -> Result<(), Co
         _ => {}
     }
     let (remote, address) = (remotes::get(tx.view, rules.remote())?.remote, &site.address);
-    let paths = [format!("/{}", address.volume), format!("/{}/{}", address.volume, address.bucket)];
-    if !tx.caller.admin && !paths.iter().any(|path| remote.allowed.contains(path)) {
+    if !tx.caller.admin && !is_allowed(&remote, address) {
         let text = format!("no admin has allowed remote `{}` for bucket `{address}`", remote.name);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
-    // A rule exports all objects, whatever the bucket's policy lets its author read.
+    // An admin allows the remote's key for the bucket, not for each user whom its policy admits.
     if !tx.caller.admin && !tx.caller.is(&site.bucket.owner) {
         let text = format!("only an admin or the owner of bucket `{address}` may replicate it");
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());

@@ -8,6 +8,7 @@ use crate::core::CoreError;
 use crate::core::buckets::replication;
 use crate::core::command::Address;
 use crate::core::transaction::{Tx, find_bucket_or_link};
+use crate::tables::Feature;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::replication_of;
 use crate::tables::work::Amount;
@@ -27,8 +28,10 @@ pub(super) fn start(
     copy_retained: bool,
 ) -> Result<(), CoreError> {
     let (bucket, stamp) = (set_replication(tx, address, replication)?, tx.stamp);
+    let is_admins = tx.caller.admin && tx.has(Feature::Authors);
     let ledger = tx.ledger(&bucket)?;
     let state = &mut ledger.state;
+    state.is_admins = is_admins;
     (state.is_converting, state.is_cancelled, state.copies_retained) = (true, false, copy_retained);
     (state.started, state.started_ms, state.done) = (stamp.sequence, stamp.now_ms, Amount::default());
     state.queue_cursor = Some(Bytes::new());

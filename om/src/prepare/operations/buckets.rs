@@ -46,7 +46,8 @@ declare! { |r|
         native: access::reader_or_writer(&r.address),
     }
     ListBuckets = "LIST_BUCKETS", Read, Data, Volume(r.volume.clone()), NO_LIST => {
-        s3: Needs::new(Scope::Volume(r.volume.clone(), String::new())).veto(A::ListAllMyBuckets, Target::Bucket),
+        s3: Needs { is_filtered: true, ..Needs::new(Scope::Volume(r.volume.clone(), String::new())) }
+            .veto(A::ListAllMyBuckets, Target::Bucket),
         native: access::volume(&r.volume, Right::List),
     }
     UpdateBucket = "UPDATE_BUCKET", Change, Data, bucket(&r.address), NO_LIST => {

@@ -174,7 +174,11 @@ impl<'a> Evaluator<'a> {
             Target::Listing(path, _) | Target::Key(path, _) | Target::Upload(path, _) | Target::MovedTree(_, path) => {
                 path
             }
-            Target::Entry(path) | Target::Tree(path) | Target::Status(path) | Target::Children(path) => path,
+            Target::Prefix(path)
+            | Target::Entry(path)
+            | Target::Tree(path)
+            | Target::Status(path)
+            | Target::Children(path) => path,
             Target::Bucket | Target::Lease(_) | Target::PublicAcl | Target::NewPolicy(_) => b"",
         };
         let scope = match &self.needs.scope {
@@ -234,6 +238,10 @@ impl<'a> Evaluator<'a> {
                 // Let the operation report that the lease has ended.
                 None => self.any_access(b""),
             },
+            Target::Prefix(prefix) => {
+                let verdict = self.rules().decide_prefix(action, prefix, &self.conditions(Query::default()));
+                verdict.ok_or_else(|| self.refuse(need, "a policy makes exceptions for some keys with that prefix"))?
+            }
             Target::Tree(path) => self.tree(bucket, need, path, path)?,
             Target::MovedTree(from, to) => self.tree(bucket, need, from, to)?,
             Target::Status(path) | Target::Children(path) => {

@@ -9,7 +9,7 @@ mod bucket_cache;
 mod context;
 mod evaluate;
 mod explain;
-pub(super) mod needs;
+pub(crate) mod needs;
 
 use std::sync::Arc;
 
@@ -49,9 +49,15 @@ pub(crate) fn check_for(
     let Some(mut needs) = operations::s3_actions(op)? else { return Ok(Policies::default()) };
     needs.check_lengths()?;
     needs.change = context::Change::of(op)?;
-    // This listing shows only the buckets that the caller owns or may describe, so it needs no `Allow` of its own.
-    let requires_allow = requires_allow && !matches!(op, Op::ListBuckets(_));
+    let requires_allow = requires_allow && !needs.is_filtered;
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
+}
+
+/// Returns the check of the policies for the work of a job. As over S3, a user with policies needs an `Allow` in every
+/// mode.
+pub(crate) fn check_job(needs: Needs, subject: Subject, buckets: &Arc<BucketRulesCache>) -> Result<Policies, Error> {
+    needs.check_lengths()?;
+    Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow: true }))
 }
 
 impl Check {

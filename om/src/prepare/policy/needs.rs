@@ -10,6 +10,7 @@ use ozone_proto::om::v1::{self as om, SettingKind};
 use prost::Message;
 
 use super::context::Change;
+use crate::core::buckets::job::{Job, Rules};
 use crate::core::command::Address;
 use crate::prepare::convert;
 
@@ -27,6 +28,8 @@ pub enum Target {
     Key(Bytes, String),
     /// A file or a directory. The path may lack a directory's trailing slash, or add one to a file.
     Entry(Bytes),
+    /// All keys that can ever start with this text.
+    Prefix(Bytes),
     /// An entry and everything below it.
     Tree(Bytes),
     /// The paths that the tree at the first path has after a move to the second.
@@ -51,7 +54,9 @@ impl Target {
         match self {
             Self::Listing(one, other) | Self::MovedTree(one, other) => one.len().max(other.len()),
             Self::Key(path, id) | Self::Upload(path, id) => path.len().max(id.len()),
-            Self::Entry(path) | Self::Tree(path) | Self::Status(path) | Self::Children(path) => path.len(),
+            Self::Prefix(path) | Self::Entry(path) | Self::Tree(path) | Self::Status(path) | Self::Children(path) => {
+                path.len()
+            }
             Self::Bucket | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
         }
     }
@@ -83,6 +88,8 @@ pub struct Needs {
     pub tags: HashMap<String, String>,
     /// The other properties of the request that conditions can test.
     pub change: Change,
+    /// Whether the response has only what the caller may see anyway, so that the request needs no `Allow`.
+    pub is_filtered: bool,
 }
 
 impl Needs {
@@ -94,6 +101,7 @@ impl Needs {
             items: Vec::new(),
             tags: HashMap::new(),
             change: Change::default(),
+            is_filtered: false,
         }
     }
 
@@ -300,4 +308,34 @@ pub fn check_access(request: &om::CheckAccess) -> Result<Option<Needs>, Error> {
             .grant_if(request.write, Action::PutObject, || Target::Entry(key.clone()))
             .grant_if(request.delete, Action::DeleteObject, || Target::Entry(key.clone()))
     }))
+}
+
+/// Returns the actions that a job's work consists of. Replication also needs to read each version that it sends.
+pub(crate) fn job(Job { address, rules, .. }: &Job) -> Result<Needs, Error> {
+    let keys = |prefix: &str| Target::Prefix(prefix.to_owned().into());
+    let names = |prefix: &str| Target::Listing(prefix.to_owned().into(), Bytes::new());
+    let needs = Needs::new(Scope::Bucket(address.clone()));
+    Ok(match rules {
+        Rules::Replication(it) => it
+            .rules
+            .iter()
+            .filter(|rule| !rule.disabled)
+            .fold(needs, |needs, rule| needs.grant(Action::ListBucketVersions, names(&rule.prefix))),
+        // An event shows what a listing does.
+        Rules::Notification(it) => {
+            it.rules.iter().fold(needs, |needs, rule| needs.grant(Action::ListBucket, names(&rule.prefix)))
+        }
+        Rules::Lifecycle(it) => it.rules.iter().fold(needs, |needs, rule| {
+            let keys = || keys(&rule.prefix);
+            needs
+                .grant_if(rule.expires_keys() || rule.expire_marker, Action::DeleteObject, keys)
+                .grant_if(rule.noncurrent_days != 0, Action::DeleteObjectVersion, keys)
+                .grant_if(rule.abort_days != 0, Action::AbortMultipartUpload, keys)
+                .grant_if(rule.has_transitions(), Action::PutObject, keys)
+        }),
+        Rules::Logging(it) => {
+            let target = om::BucketAddress { bucket: it.bucket.clone(), ..address.to_wire() };
+            bucket(&Some(target))?.grant(Action::PutObject, keys(&it.prefix))
+        }
+    })
 }

@@ -1,0 +1,178 @@
+//! Records for whom a bucket's background work runs.
+//!
+//! A *job* is a setting that has O3 read or write on its own, and its *author* is the user who last stored it. A user's
+//! job has her current permissions, which the service checks. An admin's job is the cluster's, and only admins change it.
+
+use std::ops::Bound;
+
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::{self as om, Author, SettingKind};
+use prost::Message;
+
+use crate::core::command::{Address, Caller};
+use crate::core::identity::tenant;
+use crate::core::site::{Site, roles};
+use crate::core::transaction::Tx;
+use crate::core::{CoreError, NamespaceView, StrictLevel};
+use crate::tables::{self, Feature, encode, setting};
+
+/// The settings that start background work.
+pub(crate) const KINDS: [SettingKind; 4] =
+    [SettingKind::SiteRules, SettingKind::Lifecycle, SettingKind::Notification, SettingKind::Logging];
+
+/// The rules of a job.
+#[derive(Clone, Debug)]
+pub(crate) enum Rules {
+    Replication(om::SiteRules),
+    Lifecycle(om::Lifecycle),
+    Notification(om::Notification),
+    Logging(om::Logging),
+}
+
+impl Rules {
+    /// Returns the rules in a setting, or `None` if it starts no work. No work runs from a malformed document either.
+    pub fn parse(kind: SettingKind, document: &[u8]) -> Option<Self> {
+        match kind {
+            SettingKind::SiteRules => Message::decode(document).ok().map(Self::Replication),
+            SettingKind::Logging => Message::decode(document).ok().map(Self::Logging),
+            SettingKind::Lifecycle => {
+                let mut lifecycle = om::Lifecycle::decode(document).ok()?;
+                lifecycle.rules.retain(|rule| !rule.disabled);
+                (!lifecycle.rules.is_empty()).then_some(Self::Lifecycle(lifecycle))
+            }
+            SettingKind::Notification => {
+                om::Notification::decode(document).ok().filter(|it| !it.rules.is_empty()).map(Self::Notification)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the job in messages.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Replication(_) => "replication rules",
+            Self::Lifecycle(_) => "lifecycle rules",
+            Self::Notification(_) => "notifications",
+            Self::Logging(_) => "access logging",
+        }
+    }
+}
+
+/// Returns whether the author of a setting matters. Release 0.2.0 ran all but replication as the cluster by design.
+pub(crate) fn has_author(view: &NamespaceView<'_>, kind: SettingKind) -> Result<bool, CoreError> {
+    Ok(kind == SettingKind::SiteRules || KINDS.contains(&kind) && view.is_strict(StrictLevel::Two)?)
+}
+
+/// A job whose author matters.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    pub address: Address,
+    pub rules: Rules,
+    pub author: Author,
+}
+
+impl Job {
+    /// Returns the job in a bucket's setting, if there is one and its author matters.
+    pub fn get(view: &NamespaceView<'_>, id: BucketId, kind: SettingKind) -> Result<Option<Self>, CoreError> {
+        if has_author(view, kind)? { Self::read(view, id, kind) } else { Ok(None) }
+    }
+
+    fn read(view: &NamespaceView<'_>, id: BucketId, kind: SettingKind) -> Result<Option<Self>, CoreError> {
+        let document = setting::get(view, id, kind)?;
+        let Some(rules) = document.and_then(|document| Rules::parse(kind, &document)) else { return Ok(None) };
+        let site = Site::get(view, id)?;
+        let stored = tables::get(view, setting::AUTHORS, &setting::key(id, kind))?;
+        let author = stored.map_or_else(|| presumed_author(view, &site, &rules), Ok)?;
+        Ok(Some(Self { address: site.address, rules, author }))
+    }
+}
+
+/// Returns the author of rules that predate [`Feature::Authors`]. That is the bucket's owner, if she could set them.
+fn presumed_author(view: &NamespaceView<'_>, site: &Site, rules: &Rules) -> Result<Author, CoreError> {
+    let is_admin = site.bucket.owner.is_empty()
+        || matches!(rules, Rules::Replication(_))
+            && (site.is_mirror() || !roles::is_allowed(&site.remote(view)?.0.remote, &site.address));
+    let owner = Caller { user: site.bucket.owner.clone(), ..Caller::default() };
+    let volume = site.address.volume.as_str();
+    // A tenant's admin can assign any name, so the plain name's permissions at a KMS must not apply.
+    let user = if tenant::is_joined(view, &owner, volume)? { format!("{volume}${}", owner.user) } else { owner.user };
+    Ok(Author { user, is_admin, ..Author::default() })
+}
+
+impl Caller {
+    /// Returns the caller as the author of a job.
+    pub(crate) fn as_author(&self) -> Author {
+        Author {
+            user: self.user.clone(),
+            is_admin: self.admin,
+            address: self.origin.address.map(|address| address.to_string()).unwrap_or_default(),
+            groups: self.asserted_groups.clone(),
+            session_policy: self.session_policy.clone(),
+            is_deleted: false,
+        }
+    }
+}
+
+/// Checks that the caller may replace or end the job in a bucket's setting.
+pub(crate) fn check_change(
+    view: &NamespaceView<'_>,
+    caller: &Caller,
+    id: BucketId,
+    kind: SettingKind,
+) -> Result<(), CoreError> {
+    if !caller.admin
+        && let Some(job) = Job::get(view, id, kind)?.filter(|job| job.author.is_admin)
+    {
+        let text = format!(
+            "an admin has set the {} of bucket `{}`; only an admin may change or end that",
+            job.rules.name(),
+            job.address
+        );
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
+    Ok(())
+}
+
+/// Records who stores or deletes a setting. This happens at every level, so that the authors are known at an opt-in.
+pub(crate) fn record(tx: &mut Tx<'_>, author: &Author, id: BucketId, kind: SettingKind, has_document: bool) {
+    if !KINDS.contains(&kind) || !tx.has(Feature::Authors) {
+        return;
+    }
+    let key = setting::key(id, kind).to_vec();
+    match has_document {
+        true => tx.batch.put(setting::AUTHORS, key, encode(author)),
+        false => tx.batch.delete(setting::AUTHORS, key),
+    }
+}
+
+/// Returns the settings of all buckets that may be jobs.
+pub(crate) fn all(view: &dyn Read) -> Result<Vec<(BucketId, SettingKind)>, CoreError> {
+    let rows = view.scan_prefix(setting::TABLE, &[], Bound::Unbounded)?;
+    let mut settings = rows.map(|row| setting::split(&row?.0)).collect::<Result<Vec<_>, _>>()?;
+    settings.retain(|(_, kind)| KINDS.contains(kind));
+    Ok(settings)
+}
+
+/// Stores the presumed authors of replication rules, before a change of a remote can alter the presumption.
+pub(crate) fn keep_replication_authors(tx: &mut Tx<'_>) -> Result<(), CoreError> {
+    for Site { id, .. } in Site::all(tx.view)? {
+        if tx.view.get(setting::AUTHORS, &setting::key(id, SettingKind::SiteRules))?.is_none()
+            && let Some(job) = Job::read(tx.view, id, SettingKind::SiteRules)?
+        {
+            record(tx, &job.author, id, SettingKind::SiteRules, true);
+        }
+    }
+    Ok(())
+}
+
+/// Stops the jobs of a deleted user, who had these names. Otherwise she would look like a Kerberos user without rows.
+pub(crate) fn orphan(tx: &mut Tx<'_>, names: &[String]) -> Result<(), CoreError> {
+    for (id, kind) in all(tx.view)? {
+        if let Some(job) = Job::read(tx.view, id, kind)?.filter(|job| names.contains(&job.author.user)) {
+            record(tx, &Author { is_deleted: true, ..job.author }, id, kind, true);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Checks that the author of a [job](crate::core::buckets::job) may do its work.
+//!
+//! The same check refuses new rules, stops running ones and explains that in the status. Nothing about a stop is stored,
+//! so the work resumes when the permissions return.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
+
+use super::read_check::CallerRights;
+use super::{Context, Om};
+use crate::core::buckets::job::{self, Job, Rules};
+use crate::core::buckets::link;
+use crate::core::command::{Address, Caller, RequiredAccess};
+use crate::core::{CoreError, NamespaceView, StrictLevel, find_bucket};
+use crate::log::Log;
+use crate::prepare::convert;
+use crate::prepare::policy::needs::{self, Scope};
+use crate::prepare::policy::{self, Subject};
+
+/// LIMIT: stopped jobs that the status names.
+const STOPPED_MAX: usize = 100;
+
+fn denied(text: String) -> Error {
+    Error::new(ErrorCode::PermissionDenied, text)
+}
+
+fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, job: &Job) -> Result<(), CoreError> {
+    let needs = needs::job(job)?;
+    let Scope::Bucket(address) = &needs.scope else { return Err(Error::internal("a job has no bucket").into()) };
+    let address = address.clone();
+    let bucket = find_bucket(view, &address)?;
+    let actions = Vec::from_iter(BTreeSet::from_iter(needs.grants.iter().map(|(action, _)| action.to_string())));
+    let reach = vec![RequiredAccess::to_reach(address.clone())];
+    let mut check = rights.check(view, reach, |subject| policy::check_job(needs, subject, &rights.buckets))?;
+    check.run(view)?;
+    let caller = &check.caller;
+    let expires_files = matches!(&job.rules, Rules::Lifecycle(it) if it.rules.iter().any(|rule| rule.expires_keys()));
+    let reason = if caller.is_admin_user || caller.is(&bucket.owner) || actions.is_empty() {
+        return Ok(());
+    } else if !caller.policy_allows {
+        // Native ACLs and modes are per key, and so say nothing about future keys.
+        format!("no policy allows {} for all keys of the rules", actions.join(" and "))
+    } else if expires_files && bucket.is_shared() && !caller.superuser {
+        "modes protect its files".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(denied(format!("user `{}` does not own `{address}`, and {reason}", caller.user)).into())
+}
+
+impl<L: Log> Om<L> {
+    /// Returns an author's current permissions, within the limits of the session in which she set the rules.
+    async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
+        let Author { user, session_policy, .. } = author;
+        if author.is_deleted {
+            return Err(denied(format!("user `{user}` was deleted")));
+        }
+        let principal = self.principal(user, &author.groups).await?;
+        principal.require_admitted(|| self.now_ms())?;
+        let session =
+            (!session_policy.is_empty()).then(|| self.authorizer.principals.session_policy(user, session_policy));
+        let is_admin = self.config.is_admin(user);
+        let caller = Caller {
+            user: user.clone(),
+            groups: principal.groups.clone(),
+            admin: is_admin && session.is_none(),
+            is_admin_user: is_admin,
+            superuser: self.config.is_superuser_group(&principal.groups) && session.is_none(),
+            ..Caller::default()
+        };
+        let subject = Subject {
+            principal,
+            tenancy: None,
+            is_admin,
+            is_session: session.is_some(),
+            session,
+            address: author.address.parse().ok(),
+            // The work uses no connection of the user's.
+            is_encrypted: true,
+            now_ms: self.env.clock.now_ms(),
+        };
+        let buckets = self.authorizer.buckets.clone();
+        let tenancies = self.authorizer.tenancies.detached();
+        Ok(CallerRights { settings: self.config.settings(), caller, subject, buckets, tenancies })
+    }
+
+    async fn check_author(&self, job: Job) -> Result<(), Error> {
+        if job.author.is_admin {
+            return Ok(());
+        }
+        let failure = format!("cannot run the {} of `{}` with the author's permissions", job.rules.name(), job.address);
+        let check = async {
+            let rights = self.author_rights(&job.author).await?;
+            self.read_blocking(move |view| check_work(view, &rights, &job)).await
+        };
+        check.await.map_err(|error| error.context(failure))
+    }
+
+    /// Refuses a setting whose work the caller may not do.
+    pub(super) async fn check_new_job(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        kind: SettingKind,
+        document: &Bytes,
+    ) -> Result<(), Error> {
+        let Some(rules) = Rules::parse(kind, document) else { return Ok(()) };
+        let address = address.clone();
+        let author = context.caller().as_author();
+        let read = self.read_blocking_checked(context, move |view, _| {
+            let address = link::follow(view, &address)?.0.unwrap_or(address);
+            Ok(job::has_author(view, kind)?.then_some(Job { address, rules, author }))
+        });
+        let Some(job) = read.await? else { return Ok(()) };
+        self.check_author(job).await
+    }
+
+    /// Returns why the job in a bucket's setting must not run now, if it must not.
+    pub(crate) async fn job_refusal(&self, id: BucketId, kind: SettingKind) -> Result<Option<Error>, Error> {
+        let Some(job) = self.read_blocking(move |view| Job::get(view, id, kind)).await? else { return Ok(None) };
+        match self.check_author(job).await {
+            Err(error) if error.code != ErrorCode::PermissionDenied => Err(error),
+            checked => Ok(checked.err()),
+        }
+    }
+
+    /// Returns why each stopped job has stopped. Site replication has its own status.
+    pub(super) async fn stopped_jobs(&self) -> Result<Vec<String>, Error> {
+        let read =
+            self.read_blocking(|view| if view.is_strict(StrictLevel::Two)? { job::all(view) } else { Ok(Vec::new()) });
+        let mut stopped = Vec::new();
+        for (id, kind) in read.await? {
+            if kind != SettingKind::SiteRules && stopped.len() < STOPPED_MAX {
+                // A check that fails, as for a missing log bucket, stops the work too.
+                stopped.extend(self.job_refusal(id, kind).await.unwrap_or_else(Some).map(|error| error.message));
+            }
+        }
+        Ok(stopped)
+    }
+
+    /// Checks a read that a gateway makes to replicate a bucket, as if the author of its rules had made it.
+    pub(super) async fn check_replicated_read(
+        &self,
+        bucket: &Option<om::BucketAddress>,
+        read: &Op,
+    ) -> Result<(), Error> {
+        let address = convert::address(bucket.clone())?;
+        self.log.read_barrier().await?;
+        let job = {
+            let rows = self.log.view();
+            Job::get(
+                &NamespaceView::uncached(&rows),
+                BucketId(find_bucket(&rows, &address)?.id),
+                SettingKind::SiteRules,
+            )?
+        };
+        let Job { author, .. } = job.ok_or_else(|| denied(format!("bucket `{address}` is no longer replicated")))?;
+        if author.is_admin {
+            return Ok(());
+        }
+        let rights = self.author_rights(&author).await?;
+        let read = read.clone();
+        self.read_blocking(move |view| rights.check_for(view, &read)?.run(view).map(drop)).await
+    }
+}
