@@ -63,6 +63,17 @@ fn earlier_paths(path: &[u8], keys_of: fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> 
     found
 }
 
+/// Returns the path that an entry in the trash of a bucket has had, unless it got a suffix or was deleted through a link.
+pub(crate) fn plain_original<'a>(mut path: &'a [u8], volume: &str, bucket: &str) -> &'a [u8] {
+    let own_name = format!("{volume}/{bucket}/");
+    while let Some((_, typed)) = split_trash(path) {
+        let rest = without_reserved(typed);
+        let in_tmp = rest.strip_prefix(b"tmp/").filter(|_| volume == "tmp");
+        path = rest.strip_prefix(own_name.as_bytes()).or(in_tmp).unwrap_or(rest);
+    }
+    path
+}
+
 fn without_components(path: &[u8], count: usize) -> Option<&[u8]> {
     path.splitn(count + 1, |byte| *byte == b'/').nth(count)
 }

@@ -3,10 +3,11 @@
 
 use std::borrow::Cow;
 
+use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_common::name::S3_VOLUME;
 use ozone_proto::om::v1 as om;
 
-use crate::alias::{Aliases, may_contain_trash};
+use crate::alias::{Aliases, may_contain_trash, plain_original};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
 use crate::principal::{arn_of, plain_name, short_name};
 use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
@@ -17,8 +18,8 @@ const EXAMPLES_MAX: usize = 64;
 /// The actions with which a user reads an object, or can give herself the permission to.
 const REVEALING: [Action; 4] =
     [Action::GetObject, Action::GetObjectVersion, Action::PutObjectAcl, Action::PutObjectVersionAcl];
-/// The end of a key that only a wildcard matches, because policies are UTF-8.
-const UNNAMED: &[u8] = b"\xff";
+/// The end of a key that only `*` matches: policies are UTF-8, and no key that a row of `?` describes is this long.
+const UNNAMED: &[u8] = &[0xff; KEY_LENGTH_MAX + 1];
 
 /// The result of evaluating an action, from the most to the least restrictive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -156,19 +157,23 @@ impl<'a> Evaluator<'a> {
         if originals.is_empty() {
             return verdict;
         }
-        let needs_allow = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
-        let unobserved = |path: &[u8]| decide_at(Some(path), !needs_allow, None);
         for original in &originals {
             verdict = verdict.min(decide_at(Some(original), true, self.observer));
         }
-        // Only one of these was the entry's path. It must be possible that the user had access there, and no rule may
-        // single one of them out. A rule that refuses all unnamed keys would also refuse the paths that never existed.
-        let candidates = Vec::from_iter(originals.iter().chain(&unmounted).map(|path| (unobserved(path), path)));
-        let general = unobserved(UNNAMED);
-        let exception = candidates.iter().min().filter(|(found, _)| *found < general);
-        match exception.or(candidates.iter().max()).filter(|(found, _)| *found < verdict) {
-            Some((_, path)) => decide_at(Some(path), !needs_allow, self.observer),
-            None => verdict,
+        let read_file = query.key.filter(|key| !key.ends_with(b"/") && REVEALING.contains(&action));
+        let mut guesses = unmounted;
+        if let Some(key) = read_file {
+            let original = plain_original(live.as_deref().unwrap_or(key), self.scope.volume, self.scope.name);
+            verdict = verdict.min(decide_at(Some(original), false, self.observer));
+            guesses.extend(originals);
+        }
+        // Most of these paths never existed. They grant nothing, and refuse only if a rule singles one of them out.
+        let unobserved = |path: &[u8]| decide_at(Some(path), read_file.is_none(), None);
+        match guesses.iter().map(|path| (unobserved(path), path)).min() {
+            Some((worst, path)) if worst < verdict && worst < unobserved(UNNAMED) => {
+                decide_at(Some(path), read_file.is_none(), self.observer)
+            }
+            _ => verdict,
         }
     }
 
