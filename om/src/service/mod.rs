@@ -6,6 +6,8 @@
 
 mod access_key;
 mod acl;
+#[cfg(test)]
+mod asserted_test;
 mod authentication;
 #[cfg(test)]
 mod authentication_test;
@@ -34,6 +36,8 @@ mod grant;
 mod identity;
 pub(crate) mod inline_limit;
 mod job;
+#[cfg(test)]
+mod job_test;
 mod key;
 #[cfg(test)]
 mod linearizability_test;
@@ -42,6 +46,8 @@ mod mirror;
 mod multipart;
 #[cfg(test)]
 mod notification_test;
+#[cfg(test)]
+mod other_names_test;
 #[cfg(test)]
 mod policy_test;
 mod prefetch;
@@ -52,6 +58,8 @@ mod read_check;
 mod read_lease;
 mod read_placement;
 mod replication;
+#[cfg(test)]
+mod restriction_test;
 #[cfg(test)]
 mod revocation_test;
 #[cfg(test)]

@@ -14,17 +14,17 @@ use super::service_test::{ServiceFixture, client, setup};
 use crate::prepare::os_groups::OsGroups;
 
 /// An OM with alice's filesystem bucket `/s3v/lake`, which contains `open/a`, `data/b` and `data/secret/pay`.
-struct Lake(ServiceFixture);
+pub(super) struct Lake(pub ServiceFixture);
 
-fn at(volume: &str, bucket: &str) -> Option<om::BucketAddress> {
+pub(super) fn at(volume: &str, bucket: &str) -> Option<om::BucketAddress> {
     Some(om::BucketAddress { volume: volume.into(), bucket: bucket.into() })
 }
 
-fn lake() -> Option<om::BucketAddress> {
+pub(super) fn lake() -> Option<om::BucketAddress> {
     at("s3v", "lake")
 }
 
-fn bytes(text: &str) -> Bytes {
+pub(super) fn bytes(text: &str) -> Bytes {
     text.to_owned().into()
 }
 
@@ -32,19 +32,19 @@ fn get_in(bucket: Option<om::BucketAddress>, key: &str) -> Op {
     Op::LookupKey(om::LookupKey { bucket, key: bytes(key), want_data: true, ..Default::default() })
 }
 
-fn get(key: &str) -> Op {
+pub(super) fn get(key: &str) -> Op {
     get_in(lake(), key)
 }
 
-fn put_with(key: &str, meta: om::ObjectMeta) -> Op {
+pub(super) fn put_with(key: &str, meta: om::ObjectMeta) -> Op {
     Op::CommitKey(om::CommitKey { bucket: lake(), key: bytes(key), meta: Some(meta), ..Default::default() })
 }
 
-fn put(key: &str) -> Op {
+pub(super) fn put(key: &str) -> Op {
     put_with(key, om::ObjectMeta::default())
 }
 
-fn remove(path: &str, to_trash: bool) -> Op {
+pub(super) fn remove(path: &str, to_trash: bool) -> Op {
     Op::DeletePath(om::DeletePath {
         bucket: lake(),
         path: bytes(path),
@@ -54,7 +54,7 @@ fn remove(path: &str, to_trash: bool) -> Op {
     })
 }
 
-fn rename(from: &str, to: &str) -> Op {
+pub(super) fn rename(from: &str, to: &str) -> Op {
     Op::RenameKey(om::RenameKey { bucket: lake(), from: bytes(from), to: bytes(to), ..Default::default() })
 }
 
@@ -66,23 +66,23 @@ fn list(path: &str) -> Op {
     Op::ListStatus(om::ListStatus { bucket: lake(), path: bytes(path), ..Default::default() })
 }
 
-fn setting(kind: SettingKind, document: Vec<u8>) -> Op {
+pub(super) fn setting(kind: SettingKind, document: Vec<u8>) -> Op {
     Op::PutSetting(om::PutSetting { address: lake(), kind: kind as i32, document: Some(document.into()) })
 }
 
-fn statement(effect: &str, action: &str, resource: &str) -> Value {
+pub(super) fn statement(effect: &str, action: &str, resource: &str) -> Value {
     json!({"Effect": effect, "Action": format!("s3:{action}"), "Resource": format!("arn:aws:s3:::{resource}")})
 }
 
-fn document(statements: &[Value]) -> String {
+pub(super) fn document(statements: &[Value]) -> String {
     json!({"Version": "2012-10-17", "Statement": statements}).to_string()
 }
 
-fn acl_object(path: &str) -> om::AclObject {
+pub(super) fn acl_object(path: &str) -> om::AclObject {
     om::AclObject { volume: "s3v".into(), bucket: "lake".into(), key: bytes(path), prefix: path.ends_with('/') }
 }
 
-fn is_allowed(outcome: Result<Reply, Error>) -> bool {
+pub(super) fn is_allowed(outcome: Result<Reply, Error>) -> bool {
     match outcome {
         Ok(_) => true,
         Err(error) if error.code == ErrorCode::PermissionDenied => false,
@@ -91,13 +91,17 @@ fn is_allowed(outcome: Result<Reply, Error>) -> bool {
 }
 
 impl Lake {
-    async fn new(acl_enabled: bool) -> Self {
-        let this = Self(setup(1000, |config| {
+    pub fn without_bucket(acl_enabled: bool) -> Self {
+        Self(setup(1000, |config| {
             config.acl_enabled = Some(acl_enabled);
             config.os_groups = false;
             config.trash_interval = TimeSpan::hours(1);
             config.groups.insert("configured".into(), vec!["bob".into()]);
-        }));
+        }))
+    }
+
+    pub async fn new(acl_enabled: bool) -> Self {
+        let this = Self::without_bucket(acl_enabled);
         this.create(lake(), None).await;
         // Without modes, only the rules under test decide.
         let update = om::UpdateBucket { address: lake(), posix_permissions: Some(false), ..Default::default() };
@@ -108,23 +112,23 @@ impl Lake {
         this
     }
 
-    async fn create(&self, address: Option<om::BucketAddress>, source: Option<om::BucketAddress>) {
+    pub async fn create(&self, address: Option<om::BucketAddress>, source: Option<om::BucketAddress>) {
         let layout = if source.is_none() { "FILE_SYSTEM_OPTIMIZED" } else { "" }.to_owned();
         let owner = "alice".to_owned();
         let create = om::CreateBucket { address, source, owner, layout, create_volume: true, ..Default::default() };
         self.run("root", Op::CreateBucket(create)).await.unwrap();
     }
 
-    async fn send(&self, peer: Peer, user: &str, origin: Option<om::CallOrigin>, op: Op) -> Result<Reply, Error> {
+    pub async fn send(&self, peer: Peer, user: &str, origin: Option<om::CallOrigin>, op: Op) -> Result<Reply, Error> {
         self.0.call_as(peer, self.0.sequence(), user, OmRequest { origin, op: Some(op), ..Default::default() }).await
     }
 
-    async fn run(&self, user: &str, op: Op) -> Result<Reply, Error> {
+    pub async fn run(&self, user: &str, op: Op) -> Result<Reply, Error> {
         self.send(client(1, user), user, None, op).await
     }
 
     /// Runs the operations in order as `user`, and checks whether each is allowed.
-    async fn expect(&self, user: &str, cases: impl IntoIterator<Item = (Op, bool)>) {
+    pub async fn expect(&self, user: &str, cases: impl IntoIterator<Item = (Op, bool)>) {
         for (op, expected) in cases {
             let outcome = self.run(user, op.clone()).await;
             assert_eq!(is_allowed(outcome.clone()), expected, "{user}: {op:?}: {outcome:?}");
@@ -132,39 +136,39 @@ impl Lake {
     }
 
     /// Sets a bucket policy whose statements apply to bob.
-    async fn bucket_policy(&self, mut statements: Vec<Value>) {
+    pub async fn bucket_policy(&self, mut statements: Vec<Value>) {
         statements.iter_mut().for_each(|statement| statement["Principal"] = json!({"AWS": "bob"}));
         self.run("alice", setting(SettingKind::Policy, document(&statements).into_bytes())).await.unwrap();
     }
 
-    async fn change_identity(&self, name: &str, group: bool, change: om::IdentityChange, what: &str) {
+    pub async fn change_identity(&self, name: &str, group: bool, change: om::IdentityChange, what: &str) {
         let change = om::ChangeIdentity { name: name.into(), group, change: change as i32, what: what.into() };
         self.run("root", Op::ChangeIdentity(change)).await.unwrap();
     }
 
-    async fn attach(&self, name: &str, group: bool, statements: &[Value]) {
+    pub async fn attach(&self, name: &str, group: bool, statements: &[Value]) {
         let policy = om::PutPolicy { name: name.into(), document: Some(document(statements)) };
         self.run("root", Op::PutPolicy(policy)).await.unwrap();
         self.change_identity(name, group, om::IdentityChange::AttachPolicy, name).await;
     }
 
-    async fn add_acl(&self, object: om::AclObject, entry: &str) {
+    pub async fn add_acl(&self, object: om::AclObject, entry: &str) {
         let change = om::ChangeAcl { object: Some(object), mode: om::AclMode::Add as i32, entries: vec![entry.into()] };
         self.run("root", Op::ChangeAcl(change)).await.unwrap();
     }
 
-    async fn world_acl(&self, volume: &str, bucket: &str, entry: &str) {
+    pub async fn world_acl(&self, volume: &str, bucket: &str, entry: &str) {
         self.add_acl(om::AclObject { volume: volume.into(), bucket: bucket.into(), ..Default::default() }, entry).await;
     }
 
     /// Adds `entry` to the ACL of each path. A path that ends in `/` is a prefix, and an empty one is the bucket.
-    async fn grant(&self, entry: &str, paths: &[&str]) {
+    pub async fn grant(&self, entry: &str, paths: &[&str]) {
         for path in paths {
             self.add_acl(acl_object(path), entry).await;
         }
     }
 
-    async fn enforce_modes(&self, root_mode: Option<u32>) {
+    pub async fn enforce_modes(&self, root_mode: Option<u32>) {
         let update = om::UpdateBucket { address: lake(), posix_permissions: Some(true), ..Default::default() };
         self.run("alice", Op::UpdateBucket(update)).await.unwrap();
         if root_mode.is_some() {

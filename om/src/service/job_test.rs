@@ -1,0 +1,233 @@
+//! Tests that background work has the current permissions of its author.
+
+use ozone_kvstore::Batch;
+use ozone_proto::om::v1::lifecycle::Rule;
+use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op};
+use ozone_rpc::pki::CertificateRole;
+use ozone_rpc::session::UserMethod;
+use prost::Message;
+use serde_json::json;
+
+use super::authorization_test::{certified, verified};
+use super::policy_test::{Lake, document, get, is_allowed, lake, put, setting, statement};
+use crate::background::notify::test_support::Receiver;
+use crate::background::notify::{Dispatcher, Worker};
+use crate::background::{self, Step};
+use crate::core::StrictLevel;
+use crate::core::command::{Caller, Command, CommandRequest, SiteCommand};
+use crate::log::{Call, Log};
+use crate::prepare::convert;
+use crate::tables::site::RemoteRow;
+use crate::tables::{self, meta};
+
+pub(super) const DAY_MS: u64 = 86_400_000;
+
+pub(super) fn expire_after(prefix: &str, expire_days: u32) -> Rule {
+    Rule { prefix: prefix.into(), expire_days, ..Rule::default() }
+}
+
+pub(super) fn keep_versions(noncurrent_days: u32) -> Rule {
+    Rule { noncurrent_days, ..Rule::default() }
+}
+
+pub(super) fn lifecycle(rule: Rule) -> Op {
+    setting(SettingKind::Lifecycle, om::Lifecycle { rules: vec![rule] }.encode_to_vec())
+}
+
+fn logging(prefix: &str) -> Op {
+    let logging = om::Logging { bucket: "lake".into(), prefix: prefix.into(), ..Default::default() };
+    setting(SettingKind::Logging, logging.encode_to_vec())
+}
+
+fn unset(kind: SettingKind) -> Op {
+    Op::PutSetting(om::PutSetting { address: lake(), kind: kind as i32, document: None })
+}
+
+impl Lake {
+    /// Advances the clock, and applies the lifecycle rules.
+    pub(super) async fn pass_days(&self, days: u64) {
+        self.0.clock.advance(days * DAY_MS);
+        let mut progress = background::lifecycle::Progress::default();
+        while background::lifecycle::step(&self.0.om, &mut progress).await.unwrap() != Step::Idle {}
+        self.0.check_invariants();
+    }
+
+    pub(super) fn set_level(&self, level: StrictLevel) {
+        let mut batch = Batch::new();
+        meta::put(&mut batch, meta::GlobalCounter::StrictAccess, level as u64);
+        self.0.om.log.store().write(&batch).unwrap();
+    }
+
+    /// Leaves the rules as an earlier release has stored them.
+    fn forget_authors(&self) {
+        let mut batch = Batch::new();
+        batch.delete_range(tables::setting::AUTHORS, vec![0], vec![0xff; 10]);
+        self.0.om.log.store().write(&batch).unwrap();
+    }
+
+    pub(super) async fn change_user(&self, user: &str, change: om::UserChange) {
+        self.run("root", Op::ChangeUser(om::ChangeUser { user: user.into(), change: change as i32 })).await.unwrap();
+    }
+
+    async fn deny(&self, user: &str, action: &str, resource: &str) {
+        self.attach(user, false, &[statement("Allow", "*", "*"), statement("Deny", action, resource)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rule_needs_the_permission_for_all_of_its_keys() {
+    let allow = |resource| statement("Allow", "DeleteObject", resource);
+    let deny = |resource| statement("Deny", "DeleteObject", resource);
+    let all_but = json!({"Effect": "Allow", "Action": "s3:DeleteObject", "NotResource": "arn:aws:s3:::lake/tmp/keep"});
+    let expire = |prefix| lifecycle(expire_after(prefix, 1));
+    let cases = [
+        (vec![], expire("tmp/"), false),
+        (vec![], lifecycle(Rule { disabled: true, ..expire_after("", 1) }), true),
+        (vec![allow("lake/*")], expire(""), true),
+        (vec![allow("lake/tmp/*")], expire("tmp/"), true),
+        (vec![allow("lake/tmp/*")], expire("tmp"), false),
+        (vec![allow("lake/tmp/"), allow("lake/tmp/?")], expire("tmp/"), false),
+        (vec![allow("lake/*"), deny("lake/hr/*")], expire("tmp/"), true),
+        (vec![allow("lake/*"), deny("lake/hr/*")], expire("h"), false),
+        (vec![allow("lake/*"), deny("lake/hr/*")], expire(".Tr"), false),
+        (vec![allow("lake/*"), deny("lake/*.keep")], expire("tmp/"), false),
+        (vec![all_but], expire("tmp/"), false),
+        (vec![allow("lake/*")], lifecycle(keep_versions(1)), false),
+        (vec![allow("lake/*")], lifecycle(Rule { abort_days: 1, ..Rule::default() }), false),
+        (vec![statement("Allow", "PutObject", "lake/logs/*")], logging("logs/"), true),
+        (vec![statement("Allow", "PutObject", "lake/logs/*")], logging("site/"), false),
+    ];
+    for (statements, op, expected) in cases {
+        for (level, acl_enabled) in [(StrictLevel::Two, true), (StrictLevel::Two, false), (StrictLevel::One, true)] {
+            let lake = Lake::new(acl_enabled).await;
+            lake.set_level(level);
+            lake.bucket_policy([&statements[..], &[statement("Allow", "*", "lake")]].concat()).await;
+            lake.expect("bob", [(op.clone(), expected || level == StrictLevel::One)]).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn expiry_stops_visibly_while_its_author_may_not_delete() {
+    let stored = ["deny", "suspend", "delete", "new owner"].map(|loss| (loss, true));
+    for (loss, is_stored) in stored.into_iter().chain([("deny", false), ("delete", false)]) {
+        let lake = Lake::new(true).await;
+        lake.run("alice", lifecycle(expire_after("data/", 1))).await.unwrap();
+        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        if !is_stored {
+            lake.forget_authors();
+        }
+        match loss {
+            "suspend" => lake.change_user("alice", om::UserChange::SuspendUser).await,
+            "delete" => lake.change_user("alice", om::UserChange::DeleteUser).await,
+            "new owner" => {
+                let update =
+                    om::UpdateBucket { address: self::lake(), owner: Some("bob".into()), ..Default::default() };
+                lake.run("root", Op::UpdateBucket(update)).await.unwrap();
+            }
+            _ => lake.deny("alice", "DeleteObject", "lake/data/secret/*").await,
+        }
+        lake.pass_days(3).await;
+        assert!(lake.has("data/secret/pay", "").await, "{loss}");
+        let stopped = lake.0.om.stopped_jobs().await.unwrap().concat();
+        assert!(stopped.contains("lifecycle rules of `/s3v/lake`") && stopped.contains("`alice`"), "{loss}: {stopped}");
+
+        match loss {
+            "suspend" => lake.change_user("alice", om::UserChange::ResumeUser).await,
+            _ => lake.expect("root", [(lifecycle(expire_after("data/", 1)), true)]).await,
+        }
+        lake.pass_days(0).await;
+        assert!(!lake.has("data/secret/pay", "").await, "{loss}");
+        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn only_an_admin_changes_an_admins_rules() {
+    for (kind, rule) in [(SettingKind::Lifecycle, lifecycle(keep_versions(1))), (SettingKind::Logging, logging("l/"))] {
+        let lake = Lake::of_objects(None).await;
+        lake.run("root", rule.clone()).await.unwrap();
+        let changes = [rule, unset(kind), Op::DeleteBucket(om::DeleteBucket { address: self::lake() })];
+        lake.expect("alice", changes.clone().map(|op| (op, false))).await;
+        let session = verified("root", UserMethod::Session, &[], &document(&[statement("Allow", "*", "*")]));
+        assert!(!is_allowed(lake.send(session, "root", None, unset(kind)).await));
+        lake.set_level(StrictLevel::One);
+        lake.expect("alice", changes.map(|op| (op, true))).await;
+        lake.0.check_invariants();
+    }
+}
+
+#[tokio::test]
+async fn a_session_policy_limits_the_rules_that_it_sets() {
+    let lake = Lake::new(true).await;
+    let policy = document(&[statement("Allow", "*", "lake"), statement("Allow", "*", "lake/tmp/*")]);
+    for user in ["alice", "root"] {
+        for (prefix, expected) in [("tmp/", true), ("data/", false)] {
+            let session = verified(user, UserMethod::Session, &[], &policy);
+            assert_eq!(is_allowed(lake.send(session, user, None, lifecycle(expire_after(prefix, 1))).await), expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
+    let receiver = Receiver::bind().await;
+    let mut lake = Lake::of_objects(None).await;
+    lake.0.om.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+    let events = vec!["s3:ObjectCreated:*".into()];
+    let rules = vec![om::notification::Rule { target: "arn:aws:sqs:::hook".into(), events, ..Default::default() }];
+    lake.run("alice", setting(SettingKind::Notification, om::Notification { rules }.encode_to_vec())).await.unwrap();
+    lake.deny("alice", "ListBucket", "lake").await;
+    lake.run("root", put("secret name")).await.unwrap();
+    let om = &lake.0.om;
+    let mut dispatcher = Dispatcher::default();
+    dispatcher.step(om).await.unwrap();
+    assert_eq!(dispatcher.step(om).await.unwrap().0, ["hook"]);
+    // The receiver accepts nothing, so only dropping the event empties the queue.
+    Worker::new(&om.config, "hook").step(om).await.unwrap();
+    assert_eq!(dispatcher.step(om).await.unwrap().0, [""; 0]);
+    assert_eq!(om.stopped_jobs().await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn replication_reads_as_its_author_at_every_level() {
+    // Without a stored author, a rule is the owner's if she could have set it.
+    let cases = [("alice", true, true), ("alice", true, false), ("root", true, true), ("root", false, false)];
+    for (author, is_remote_allowed, is_stored) in cases {
+        let lake = Lake::of_objects(Some(om::BucketLock::default())).await;
+        lake.set_level(StrictLevel::Off);
+        lake.expect("alice", [(put("hr/pay"), true), (put("menu"), true)]).await;
+        let set_remote = async |is_allowed: bool| {
+            let allowed = Vec::from_iter(is_allowed.then(|| "/s3v".to_owned()));
+            let remote = om::Remote { name: "west".into(), allowed, ..Default::default() };
+            lake.0
+                .om
+                .propose_site(SiteCommand::PutRemote(Box::new(RemoteRow { remote, ..Default::default() })))
+                .await
+                .unwrap();
+        };
+        set_remote(is_remote_allowed).await;
+        let is_admin = author == "root";
+        let rules = Some(om::SiteRules::whole_bucket("west", "copy", 0));
+        let command = Command::Site(SiteCommand::SetRules(convert::address(self::lake()).unwrap(), rules, None));
+        let caller = Caller { user: author.into(), admin: is_admin, ..Caller::default() };
+        let gateway = || certified(CertificateRole::S3Gateway, "gateway");
+        let call = Call { client: gateway().client, sequence: lake.0.sequence(), lowest_unanswered: 0 };
+        lake.0.om.log.propose(call, CommandRequest { caller, acl_checks: Vec::new(), command }).await.unwrap();
+        if !is_stored {
+            lake.forget_authors();
+        }
+        set_remote(!is_remote_allowed).await;
+        let is_sent = async |key| {
+            let origin = om::CallOrigin { site_worker: true, ..Default::default() };
+            is_allowed(lake.send(gateway(), "alice", Some(origin), get(key)).await)
+        };
+        lake.deny("alice", "*", "lake/hr/*").await;
+        assert_eq!([is_sent("menu").await, is_sent("hr/pay").await], [true, is_admin]);
+        lake.change_user("alice", om::UserChange::SuspendUser).await;
+        assert_eq!(is_sent("menu").await, is_admin);
+        lake.change_user("alice", om::UserChange::ResumeUser).await;
+        lake.expect("alice", [(unset(SettingKind::SiteRules), !is_admin)]).await;
+        assert_eq!(is_sent("hr/pay").await, is_admin, "a running transfer must not outlive its rule");
+    }
+}

@@ -1,0 +1,115 @@
+//! Tests that the trash, snapshots, links and `/tmp` give no access that a file's own name does not.
+
+use ozone_common::ErrorCode;
+use ozone_proto::om::v1::{self as om, om_request::Op};
+use serde_json::json;
+
+use super::policy_test::{Lake, acl_object, at, bytes, get, lake, put, rename, statement};
+
+fn mkdir(path: &str, mode: u32) -> Op {
+    let attributes = Some(om::Attributes { mode: Some(mode), ..Default::default() });
+    Op::CreateDirectory(om::CreateDirectory { bucket: lake(), path: bytes(path), attributes, ..Default::default() })
+}
+
+#[tokio::test]
+async fn a_file_in_any_trash_is_as_readable_as_before() {
+    let allow = |resource| statement("Allow", "GetObject", resource);
+    let policies = [
+        vec![allow("lake/*"), statement("Deny", "GetObject", "lake/data/secret/*")],
+        vec![json!({"Effect": "Allow", "Action": "s3:GetObject", "NotResource": "arn:aws:s3:::lake/data/secret/*"})],
+        vec![allow("lake/data/b"), allow("lake/.Trash/*"), allow("lake/user/*")],
+    ];
+    for trash in [".Trash/alice/Current/", "user/alice/.Trash/Current/"] {
+        for name in ["", "s3v/lake/", "team/link/", "tmp/", ".reserved/volumes/s3v/lake/", ".reserved/raw/"] {
+            let lake = Lake::new(true).await;
+            let data = format!("{trash}{name}data");
+            lake.expect("alice", [(put(&format!("{trash}{name}")), true), (rename("data", &data), true)]).await;
+            for (index, policy) in policies.iter().enumerate() {
+                // Another name may be a directory's, so the `Allow` for one file grants nothing below it.
+                let is_readable = index != 2 || !["team/link/", "tmp/"].contains(&name);
+                lake.bucket_policy(policy.clone()).await;
+                lake.expect(
+                    "bob",
+                    [(get(&format!("{data}/b")), is_readable), (get(&format!("{data}/secret/pay")), false)],
+                )
+                .await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_move_to_the_trash_keeps_files_protected() {
+    let lake = Lake::new(true).await;
+    lake.enforce_modes(Some(0o777)).await;
+    let directories = ["shared", ".Trash", ".Trash/carol", ".Trash/carol/Current", "user/bob/.Trash"];
+    lake.expect("bob", directories.map(|path| (mkdir(path, 0o777), true))).await;
+    lake.expect("carol", [(mkdir("shared/own", 0o700), true), (put("shared/own/file"), true)]).await;
+    lake.expect("carol", [(rename("shared/own/file", ".Trash/carol/Current/file"), false)]).await;
+    // Bob may move the tree, but not have it deleted.
+    lake.expect("bob", [(rename("shared", "user/bob/.Trash/old"), false), (rename("shared", "moved"), true)]).await;
+
+    lake.run("root", put(".Trash/root/Current/.reserved/.inodes/")).await.unwrap();
+    let by_inode = lake.run("root", rename("data", ".Trash/root/Current/.reserved/.inodes/7")).await;
+    assert_eq!(by_inode.unwrap_err().code, ErrorCode::InvalidPath);
+}
+
+#[tokio::test]
+async fn a_diff_is_a_listing_of_its_directory() {
+    let lake = Lake::new(true).await;
+    lake.run("alice", Op::CreateSnapshot(om::CreateSnapshot { bucket: self::lake(), name: "s".into() })).await.unwrap();
+    let diff = |from: &str| {
+        Op::DiffSnapshots(om::DiffSnapshots { bucket: self::lake(), from: from.into(), ..Default::default() })
+    };
+    lake.grant("user:bob:r", &[""]).await;
+    lake.expect("bob", [(diff("s"), false)]).await;
+    lake.grant("user:bob:l", &[""]).await;
+    let mut deny = statement("Deny", "ListBucket", "lake");
+    deny["Condition"] = json!({"StringLike": {"s3:prefix": "data/*"}});
+    lake.bucket_policy(vec![deny]).await;
+    lake.expect("bob", [(diff(".snapshot/s/open"), true), (diff(".snapshot/s/data"), false)]).await;
+}
+
+#[tokio::test]
+async fn a_marker_replaces_a_directorys_metadata_only_with_permission_on_it() {
+    let lake = Lake::new(true).await;
+    lake.run("alice", put("inbox/")).await.unwrap();
+    lake.grant("user:bob:rw", &[""]).await;
+    lake.expect("bob", [(put("inbox/"), false), (mkdir("inbox", 0o755), true), (put("data/"), true)]).await;
+}
+
+#[tokio::test]
+async fn a_removal_from_a_links_acl_does_not_pretend_to_revoke() {
+    let lake = Lake::new(true).await;
+    lake.create(at("s3v", "link"), self::lake()).await;
+    lake.grant("user:bob:r", &[""]).await;
+    let object = Some(om::AclObject { bucket: "link".into(), ..acl_object("") });
+    let removal = om::ChangeAcl { object, mode: om::AclMode::Remove as i32, entries: vec!["user:bob:r".into()] };
+    let error = lake.run("alice", Op::ChangeAcl(removal)).await.unwrap_err();
+    assert!(error.message.contains("its source `/s3v/lake`"), "{error}");
+}
+
+#[tokio::test]
+async fn a_user_creates_only_her_own_tmp() {
+    let lake = Lake::new(true).await;
+    lake.create(at("tmp", "first"), None).await;
+    lake.world_acl("tmp", "", "world::rwl").await;
+    let create = |name| Op::CreateBucket(om::CreateBucket { address: at("tmp", name), ..Default::default() });
+    let md5_of_alice = "6384e2b2184bcbf58eccf10ca7a6563c";
+    lake.expect("bob", [(create(md5_of_alice), false), (create("tmp"), false), (create("hive"), true)]).await;
+    lake.expect("alice", [(create(md5_of_alice), true)]).await;
+    lake.expect("root", [(create("tmp"), true)]).await;
+}
+
+#[tokio::test]
+async fn only_its_owner_chooses_the_storage_of_a_sticky_directory() {
+    let lake = Lake::new(true).await;
+    lake.enforce_modes(Some(0o755)).await;
+    lake.expect("alice", [(mkdir("tmp", 0o1777), true), (mkdir("shared", 0o777), true)]).await;
+    let encode = |path| {
+        let change = Some(om::set_storage::Change::ErasureCoding("rs-10-4-1024k".into()));
+        Op::SetStorage(om::SetStorage { bucket: self::lake(), path: bytes(path), change })
+    };
+    lake.expect("bob", [(encode("tmp"), false), (encode("shared"), true)]).await;
+    lake.expect("alice", [(encode("tmp"), true)]).await;
+}
