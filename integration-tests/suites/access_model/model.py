@@ -1,4 +1,4 @@
-"""The rules of docs/guides/access-control.md and the pages that it links, for a cluster with strict access rules.
+"""The rules of docs/guides/access-control.md and the pages that it links, at level 2 of the strict access rules.
 
 The model follows the manual and shares nothing with the product. If they disagree, correct the product or the manual
 first.
@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from suites.access_model.modes import DIRECTORY_MODE, FILE_MODE, READ, Modes, mode_of_object, parent
+from suites.access_model.modes import DIRECTORY_MODE, FILE_MODE, READ, Modes, parent, permissions_of_object
 
 S3_VOLUME = "s3v"
 FILESYSTEMS = ("hdfs", "webhdfs")
@@ -45,6 +45,7 @@ class Entry:
 class Group:
     name: str
     policy: list[Statement]
+    is_restricted: bool = False
 
 
 @dataclass
@@ -61,6 +62,8 @@ class User:
     has_token: bool = True
     is_suspended: bool = False
     is_revoked: bool = False
+    # Whether the user has lost a policy, or left a group that restricted her.
+    is_restricted: bool = False
     # For `bob`, the tenant's user `acme$bob`.
     member: "User | None" = None
     # In a tenant's bucket: the user's name without the tenant, and the groups and statements that `bob` keeps.
@@ -88,6 +91,10 @@ class User:
     def statements(self):
         return self.policy + [statement for group in self.groups for statement in group.policy]
 
+    @property
+    def needs_policy(self) -> bool:
+        return any(holder.policy or holder.is_restricted for holder in (self, *self.groups))
+
 
 @dataclass
 class Volume:
@@ -107,6 +114,9 @@ class Object:
     # Whether the OM stores the data. The manual does not say so for the files of filesystem clients.
     is_inline: bool | None = True
     mode: int | None = None
+    # The bits of `user:NAME`, `group:NAME` and the entry's own `group:`. The group bits of `mode` are the mask.
+    posix_acl: dict[str, int] = field(default_factory=dict)
+    tags: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -260,6 +270,7 @@ class Rules:
         return (
             (caller.has_token if request.protocol in FILESYSTEMS else caller.has_key)
             and not user.is_suspended
+            and not is_locked_out(caller, address.bucket.volume)
             and not any(self.is_denied(user, step, *action) for step in steps for action in step.actions)
             and all(self.volume_admits(caller, volume) for volume in (address.volume, address.bucket.volume))
             and all(self.is_granted(user, step) for step in steps)
@@ -269,7 +280,7 @@ class Rules:
     def own_policies_allow(self, request):
         """An S3 gateway knows only the policies of the user who signed."""
         caller = request.user
-        return not caller.statements or all(self.s3_grants(caller, step) for step in request.steps(caller))
+        return not caller.needs_policy or all(self.s3_grants(caller, step) for step in request.steps(caller))
 
     def acting_user(self, caller, volume):
         """Returns the user that the caller is in the buckets of `volume`."""
@@ -319,7 +330,7 @@ class Rules:
         return step.operation not in ("rename", "delete") or self.may_take_contents(user, step)
 
     def needs_allow(self, user, is_covered):
-        return bool(user.statements) and (is_covered or bool(user.tenant))
+        return user.needs_policy and (is_covered or bool(user.tenant))
 
     def s3_grants(self, user, step):
         address, bucket = step.address, step.address.bucket
@@ -335,12 +346,12 @@ class Rules:
             return True
         stored = None if action in BUCKET_PERMISSIONS else bucket.entry(key) or Object("?", b"", [])
         owner = stored.owner if stored and bucket.has_s3_acls else bucket.owner
-        if owner in user.names and not user.statements:
+        if owner in user.names and not user.needs_policy:
             return True
         is_bucket_owners = owner == bucket.owner or {owner, bucket.owner} <= set(user.names)
         if is_bucket_owners and self.bucket_policy_allows(user, bucket, action, key):
             return True
-        grantees = [] if user.statements else user.names
+        grantees = [] if user.needs_policy else user.names
         if not self.ignores_public_acls(bucket.blocks_s3):
             grantees += PUBLIC_GROUPS if user.name else ["ALL_USERS"]
         permission = (BUCKET_PERMISSIONS | OBJECT_PERMISSIONS).get(action)
@@ -430,6 +441,12 @@ class Rules:
         )
 
 
+def is_locked_out(caller: User, volume: Volume) -> bool:
+    """Returns whether the caller had policies in the volume's tenant when she was revoked from it."""
+    member = caller.member
+    return bool(member) and member.tenant == volume.name and member.is_revoked and member.needs_policy
+
+
 def owns_bucket(user, bucket):
     return bucket.owner in user.names or bucket.volume.owner == user.name
 
@@ -448,7 +465,7 @@ def is_about(statement, user, action):
 
 
 def matches(statements, effect, user, action, bucket, key):
-    resource = bucket.name if action == "ListBucket" else f"{bucket.name}/{key}"
+    resource = bucket.name if action == "ListBucket" or key is None else f"{bucket.name}/{key}"
     return any(
         statement.effect == effect
         and is_about(statement, user, action)
@@ -499,9 +516,11 @@ def apply(request):
         inherited = [] if bucket.prefix_acl(key) and not key.endswith("/") else bucket.inherited
         acl = [e for e in inherited if not (e.subject == "world:" and bucket.blocks_native("block_public_acls"))]
         is_inline = None if is_filesystem else request.operation not in ("multipart", "copy_part")
-        mode = FILE_MODE if is_filesystem else mode_of_object(bucket.objects.get(key), [owner, *user.names])
+        replaced = bucket.objects.get(key)
+        mode, posix_acl = (FILE_MODE, {}) if is_filesystem else permissions_of_object(replaced, [owner, *user.names])
         mode = DIRECTORY_MODE if key.endswith("/") else mode
-        bucket.entries_like(key)[key] = Object(owner, data, acl, [], is_inline, mode if bucket.group else None)
+        mode = mode if bucket.group else None
+        bucket.entries_like(key)[key] = Object(owner, data, acl, [], is_inline, mode, posix_acl)
 
     match request.operation:
         case "write" | "multipart" | "make_directory":

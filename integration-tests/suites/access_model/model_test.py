@@ -1,10 +1,11 @@
-"""Compares a secure cluster's access decisions with the model, and checks two properties of the cluster itself.
+"""Compares a secure cluster's access decisions with the model, and checks properties of the cluster itself.
 
 `OZONE_TEST_SEED` repeats a run.
 """
 
 import os
 import re
+import socket
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from itertools import cycle
@@ -17,10 +18,19 @@ from suites.access_model.model import Request, Rules, apply
 from suites.access_model.protocols import PROTOCOLS, Refused
 from suites.access_model.scenario import READS, WRITES, Scenario
 from suites.access_model.testbed import Testbed
+from suites.access_model.topics.accounts import Accounts
+from suites.access_model.topics.commits import Commits
+from suites.access_model.topics.jobs import WEBHOOK, Jobs
+from suites.access_model.topics.other_names import OtherNames
+from suites.access_model.topics.replication import Replication
+from suites.access_model.topics.tmp import Tmp
+from suites.access_model.topics.versions import Versions
 
 SEED = os.environ.get("OZONE_TEST_SEED", "1")
 # The scenarios of a batch share each wait for a change to take effect.
 BATCH = 5
+# The number of each topic's scenarios in a batch.
+TOPICS = {Replication: 3, Accounts: 2, Commits: 3, Jobs: 3, OtherNames: 3, Tmp: 1, Versions: 4}
 # Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
 REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
 ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete", "suspend in tenant"]
@@ -41,7 +51,7 @@ WRONG_MODELS = {name: type("WrongRules", (Rules,), {name: rule})() for name, rul
 @dataclass
 class Comparison:
     testbed: Testbed
-    # The number of decisions by protocol and result.
+    # The number of decisions by protocol or topic, and by result.
     decisions: Counter = field(default_factory=Counter)
     unnoticed: dict = field(default_factory=WRONG_MODELS.copy)
     endings: cycle = field(default_factory=lambda: cycle(ENDINGS))
@@ -130,7 +140,7 @@ class Comparison:
 def is_readmitted(request):
     """Returns whether the user was revoked from the bucket's tenant, whose volume's ACL admits her by itself.
 
-    As the manual says, she is then an ordinary user, whom the policies of her name in the tenant no longer restrict.
+    As the manual says, she is then an ordinary user, whom rules for her name in the tenant no longer match.
     """
     member, volume = request.user.member, request.address.bucket.volume
     return member and member.is_revoked and volume.is_tenant and Rules().volume_admits(request.user, volume)
@@ -142,24 +152,38 @@ def markers(data):
 
 @pytest.mark.parametrize("decisions", [1_000, pytest.param(100_000, marks=pytest.mark.soak)])
 def test_all_protocols_agree_with_the_model(directory, cleanup, loopback, decisions):
-    cluster = cleanup.enter_context(
-        dev_cluster(directory, "--secure", "--datanodes=1", settings=["om.replication=RATIS/ONE"])
-    )
+    # The notification rules need a target, but select no event that occurs.
+    port = cleanup.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+    settings = ["om.replication=RATIS/ONE", "fs.root=/", f"om.webhooks.{WEBHOOK}=http://127.0.0.1:{port}/"]
+    cluster = cleanup.enter_context(dev_cluster(directory, "--secure", "--datanodes=1", settings=settings))
     comparison, batch = Comparison(testbed := Testbed(cluster, cleanup)), 0
+    for kind in TOPICS:
+        kind.prepare_cluster(testbed)
     while comparison.decisions.total() < decisions:
         scenarios = [Scenario(SEED, batch * BATCH + number, testbed.admin) for number in range(BATCH)]
+        topics = [
+            kind(SEED, batch * count + number, testbed, comparison.decisions, comparison.problems)
+            for kind, count in TOPICS.items()
+            for number in range(count)
+        ]
         # Failed logins count against their address.
         source, batch = f"{loopback}.{batch % 250 + 1}", batch + 1
         for scenario in scenarios:
             testbed.create(scenario)
+        for topic in topics:
+            topic.create()
         testbed.reconnect(source)
+        for topic in topics:
+            topic.run()
         for scenario in scenarios:
             comparison.check_writes_reveal_nothing(scenario)
             for _ in range(REQUESTS):
                 comparison.decide(scenario.request(READS * 3 + WRITES))
         comparison.check_removals_allow_nothing(scenarios, source)
+        for topic in topics:
+            topic.finish()
     print(f"{comparison.decisions.total()} decisions: {sorted(comparison.decisions.items())}")
     if comparison.problems:
         pytest.fail(comparison.summary(), pytrace=False)
-    assert len(comparison.decisions) == 2 * len(PROTOCOLS), "a protocol allowed or refused everything"
+    assert len(comparison.decisions) == 2 * len(PROTOCOLS | TOPICS), "a protocol or topic allowed or refused everything"
     assert not comparison.unnoticed, "the requests do not tell these wrong models from the right one"

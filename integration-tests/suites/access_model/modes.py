@@ -25,14 +25,16 @@ class Modes:
         return self.has_grant and (self.bucket.entry(key).mode is None if key else not self.owns(key))
 
     def mode_gives(self, key, bits):
-        mode = self.bucket.entry(key).mode or FILE_MODE
+        entry = self.bucket.entry(key)
+        mode = entry.mode or FILE_MODE
         if self.owns(key):
-            mode >>= 6
-        elif self.bucket.group in self.user.group_names:
-            mode >>= 3
-        elif self.is_outsider:
-            return False
-        return mode & bits == bits
+            return mode >> 6 & bits == bits
+        acl = entry.posix_acl or {"group:": mode >> 3}
+        groups = self.user.group_names + [""] * (self.bucket.group in self.user.group_names)
+        for subjects in ([f"user:{name}" for name in self.user.names], [f"group:{name}" for name in groups]):
+            if matching := [acl[subject] for subject in subjects if subject in acl]:
+                return any(granted & mode >> 3 & bits == bits for granted in matching)
+        return not self.is_outsider and mode & bits == bits
 
     def has(self, key, bits):
         return self.is_replaced_by_grant(key) or self.mode_gives(key, bits)
@@ -69,10 +71,10 @@ class Modes:
                 return self.is_replaced_by_grant(key) or self.owns(key)
 
 
-def mode_of_object(replaced, writer_names):
-    """Returns the mode of an object that a client without modes writes. Most have none."""
+def permissions_of_object(replaced, writer_names):
+    """Returns the mode and POSIX ACL of an object that a client without modes writes. Most have neither."""
     if not replaced or replaced.mode is None:
-        return None
+        return None, {}
     if replaced.owner in writer_names:
-        return replaced.mode
-    return None if replaced.mode & READ else FILE_MODE & (replaced.mode | 0o700)
+        return replaced.mode, replaced.posix_acl
+    return None if replaced.mode & READ else FILE_MODE & (replaced.mode | 0o700), {}

@@ -35,6 +35,10 @@ class Refused(Exception):
     pass
 
 
+class Invalid(Exception):
+    """The request's fields contradict each other or the state of the key."""
+
+
 @dataclass
 class Login:
     """A user's credentials. `token` is the identifier and the password of a delegation token."""
@@ -79,6 +83,8 @@ class Om:
         except grpc.RpcError as error:
             if error.code() in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED):
                 raise Refused(error.details()) from None
+            if error.code().name in ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "ABORTED", "UNIMPLEMENTED"):
+                raise Invalid(error.details()) from None
             raise
 
 
@@ -151,6 +157,8 @@ class Http:
         content = response.read()
         if response.status in (401, 403) and self.REFUSAL.search(content):
             raise Refused(content)
+        if response.status in (409, 412):
+            raise Invalid(content)
         assert response.status < 300, (response.status, content)
         return content
 
@@ -159,10 +167,13 @@ class S3(Http):
     REFUSAL = re.compile(rb"<Code>(AccessDenied|InvalidAccessKeyId|InvalidToken)<")
 
     def call(self, request, login, method, key, query="", body=b"", headers=None):
-        path = f"/{request.address.name}/{key}?{query}"
+        keys = keys_of(request, login) if request.user.name else None
+        return self.call_path(keys, method, f"/{request.address.name}/{key}?{query}", body, headers)
+
+    def call_path(self, keys, method, path, body=b"", headers=None):
         signed = AWSRequest(method, self.endpoint + path, headers, body)
-        if request.user.name:
-            S3SigV4Auth(keys_of(request, login), "s3", "us-east-1").add_auth(signed)
+        if keys:
+            S3SigV4Auth(keys, "s3", "us-east-1").add_auth(signed)
         return self.send(method, path, body, dict(signed.headers))
 
     def read(self, request, login):
@@ -245,7 +256,8 @@ class Console(Http):
 
 
 def hdfs_path(request, key):
-    return f"/.reserved/volumes{request.address}/{key}".rstrip("/")
+    """Returns the path of a key. A key that starts with `/` is a path already."""
+    return key if key.startswith("/") else f"/.reserved/volumes{request.address}/{key}".rstrip("/")
 
 
 class WebHdfs(Http):

@@ -27,6 +27,7 @@ PREFIXES = [*DIRECTORIES, "b/c/", "b/d/", "d/"]
 # Whoever may write a file may read it, and no class of users has more permissions than the one before it.
 FILE_MODES = [None, None, 0o600, 0o640, 0o660, 0o664, 0o666]
 DIRECTORY_MODES = [0o750, 0o770, 0o775, 0o771, 0o777, 0o777]
+GROUPS = ["domain users", "équipe 運用"]
 READS = ["read", "list"]
 WRITES = ["write", "multipart", "append", "rename", "rename", "copy", "copy_part", "delete"]
 WRITES += ["make_directory", "set_times", "tag", "set_s3_acl", "add_native_acl"]
@@ -43,39 +44,13 @@ def free_directories(bucket):
     return [key for key in PREFIXES if key not in bucket.directories and parent(key) in bucket.directories]
 
 
-class Scenario:
-    def __init__(self, seed, number, admin):
-        self.name, self.random, self._markers = f"s{number}", random.Random(f"{seed}/{number}"), count()
-        name, choice = self.name, self.random.choice
+class Choices:
+    """Makes the random choices of one scenario. A subclass adds `users` and `groups`."""
+
+    def __init__(self, seed: str, name: str, admin: str) -> None:
+        self.name, self.random, self._markers = name, random.Random(f"{seed}/{name}"), count()
         self.admin, self.anonymous = User(admin, is_admin=True), User("")
-        plain = [User(f"{name}-{user}") for user in ("ann", "bob", "cat", "dan")]
-        members = [User(f"{name}-acme${name}-{user}") for user in ("ann", "bob", "eve")]
-        plain[0].member, plain[1].member = members[:2]
-        choice(members).is_tenant_admin = self.chance(0.5)
-        self.users = plain + members
-        self.groups = [Group(f"{name}-{group}", []) for group in ("dev", "ops")]
-
-        s3v = Volume(S3_VOLUME, admin, [Entry("world:", "rw")])
-        tenant = Volume(f"{name}-acme", admin, self.acl(admin, 3, "r"), is_tenant=True)
-        team = Volume(f"{name}-team", owner := choice(plain).name, self.acl(owner, 8, "r"))
-        self.volumes = [tenant, team]
-        # Two buckets have the same name. Only "two" can be an object store, so every user can use every protocol.
-        places = [(s3v, "one", plain), (s3v, "two", plain), (tenant, "one", members + plain[:2])]
-        places += [(team, "three", self.users)]
-        self.buckets = [self.bucket(volume, f"{name}-{bucket}", users) for volume, bucket, users in places]
-        self.give_modes(choice([bucket for bucket in self.buckets if bucket.directories]))
-        self.links = [
-            Address(volume, f"{name}-link{number}", choice(self.buckets))
-            for number, volume in enumerate(self.random.sample([s3v, tenant, team], 2))
-        ]
-        self.addresses = [Address(bucket.volume, bucket.name, bucket) for bucket in self.buckets] + self.links
-
-        names = [address.name for address in self.addresses] + [f"{name}-*"] * 4
-        for holder in self.users + self.groups:
-            holder.policy = self.policy(names, 4) if self.chance(0.2) else []
-        for user in self.users:
-            user.groups = [group for group in self.groups if self.chance(0.4)]
-            user.session_policy = self.policy(names, 4) if self.chance(0.3) else []
+        self.s3v = Volume(S3_VOLUME, admin, [Entry("world:", "rw")])
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -98,6 +73,39 @@ class Scenario:
         grantees = [user.name for user in self.users] + list(PUBLIC_GROUPS)
         permissions = ["READ", "WRITE", "WRITE_ACP", "FULL_CONTROL"]
         return self.some(lambda: (self.random.choice(grantees), self.random.choice(permissions)), 3)
+
+
+class Scenario(Choices):
+    def __init__(self, seed, number, admin):
+        super().__init__(seed, f"s{number}", admin)
+        name, choice, s3v = self.name, self.random.choice, self.s3v
+        plain = [User(f"{name}-{user}") for user in ("ann", "bob", "cat", "dan")]
+        members = [User(f"{name}-acme${name}-{user}") for user in ("ann", "bob", "eve")]
+        plain[0].member, plain[1].member = members[:2]
+        choice(members).is_tenant_admin = self.chance(0.5)
+        self.users = plain + members
+        self.groups = [Group(f"{name}-{group}", []) for group in GROUPS]
+
+        tenant = Volume(f"{name}-acme", admin, self.acl(admin, 3, "r"), is_tenant=True)
+        team = Volume(f"{name}-team", owner := choice(plain).name, self.acl(owner, 8, "r"))
+        self.volumes = [tenant, team]
+        # Two buckets have the same name. Only "two" can be an object store, so every user can use every protocol.
+        places = [(s3v, "one", plain), (s3v, "two", plain), (tenant, "one", members + plain[:2])]
+        places += [(team, "three", self.users)]
+        self.buckets = [self.bucket(volume, f"{name}-{bucket}", users) for volume, bucket, users in places]
+        self.give_modes(choice([bucket for bucket in self.buckets if bucket.directories]))
+        self.links = [
+            Address(volume, f"{name}-link{number}", choice(self.buckets))
+            for number, volume in enumerate(self.random.sample([s3v, tenant, team], 2))
+        ]
+        self.addresses = [Address(bucket.volume, bucket.name, bucket) for bucket in self.buckets] + self.links
+
+        names = [address.name for address in self.addresses] + [f"{name}-*"] * 4
+        for holder in self.users + self.groups:
+            holder.policy = self.policy(names, 4) if self.chance(0.2) else []
+        for user in self.users:
+            user.groups = [group for group in self.groups if self.chance(0.4)]
+            user.session_policy = self.policy(names, 4) if self.chance(0.3) else []
 
     def policy(self, bucket_names, most, principals=(None,)):
         choice = self.random.choice
@@ -142,6 +150,15 @@ class Scenario:
         for entries, modes in ((bucket.objects, FILE_MODES), (bucket.directories, DIRECTORY_MODES)):
             for entry in entries.values():
                 entry.mode = self.random.choice(modes)
+                if entry.mode and self.chance(0.4):
+                    entry.posix_acl = self.posix_acl(entry.mode, [0, 4, 6] if modes is FILE_MODES else [0, 1, 5, 7, 7])
+
+    def posix_acl(self, mode: int, bits: list[int]) -> dict[str, int]:
+        """Returns an ACL in which no group has fewer permissions than others, so that leaving one allows nothing."""
+        choice = self.random.choice
+        groups = ["", *(group.name for group in self.groups if self.chance(0.5))]
+        named = {f"user:{choice(self.users).name}": choice(bits)}
+        return named | {f"group:{name}": choice(bits) | mode & 7 for name in groups}
 
     def protocols(self, user, address, operation, key=""):
         """Returns the protocols in which the user can express the operation."""

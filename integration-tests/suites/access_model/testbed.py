@@ -1,15 +1,17 @@
 """Creates scenarios in a secure cluster, removes their grants, and sends their requests."""
 
 import json
+import re
 import time
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from botocore.credentials import Credentials
 
 from harness import s3
-from suites.access_model.model import S3_VOLUME, Entry, is_public
+from suites.access_model.model import S3_VOLUME, Address, Bucket, Entry, Group, Request, User, is_public
 from suites.access_model.protocols import S3, Console, Grpc, Hdfs, Login, Om, WebHdfs, basic, bucket_address, s3_acl
 
 # The manual's limit on the time until a change takes effect, in seconds.
@@ -47,6 +49,7 @@ class Testbed:
         login = self.log_in(self.environment["AWS_ACCESS_KEY_ID"], self.environment["AWS_SECRET_ACCESS_KEY"])
         self.admin = self.users_om.call("GetCaller", [("authorization", basic(login.key))]).user
         self.logins = {self.admin: login, "": None}
+        self.directory = cluster.directory
 
     def reconnect(self, source):
         """Waits until all changes are in effect. Then opens new connections, because HDFS rechecks tokens rarely."""
@@ -61,6 +64,9 @@ class Testbed:
 
     def send(self, request):
         return getattr(self.clients[request.protocol], request.operation)(request, self.logins[request.user.name])
+
+    def call_as(self, user: User, method: str, /, **fields: Any) -> Any:
+        return self.users_om.call(method, [("authorization", basic(self.logins[user.name].key))], **fields)
 
     def log_in(self, access_key, secret):
         key = Credentials(access_key, secret)
@@ -85,9 +91,22 @@ class Testbed:
             self.change_acl({"volume": volume.name}, "SET", volume.acl)
         for holder in scenario.users + scenario.groups:
             if holder.policy:
-                self.put_identity_policy(holder)
-                identity = {"name": holder.name, "group": holder in scenario.groups}
-                call("ChangeIdentity", **identity, change="ATTACH_POLICY", what=policy_name(holder))
+                self.attach_policy(holder)
+
+    def change_identity(self, holder: User | Group, change: str, what: str = "") -> None:
+        self.om.call("ChangeIdentity", name=holder.name, group=isinstance(holder, Group), change=change, what=what)
+
+    def attach_policy(self, holder: User | Group) -> None:
+        self.put_identity_policy(holder)
+        self.change_identity(holder, "ATTACH_POLICY", policy_name(holder))
+
+    def detach_policy(self, holder: User | Group) -> None:
+        self.change_identity(holder, "DETACH_POLICY", policy_name(holder))
+        holder.policy, holder.is_restricted = [], True
+
+    def leave(self, user: User, group: Group) -> None:
+        self.change_identity(group, "REMOVE_USER", user.name)
+        user.is_restricted |= bool(group.policy) or group.is_restricted
 
     def create_user(self, user):
         if user.tenant:
@@ -97,7 +116,7 @@ class Testbed:
         if user.is_tenant_admin:
             self.change_tenant_user(user, "ASSIGN_ADMIN")
         for group in user.groups:
-            self.om.call("ChangeIdentity", name=group.name, group=True, change="ADD_USER", what=user.name)
+            self.change_identity(group, "ADD_USER", user.name)
         self.logins[user.name] = login = self.log_in(secret.access_key, secret.secret_key)
         if user.session_policy:
             keys = s3.key_pair(secret.access_key, secret.secret_key)
@@ -122,16 +141,26 @@ class Testbed:
                 call("SetAttributes", bucket=address, path=key.encode(), group=bucket.group, mode=0o777)
         for key, stored in bucket.objects.items():
             data = {"length": len(stored.data), "inline": stored.data, "is_inline": True}
-            meta = {"acl": s3_acl(stored.grants)}
+            meta = {"acl": s3_acl(stored.grants) if stored.grants else None, "tags": stored.tags}
             call("CommitKey", [("ozone-user", stored.owner)], bucket=address, key=key.encode(), meta=meta, **data)
             self.change_acl({**address, "key": key.encode()}, "SET", stored.acl)
         for key, entry in (bucket.directories | bucket.objects).items():
             if entry.mode:
                 call("SetAttributes", bucket=address, path=key.encode(), mode=entry.mode)
+            if entry.posix_acl:
+                self.set_posix_acl(bucket, key)
         for prefix, acl in bucket.prefixes.items():
             self.change_acl({**address, "key": prefix.encode(), "prefix": True}, "SET", acl)
         self.change_acl(address, "SET", bucket.acl)
         self.put_sharing(bucket)
+
+    def set_posix_acl(self, bucket: Bucket, key: str) -> None:
+        entry, letters = bucket.entry(key), ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"]
+        acl = entry.posix_acl | {"user:": entry.mode >> 6, "mask:": entry.mode >> 3, "other:": entry.mode}
+        text = ",".join(f"{subject}:{letters[bits & 7]}" for subject, bits in acl.items())
+        request = Request("webhdfs", User(self.admin), "", Address(bucket.volume, bucket.name, bucket), key)
+        with closing(WebHdfs(self.environment["OZONE_WEBHDFS_ENDPOINT"], "127.0.0.1")) as client:
+            client.call(request, self.logins[self.admin], "PUT", "SETACL", aclspec=text)
 
     def change_tenant_user(self, user, change):
         return self.om.call("ChangeTenantUser", tenant=user.tenant, user=user.name.split("$")[1], change=change)
@@ -172,9 +201,6 @@ class Testbed:
             self.put_controls(bucket, "OBJECT_WRITER", frozenset())
             self.put_sharing(bucket)
 
-        def leave(user, group):
-            self.om.call("ChangeIdentity", name=group.name, group=True, change="REMOVE_USER", what=user.name)
-
         def is_allow(statement):
             return statement.effect == "Allow"
 
@@ -191,11 +217,10 @@ class Testbed:
                 if len(acl) > 1:
                     offer_acl(acl, {**bucket_address(bucket), "key": prefix.encode(), "prefix": True})
         for holder in scenario.users + scenario.groups:
-            # A user's last policy also takes permissions away.
-            if len(holder.policy) > 1:
-                offer(holder.policy, lambda _, holder=holder: self.put_identity_policy(holder), is_allow)
+            store = self.put_identity_policy if len(holder.policy) > 1 else self.detach_policy
+            offer(holder.policy, lambda _, holder=holder, store=store: store(holder), is_allow)
         for user in scenario.users:
-            offer(user.groups, partial(leave, user), lambda group: not group.policy)
+            offer(user.groups, partial(self.leave, user), lambda group: all(map(is_allow, group.policy)))
         items, item, store = scenario.random.choice(candidates)
         items.remove(item)
         store(item)
@@ -223,4 +248,4 @@ class Testbed:
 
 
 def policy_name(holder):
-    return holder.name.replace("$", "-")
+    return re.sub("[^a-z0-9]", "-", holder.name)

@@ -1,0 +1,66 @@
+"""A file in a snapshot, in the trash or under its inode path is decided like its own path, on every protocol."""
+
+from suites.access_model.model import Object, User
+from suites.access_model.modes import parent
+from suites.access_model.protocols import PROTOCOLS
+from suites.access_model.topics.topic import Topic
+
+KEYS = [f"{directory}/{name}" for directory in "ab" for name in "uvwxyz"]
+READS = 200
+
+
+class OtherNames(Topic):
+    ACTIONS = ("GetObject", "Get*", "DeleteObject*", "PutBucketVersioning")
+    PATTERNS = ("*", "*", "*", "a/*", "a/*", "b/*", "b/x", ".Trash/*", "user/*", ".snapshot/*")
+
+    def create(self) -> None:
+        bucket = self.bucket
+        self.give_policies(self.users)
+        bucket.policy.append(self.denial(self.users[1], "GetObject", "a/*"))
+        bucket.directories = {key: Object(bucket.owner, b"", []) for key in ("", "a/", "b/")}
+        bucket.objects = {key: Object(bucket.owner, self.marker(), []) for key in KEYS}
+        self.testbed.create(self)
+
+    def run(self) -> None:
+        self.native(self.admin, "UpdateDirectory", path=b"a", snapshottable=True)
+        for name in ("old", "a/old"):
+            self.native(self.admin, "CreateSnapshot", name=name)
+        # Each path maps to the keys that policies must allow. The first is the file's own.
+        paths = {}
+        for key in KEYS:
+            inode = self.native(self.admin, "GetStatus", path=key.encode()).info.inode
+            current = self.move_to_trash(key) if self.chance(0.8) else key
+            paths[current] = paths[f"/.reserved/.inodes/{inode}"] = [key, current]
+            paths[f".snapshot/new/{current}"] = [key, current, f".snapshot/new/{current}"]
+            for path in [f".snapshot/old/{key}"] + [f"a/.snapshot/old/{key[2:]}"] * key.startswith("a/"):
+                paths[path] = [key, path]
+        self.native(self.admin, "CreateSnapshot", name="new")
+        for path, keys in self.random.choices(list(paths.items()), k=READS):
+            user = self.any_user()
+            protocol = self.random.choice(["hdfs", "webhdfs"] if path.startswith("/") else list(PROTOCOLS))
+            expected = all(self.may(user, "GetObject", key) for key in keys)
+            self.decide(f"a read over {protocol}", expected, self.read, user, protocol, path, keys)
+        for user in self.users:
+            expected = user is self.owner and self.may(user, "PutBucketVersioning")
+            self.decide("CreateSnapshot", expected, self.native, user, "CreateSnapshot", name=user.name)
+
+    def read(self, user: User, protocol: str, path: str, keys: list[str]) -> None:
+        data = self.testbed.send(self.request(protocol, user, "read", path))
+        self.check(data in (None, self.bucket.objects[keys[0]].data), "a read returns other data", path, data)
+
+    def move_to_trash(self, key: str) -> str:
+        """Moves a file as O3 or one of Hadoop's clients does, and returns its new key."""
+        choice, user = self.random.choice, self.any_user()
+        fields = {"path": key.encode(), "to_trash": True, "has_client_trash": True}
+        if not self.may(user, "DeleteObject", key):
+            self.decide("a move to the trash", False, self.native, user, "DeletePath", **fields)
+        if self.chance(0.25):
+            return self.native(self.admin, "DeletePath", **fields).trash.decode()
+        root, bucket = choice([f".Trash/{user.name}", f"user/{user.name}/.Trash"]), f"s3v/{self.bucket.name}/"
+        checkpoint = choice(["Current", "990101000000"])
+        typed = choice(["", "tmp/", "any/link/", bucket, f".reserved/volumes/{bucket}"])
+        # Hadoop appends the time to a name that the trash has already.
+        target = f"{root}/{checkpoint}/{typed}{key}{choice(['', '1700000000000'])}"
+        self.native(self.admin, "CreateDirectory", path=parent(target).encode())
+        self.native(self.admin, "RenameKey", **{"from": key.encode(), "to": target.encode()})
+        return target
