@@ -88,8 +88,16 @@ impl<L: Log> Om<L> {
         Ok(CallerRights { settings: self.config.settings(), caller, subject, buckets, tenancies })
     }
 
+    /// Returns whether no user's permissions limit a job. A wrong presumption would stop working rules at an upgrade, so
+    /// it applies only once an admin has opted in.
+    pub(super) fn is_unlimited(&self, Job { author, is_presumed, .. }: &Job) -> Result<bool, Error> {
+        Ok(author.is_admin
+            || *is_presumed
+                && (self.config.is_admin(&author.user) || StrictLevel::read(&self.log.view())? < StrictLevel::Two))
+    }
+
     async fn check_author(&self, job: Job) -> Result<(), Error> {
-        if job.author.is_admin {
+        if self.is_unlimited(&job)? {
             return Ok(());
         }
         let failure = format!("cannot run the {} of `{}` with the author's permissions", job.rules.name(), job.address);
@@ -113,7 +121,7 @@ impl<L: Log> Om<L> {
         let author = context.caller().as_author();
         let read = self.read_blocking_checked(context, move |view, _| {
             let address = link::follow(view, &address)?.0.unwrap_or(address);
-            Ok(job::has_author(view, kind)?.then_some(Job { address, rules, author }))
+            Ok(job::has_author(view, kind)?.then_some(Job { address, rules, author, is_presumed: false }))
         });
         let Some(job) = read.await? else { return Ok(()) };
         self.check_author(job).await
@@ -158,11 +166,11 @@ impl<L: Log> Om<L> {
                 SettingKind::SiteRules,
             )?
         };
-        let Job { author, .. } = job.ok_or_else(|| denied(format!("bucket `{address}` is no longer replicated")))?;
-        if author.is_admin {
+        let job = job.ok_or_else(|| denied(format!("bucket `{address}` is no longer replicated")))?;
+        if self.is_unlimited(&job)? {
             return Ok(());
         }
-        let rights = self.author_rights(&author).await?;
+        let rights = self.author_rights(&job.author).await?;
         let read = read.clone();
         self.read_blocking(move |view| rights.check_for(view, &read)?.run(view).map(drop)).await
     }

@@ -190,7 +190,7 @@ async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
 }
 
 #[tokio::test]
-async fn replication_reads_as_its_author_at_every_level() {
+async fn replication_reads_as_its_author() {
     // Without a stored author, a rule is the owner's if she could have set it.
     let cases = [("alice", true, true), ("alice", true, false), ("root", true, true), ("root", false, false)];
     for (author, is_remote_allowed, is_stored) in cases {
@@ -217,12 +217,16 @@ async fn replication_reads_as_its_author_at_every_level() {
         if !is_stored {
             lake.forget_authors();
         }
-        set_remote(!is_remote_allowed).await;
         let is_sent = async |key| {
             let origin = om::CallOrigin { site_worker: true, ..Default::default() };
             is_allowed(lake.send(gateway(), "alice", Some(origin), get(key)).await)
         };
         lake.deny("alice", "*", "lake/hr/*").await;
+        if !is_stored {
+            assert!(is_sent("hr/pay").await, "an upgrade alone stops no rule");
+            lake.set_level(StrictLevel::Two);
+        }
+        set_remote(!is_remote_allowed).await;
         assert_eq!([is_sent("menu").await, is_sent("hr/pay").await], [true, is_admin]);
         lake.change_user("alice", om::UserChange::SuspendUser).await;
         assert_eq!(is_sent("menu").await, is_admin);

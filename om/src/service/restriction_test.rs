@@ -2,7 +2,9 @@
 
 use ozone_proto::om::v1::IdentityChange::{AddUser, DetachPolicy, RemoveUser, Unrestrict};
 use ozone_proto::om::v1::{self as om, om_request::Op};
+use ozone_rpc::pki::CertificateRole;
 
+use super::authorization_test::certified;
 use super::policy_test::{Lake, at, get, statement};
 use crate::core::StrictLevel;
 
@@ -72,4 +74,16 @@ async fn revoking_a_tenants_user_frees_neither_name_from_the_policies() {
     }
     lake.change_identity("acme$bob", false, Unrestrict, "").await;
     lake.expect("bob", [(create("acme", "new"), true)]).await;
+}
+
+#[tokio::test]
+async fn a_restriction_is_no_policy_with_which_a_federated_user_can_log_in() {
+    let lake = Lake::new(true).await;
+    lake.attach("reader", false, &[statement("Allow", "GetObject", "lake/*")]).await;
+    for (change, count) in [(om::IdentityChange::AttachPolicy, 1), (DetachPolicy, 0)] {
+        lake.change_identity("oidc:bob", false, change, "reader").await;
+        let lookup = Op::LookupSecret(om::LookupSecret { federated: "oidc:bob".into(), ..Default::default() });
+        let reply = lake.send(certified(CertificateRole::S3Gateway, "gateway"), "", None, lookup).await.unwrap();
+        assert!(matches!(&reply, om::om_response::Op::Secret(secret) if secret.policies.len() == count), "{reply:?}");
+    }
 }

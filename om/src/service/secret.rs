@@ -5,6 +5,7 @@ use std::mem::take;
 use bytes::Bytes;
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::is_federated_name;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, decode_reply, reply};
@@ -143,6 +144,10 @@ impl<L: Log> Om<L> {
         secret.lists_all_buckets = secret.admin && level >= StrictLevel::Two;
         let groups = self.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
+        if is_federated_name(&secret.user) {
+            // Such a user is always restricted, and a gateway lets her log in if she has any policy.
+            secret.policies.retain(|document| document != policy::EMPTY_POLICY);
+        }
         if row.role != 0 {
             secret.role = row.role as i32;
             secret.tenant = tenant::tenant_of(&secret.user).unwrap_or_default().to_owned();

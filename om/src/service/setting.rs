@@ -192,6 +192,10 @@ impl<L: Log> Om<L> {
             _ => setting::all(&view, BucketId(info.id))?,
         };
         let logging = if info.settings == 0 { None } else { Job::get(&view, BucketId(info.id), SettingKind::Logging)? };
+        let log_author = match logging {
+            Some(job) => Some(om::Author { is_admin: self.is_unlimited(&job)?, ..job.author }),
+            None => None,
+        };
         let owner = setting::owner(&view, &address)?;
         let has_lists = self.config.enforces_acls() || is_shared;
         Ok(reply(Op::BucketFound(om::BucketFound {
@@ -201,7 +205,7 @@ impl<L: Log> Om<L> {
             has_lists,
             has_public_native_acl,
             tenant,
-            log_author: logging.map(|job| job.author),
+            log_author,
             takes_replicas: Feature::Work.is_in(self.log.layout()?),
         })))
     }

@@ -104,7 +104,8 @@ impl<L: Log> Om<L> {
             for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
                 let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
                 if site.state.ready != 0 || has_retries || rounds::offer(&site, now_ms).is_some() {
-                    let job = Job::get(view, site.id, om::SettingKind::SiteRules)?.filter(|job| !job.author.is_admin);
+                    let job = Job::get(view, site.id, om::SettingKind::SiteRules)?
+                        .filter(|job| !job.author.is_admin && !job.is_presumed);
                     let user = job.map_or_else(|| site.bucket.owner.clone(), |job| job.author.user);
                     due.push((site.rules(view)?, site.remote(view)?, user, site));
                 }

@@ -71,6 +71,8 @@ pub(crate) struct Job {
     pub address: Address,
     pub rules: Rules,
     pub author: Author,
+    /// Whether the rules predate [`Feature::Authors`], so that `author` may not be the user who set them.
+    pub is_presumed: bool,
 }
 
 impl Job {
@@ -83,9 +85,10 @@ impl Job {
         let document = setting::get(view, id, kind)?;
         let Some(rules) = document.and_then(|document| Rules::parse(kind, &document)) else { return Ok(None) };
         let site = Site::get(view, id)?;
-        let stored = tables::get(view, setting::AUTHORS, &setting::key(id, kind))?;
+        let stored: Option<Author> = tables::get(view, setting::AUTHORS, &setting::key(id, kind))?;
+        let is_presumed = stored.is_none();
         let author = stored.map_or_else(|| presumed_author(view, &site, &rules), Ok)?;
-        Ok(Some(Self { address: site.address, rules, author }))
+        Ok(Some(Self { address: site.address, rules, author, is_presumed }))
     }
 }
 
@@ -156,11 +159,13 @@ pub(crate) fn all(view: &dyn Read) -> Result<Vec<(BucketId, SettingKind)>, CoreE
 }
 
 /// Stores the presumed authors of replication rules, before a change of a remote can alter the presumption.
+/// Below level 2, that would start to restrict the rules.
 pub(crate) fn keep_replication_authors(tx: &mut Tx<'_>) -> Result<(), CoreError> {
+    if !tx.view.is_strict(StrictLevel::Two)? {
+        return Ok(());
+    }
     for Site { id, .. } in Site::all(tx.view)? {
-        if tx.view.get(setting::AUTHORS, &setting::key(id, SettingKind::SiteRules))?.is_none()
-            && let Some(job) = Job::read(tx.view, id, SettingKind::SiteRules)?
-        {
+        if let Some(job) = Job::read(tx.view, id, SettingKind::SiteRules)?.filter(|job| job.is_presumed) {
             record(tx, &job.author, id, SettingKind::SiteRules, true);
         }
     }

@@ -23,7 +23,8 @@ const USERS_MAX: usize = 5000;
 const POLICIES_PER_PAGE_MAX: usize = 100;
 
 /// The policy of a restricted user who has no other. It matches no request.
-const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","NotAction":"*","Resource":"*"}]}"#;
+pub(crate) const EMPTY_POLICY: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","NotAction":"*","Resource":"*"}]}"#;
 
 fn entity_not_found(message: String) -> CoreError {
     Error::new(ErrorCode::EntityNotFound, message).into()
