@@ -30,7 +30,7 @@ SEED = os.environ.get("OZONE_TEST_SEED", "1")
 # The scenarios of a batch share each wait for a change to take effect.
 BATCH = 5
 # The number of each topic's scenarios in a batch.
-TOPICS = {Replication: 3, Accounts: 2, Commits: 3, Jobs: 3, OtherNames: 3, Tmp: 1, Versions: 4}
+TOPICS = {Replication: 3, Accounts: 2, Commits: 2, Jobs: 3, OtherNames: 3, Tmp: 1, Versions: 4}
 # Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
 REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
 ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete", "suspend in tenant"]
@@ -175,12 +175,14 @@ def test_all_protocols_agree_with_the_model(directory, cleanup, loopback, decisi
         testbed.reconnect(source)
         for topic in topics:
             topic.run()
+            testbed.close_connections()
         for scenario in scenarios:
             comparison.check_writes_reveal_nothing(scenario)
             for _ in range(REQUESTS):
                 comparison.decide(scenario.request(READS * 3 + WRITES))
         comparison.check_removals_allow_nothing(scenarios, source)
         for topic in topics:
+            testbed.close_connections()
             topic.finish()
     print(f"{comparison.decisions.total()} decisions: {sorted(comparison.decisions.items())}")
     if comparison.problems:

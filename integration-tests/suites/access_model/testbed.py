@@ -62,6 +62,11 @@ class Testbed:
             self.clients[name] = self.cleanup.enter_context(closing(created))
         self.clients["grpc"] = Grpc(self.users_om)
 
+    def close_connections(self) -> None:
+        """Keeps connections from idling until a server closes them. Each client connects again at its next request."""
+        for name in self.clients.keys() - {"grpc"}:
+            self.clients[name].close()
+
     def send(self, request):
         return getattr(self.clients[request.protocol], request.operation)(request, self.logins[request.user.name])
 

@@ -69,4 +69,4 @@ class Replication(Topic):
         for key in KEYS:
             expected = key.startswith(self.prefix) and self.may(self.author, "GetObjectVersion", key)
             self.compare("copying a key", key in copies, expected, self.author.name, self.prefix, key)
-        self.change(self.admin, None)
+        self.testbed.put_setting(self.bucket, "SITE_RULES", None)

@@ -22,12 +22,13 @@ class Tmp(Topic):
     def create(self) -> None:
         self.buckets, self.owners = [], {}
         self.testbed.create(self)
-        self.create_open_bucket(self.users[0], own_bucket(self.users[-1]))
+        self.decide("taking another's bucket", False, self.create_open_bucket, self.owner, own_bucket(self.users[1]))
 
     def create_open_bucket(self, user: User, name: str) -> None:
-        address, self.owners[name] = {"volume": "tmp", "bucket": name}, user
+        address = {"volume": "tmp", "bucket": name}
         self.testbed.call_as(user, "CreateBucket", address=address, layout="FILE_SYSTEM_OPTIMIZED")
         self.testbed.call_as(user, "SetAttributes", bucket=address, mode=0o777)
+        self.owners[name] = user
 
     def run(self) -> None:
         own_entries = set()
@@ -40,8 +41,7 @@ class Tmp(Topic):
             else:
                 bucket, key = own_bucket(user), f"{name}/{number}"
                 own_entries.add((user.name, name))
-            is_usable = own_bucket(user) not in self.owners
-            self.decide("a write", is_usable, self.write, user, f"/tmp/{name}/{number}", bucket, key)
+            self.decide("a write", True, self.write, user, f"/tmp/{name}/{number}", bucket, key)
 
     def write(self, user: User, path: str, bucket: str, key: str) -> None:
         self.testbed.send(self.request("webhdfs", user, "make_directory", path.rpartition("/")[0]))

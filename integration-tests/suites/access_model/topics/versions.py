@@ -32,7 +32,7 @@ class Version:
     is_held: bool = False
     # The asserted time of a replica write.
     copied_ms: int | None = None
-    is_changed: bool = False
+    is_backdated: bool = False
 
     def is_retained(self, bypass: bool) -> bool:
         return self.retention == COMPLIANCE or (self.retention == GOVERNANCE and not bypass)
@@ -153,8 +153,8 @@ class Versions(Topic):
             actions.append("PutObjectRetention")
         if old := next((it for it in history if it.id == new.id), None):
             what += " over `null`"
-            is_intact_copy = old.copied_ms is not None and not (old.retention or old.is_held or old.is_changed)
-            is_valid = is_intact_copy and old.copied_ms <= new.copied_ms
+            is_unlocked_copy = old.copied_ms is not None and not (old.retention or old.is_held)
+            is_valid = is_unlocked_copy and (old.is_backdated or old.copied_ms <= new.copied_ms)
             actions.append("DeleteObjectVersion")
         call = ("PUT", key, "", new.data) if new.data else ("DELETE", key)
         expected = self.allows(user, key, *actions)
@@ -211,4 +211,4 @@ class Versions(Topic):
     def set_time(self, user: User, key: str) -> None:
         expected, fields = self.allows(user, key, "PutObject"), {"path": key.encode(), "modified_ms": OLD_MS - 1000}
         if self.decide("setting the time", expected, self.native, user, "SetAttributes", **fields):
-            self.history[key][-1].is_changed = True
+            self.history[key][-1].is_backdated = True
