@@ -42,6 +42,23 @@ impl Aliases {
         unmounted.retain(|path| !originals.contains(path));
         Self { live, originals, unmounted }
     }
+
+    /// Returns the paths of `unmounted` for which the client has used the bucket's own name.
+    pub fn in_bucket<'a>(&'a self, volume: &'a str, bucket: &'a str) -> impl Iterator<Item = &'a [u8]> {
+        self.originals.iter().filter_map(|typed| without_bucket(typed, volume, bucket))
+    }
+}
+
+fn without_bucket<'a>(typed: &'a [u8], volume: &str, bucket: &str) -> Option<&'a [u8]> {
+    let in_volume = typed.strip_prefix(volume.as_bytes())?.strip_prefix(b"/")?;
+    let in_bucket = in_volume.strip_prefix(bucket.as_bytes()).and_then(|rest| rest.strip_prefix(b"/"));
+    in_bucket.or((volume == "tmp").then_some(in_volume)).filter(|key| !key.is_empty())
+}
+
+/// Returns the user whose trash has `path`, unless the entry came from another trash.
+pub(crate) fn deleter_of(path: &[u8]) -> Option<&[u8]> {
+    let (user, typed) = split_trash(path)?;
+    typed.split(|byte| *byte == b'/').all(|component| !component.starts_with(b".Trash")).then_some(user)
 }
 
 /// Returns the paths that an entry may have had before one or more moves to a trash. `keys_of` returns the keys for
@@ -65,11 +82,9 @@ fn earlier_paths(path: &[u8], keys_of: fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> 
 
 /// Returns the path that an entry in the trash of a bucket has had, unless it got a suffix or was deleted through a link.
 pub(crate) fn plain_original<'a>(mut path: &'a [u8], volume: &str, bucket: &str) -> &'a [u8] {
-    let own_name = format!("{volume}/{bucket}/");
     while let Some((_, typed)) = split_trash(path) {
         let rest = without_reserved(typed);
-        let in_tmp = rest.strip_prefix(b"tmp/").filter(|_| volume == "tmp");
-        path = rest.strip_prefix(own_name.as_bytes()).or(in_tmp).unwrap_or(rest);
+        path = without_bucket(rest, volume, bucket).unwrap_or(rest);
     }
     path
 }

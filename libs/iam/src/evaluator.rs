@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 
 use ozone_common::limits::KEY_LENGTH_MAX;
-use ozone_common::name::S3_VOLUME;
+use ozone_common::name::{S3_VOLUME, trash_home};
 use ozone_proto::om::v1 as om;
 
-use crate::alias::{Aliases, may_contain_trash, plain_original};
+use crate::alias::{Aliases, deleter_of, may_contain_trash, plain_original};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
 use crate::principal::{arn_of, plain_name, short_name};
 use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
@@ -125,8 +125,8 @@ impl<'a> Evaluator<'a> {
     /// Decides `action` under the query's own path, and under its other paths if it is in a snapshot or in the trash.
     pub fn decide(&self, action: Action, query: Query<'_>, context: &dyn RequestContext) -> Verdict {
         let path = query.key.or(query.prefix);
-        let Aliases { live, originals, unmounted } =
-            path.map(|path| Aliases::of(path, action, self.scope.has_directories)).unwrap_or_default();
+        let aliases = path.map(|path| Aliases::of(path, action, self.scope.has_directories)).unwrap_or_default();
+        let Aliases { live, originals, unmounted } = &aliases;
         // An ACL that is stored in a snapshot may have been revoked since.
         let acl = query.acl.filter(|_| live.is_none()).map(acl_from_om);
         let rules = Rules {
@@ -151,27 +151,33 @@ impl<'a> Evaluator<'a> {
             verdict
         };
         let mut verdict = decide_at(path, false, self.observer);
-        if let Some(live) = &live {
+        if let Some(live) = live {
             verdict = verdict.min(decide_at(Some(live), false, self.observer));
         }
         if originals.is_empty() {
             return verdict;
         }
-        for original in &originals {
+        let Scope { volume, name, .. } = self.scope;
+        for original in originals.iter().map(Vec::as_slice).chain(aliases.in_bucket(volume, name)) {
             verdict = verdict.min(decide_at(Some(original), true, self.observer));
         }
-        let read_file = query.key.filter(|key| !key.ends_with(b"/") && REVEALING.contains(&action));
-        let mut guesses = unmounted;
-        if let Some(key) = read_file {
-            let original = plain_original(live.as_deref().unwrap_or(key), self.scope.volume, self.scope.name);
-            verdict = verdict.min(decide_at(Some(original), false, self.observer));
-            guesses.extend(originals);
+        // The move to the trash has checked that it shows its user nothing new.
+        let trashed = live.as_deref().or(path).unwrap_or_default();
+        let Requester { user, other_name, .. } = self.requester();
+        let mut names = [user].into_iter().chain(other_name).filter(|name| !name.is_empty());
+        if names.any(|name| deleter_of(trashed) == Some(trash_home(name).as_bytes())) {
+            return verdict;
         }
+        let reads_file = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
+        if reads_file {
+            verdict = verdict.min(decide_at(Some(plain_original(trashed, volume, name)), false, self.observer));
+        }
+        let guesses = unmounted.iter().chain(originals.iter().filter(|_| reads_file));
         // Most of these paths never existed. They grant nothing, and refuse only if a rule singles one of them out.
-        let unobserved = |path: &[u8]| decide_at(Some(path), read_file.is_none(), None);
-        match guesses.iter().map(|path| (unobserved(path), path)).min() {
+        let unobserved = |path: &[u8]| decide_at(Some(path), !reads_file, None);
+        match guesses.map(|path| (unobserved(path), path)).min() {
             Some((worst, path)) if worst < verdict && worst < unobserved(UNNAMED) => {
-                decide_at(Some(path), read_file.is_none(), self.observer)
+                decide_at(Some(path), !reads_file, self.observer)
             }
             _ => verdict,
         }

@@ -164,6 +164,13 @@ impl Identity {
         self.protocol == Protocol::Console
     }
 
+    /// Returns whether an S3 gateway has the OM check its own work for a user, such as an access log or a table's purge.
+    pub fn is_delegated(&self) -> bool {
+        let is_s3_gateway =
+            self.peer == PeerKind::S3Gateway || self.peer == PeerKind::SecretHolder && !self.origin.gateway.is_empty();
+        is_s3_gateway && self.protocol == Protocol::Native
+    }
+
     /// Returns whether an S3 gateway has evaluated the policies for this call. It forwards only calls that no policy
     /// refuses.
     pub fn has_passed_policies(&self) -> bool {

@@ -165,6 +165,7 @@ impl<L: Log> Om<L> {
             is_admin: identity.is_admin_user,
             session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
             is_session: identity.credential == CredentialKind::Session,
+            is_delegated: identity.is_delegated(),
             address: identity.origin.address,
             is_encrypted: identity.is_encrypted,
             now_ms: self.env.clock.now_ms(),

@@ -52,6 +52,23 @@ fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, job: &Job) -> Res
     Err(denied(format!("user `{}` does not own `{address}`, and {reason}", caller.user)).into())
 }
 
+/// Checks that the target of an access log exists and has its source's owner, as the gateways require for any author.
+fn check_log_target(view: &NamespaceView<'_>, Job { address, rules, .. }: &Job) -> Result<(), CoreError> {
+    let Rules::Logging(logging) = rules else { return Ok(()) };
+    let target = convert::address(Some(om::BucketAddress { bucket: logging.bucket.clone(), ..address.to_wire() }))?;
+    let owner_of = |address: &Address| {
+        let owner = find_bucket(view, address)?.owner;
+        Ok::<_, CoreError>(ozone_iam::plain_name(&owner, address.volume.as_str()).unwrap_or(&owner).to_owned())
+    };
+    let reason = match owner_of(&target) {
+        Ok(owner) if owner == owner_of(address)? => return Ok(()),
+        Ok(_) => format!("bucket `{target}` has another owner"),
+        Err(CoreError::Rejected(error)) => error.message,
+        Err(stop) => return Err(stop),
+    };
+    Err(Error::invalid(format!("cannot write the access log of `{address}`: {reason}")).into())
+}
+
 impl<L: Log> Om<L> {
     /// Returns an author's current permissions, within the limits of the session in which she set the rules.
     async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
@@ -77,6 +94,7 @@ impl<L: Log> Om<L> {
             tenancy: None,
             is_admin,
             is_session: session.is_some(),
+            is_delegated: true,
             session,
             address: author.address.parse().ok(),
             // The work uses no connection of the user's.
@@ -129,7 +147,10 @@ impl<L: Log> Om<L> {
 
     /// Returns why the job in a bucket's setting must not run now, if it must not.
     pub(crate) async fn job_refusal(&self, id: BucketId, kind: SettingKind) -> Result<Option<Error>, Error> {
-        let Some(job) = self.read_blocking(move |view| Job::get(view, id, kind)).await? else { return Ok(None) };
+        let read = self.read_blocking(move |view| {
+            Job::get(view, id, kind)?.map(|job| check_log_target(view, &job).map(|()| job)).transpose()
+        });
+        let Some(job) = read.await? else { return Ok(None) };
         match self.check_author(job).await {
             Err(error) if error.code != ErrorCode::PermissionDenied => Err(error),
             checked => Ok(checked.err()),

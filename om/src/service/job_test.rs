@@ -235,3 +235,35 @@ async fn replication_reads_as_its_author() {
         assert_eq!(is_sent("hr/pay").await, is_admin, "a running transfer must not outlive its rule");
     }
 }
+
+#[tokio::test]
+async fn conditions_on_the_form_of_requests_stop_no_rule() {
+    let lake = Lake::new(true).await;
+    lake.expect("alice", [(lifecycle(expire_after("", 1)), true), (logging("logs/"), true)]).await;
+    for condition in [
+        json!({"StringNotEquals": {"s3:signatureversion": "AWS4-HMAC-SHA256"}}),
+        json!({"StringNotEquals": {"s3:authType": "REST-HEADER"}}),
+        json!({"NumericLessThan": {"s3:TlsVersion": "1.3"}}),
+        json!({"Bool": {"aws:SecureTransport": "false"}}),
+    ] {
+        let mut deny = statement("Deny", "*", "lake/*");
+        deny["Condition"] = condition;
+        lake.attach("alice", false, &[statement("Allow", "*", "*"), deny]).await;
+        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn the_status_reports_an_admins_log_that_has_lost_its_target() {
+    let address = || super::policy_test::at("s3v", "logs");
+    let give_away = om::UpdateBucket { address: address(), owner: Some("bob".into()), ..Default::default() };
+    for loss in [Op::DeleteBucket(om::DeleteBucket { address: address() }), Op::UpdateBucket(give_away)] {
+        let lake = Lake::new(true).await;
+        lake.create(address(), None).await;
+        let logging = om::Logging { bucket: "logs".into(), ..Default::default() };
+        lake.run("root", setting(SettingKind::Logging, logging.encode_to_vec())).await.unwrap();
+        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        lake.run("root", loss).await.unwrap();
+        assert!(lake.0.om.stopped_jobs().await.unwrap().concat().contains("access log of `/s3v/lake`"));
+    }
+}

@@ -113,3 +113,23 @@ async fn only_its_owner_chooses_the_storage_of_a_sticky_directory() {
     lake.expect("bob", [(encode("tmp"), false), (encode("shared"), true)]).await;
     lake.expect("alice", [(encode("tmp"), true)]).await;
 }
+
+#[tokio::test]
+async fn a_user_restores_what_she_has_deleted_until_a_policy_denies_it() {
+    let lake = Lake::new(true).await;
+    let mut policy = vec![statement("Deny", "*", "lake/hr/*")];
+    policy.extend(["lake/a/b/hr/notes", "lake/.Trash/*"].map(|resource| statement("Allow", "*", resource)));
+    for name in ["", "s3v/lake/", "team/link/"] {
+        lake.bucket_policy(policy.clone()).await;
+        let directory = format!(".Trash/bob/Current/{name}a/b/hr/");
+        let trashed = format!("{directory}notes17");
+        let delete = [put("a/b/hr/notes"), put(&directory), rename("a/b/hr/notes", &trashed), get(&trashed)];
+        lake.expect("bob", delete.map(|op| (op, true))).await;
+        lake.bucket_policy([&policy[..], &[statement("Deny", "*", "lake/a/b/hr/notes")]].concat()).await;
+        if name != "team/link/" {
+            lake.expect("bob", [(get(&trashed), false)]).await;
+        }
+        lake.bucket_policy(policy.clone()).await;
+        lake.expect("bob", [(rename(&trashed, "a/b/hr/notes"), true)]).await;
+    }
+}

@@ -121,6 +121,7 @@ impl<L: Log> Om<L> {
                     is_admin: is_admin && !is_federated_name(&user),
                     session: None,
                     is_session: false,
+                    is_delegated: false,
                     address,
                     is_encrypted,
                     now_ms,

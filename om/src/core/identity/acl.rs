@@ -42,7 +42,7 @@ use crate::core::keys::condition::key_not_found;
 use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::snapshots::snapshot;
 use crate::core::snapshots::snapshottable::Snapshottable;
-use crate::core::transaction::{Tx, find_bucket, find_bucket_or_link, volume_not_found};
+use crate::core::transaction::{Tx, bucket_address, find_bucket, find_bucket_or_link, volume_not_found};
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::acl::{self, AclRow, PrefixRow};
@@ -436,9 +436,11 @@ pub(crate) fn path_allows(
             return Ok(false);
         }
         let action = if right == Right::Read { Action::GetObject } else { Action::PutObject };
-        let Aliases { originals, unmounted, .. } = Aliases::of(path, action, true);
-        for original in originals.into_iter().chain(unmounted) {
-            if !allows(&original)? {
+        let aliases = Aliases::of(path, action, true);
+        let address = bucket_address(view, BucketId(bucket.id))?;
+        let in_bucket = address.iter().flat_map(|it| aliases.in_bucket(it.volume.as_str(), it.bucket.as_str()));
+        for original in aliases.originals.iter().map(Vec::as_slice).chain(in_bucket) {
+            if !allows(original)? {
                 return Ok(false);
             }
         }

@@ -29,6 +29,8 @@ pub(crate) struct Subject {
     pub session: Option<Arc<Policy>>,
     /// Whether the caller's credential is an STS session.
     pub is_session: bool,
+    /// Whether O3 itself acts for the user. That meets the conditions on a request's form, which the user could meet too.
+    pub is_delegated: bool,
     /// The client's address.
     pub address: Option<IpAddr>,
     /// Whether the client's connection is encrypted.
@@ -132,11 +134,15 @@ pub(super) struct Conditions<'a> {
 
 impl RequestContext for Conditions<'_> {
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
-        let Subject { address, is_encrypted, is_session, now_ms, .. } = self.subject;
+        let Subject { address, is_encrypted, is_session, is_delegated, now_ms, .. } = self.subject;
         let value: Option<Cow<'_, str>> = match key {
             ConditionKey::SourceIp => address.map(|address| address.to_canonical().to_string().into()),
             ConditionKey::SecureTransport => Some(is_encrypted.to_string().into()),
             ConditionKey::Time => Some(format!("{}.{:03}", now_ms / 1000, now_ms % 1000).into()),
+            ConditionKey::SignatureVersion if *is_delegated => Some("AWS4-HMAC-SHA256".into()),
+            ConditionKey::AuthType if *is_delegated => Some("REST-HEADER".into()),
+            ConditionKey::SignatureAge if *is_delegated => Some("0".into()),
+            ConditionKey::TlsVersion if *is_delegated => is_encrypted.then_some("1.3".into()),
             // The OM knows neither value exactly. With the lowest possible one, a required minimum is never bypassed.
             ConditionKey::TlsVersion => is_encrypted.then_some("1.2".into()),
             ConditionKey::TokenIssueTime => is_session.then_some("0".into()),
