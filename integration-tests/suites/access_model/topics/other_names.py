@@ -1,5 +1,7 @@
 """A file in a snapshot, in the trash or under its inode path is decided like its own path, on every protocol."""
 
+import re
+
 from suites.access_model.model import Object, User
 from suites.access_model.modes import parent
 from suites.access_model.protocols import PROTOCOLS
@@ -25,7 +27,7 @@ class OtherNames(Topic):
         self.native(self.admin, "UpdateDirectory", path=b"a", snapshottable=True)
         for name in ("old", "a/old"):
             self.native(self.admin, "CreateSnapshot", name=name)
-        # Each path maps to the keys that policies must allow. The first is the file's own.
+        # Each path maps to the file's own key, its current key if it is in the trash, and its key in a snapshot.
         paths = {}
         for key in KEYS:
             inode = self.native(self.admin, "GetStatus", path=key.encode()).info.inode
@@ -38,11 +40,22 @@ class OtherNames(Topic):
         for path, keys in self.random.choices(list(paths.items()), k=READS):
             user = self.any_user()
             protocol = self.random.choice(["hdfs", "webhdfs"] if path.startswith("/") else list(PROTOCOLS))
-            expected = all(self.may(user, "GetObject", key) for key in keys)
+            expected = all(self.may(user, "GetObject", key) for key in keys[1:]) and self.may_original(user, *keys[:2])
             self.decide(f"a read over {protocol}", expected, self.read, user, protocol, path, keys)
         for user in self.users:
             expected = user is self.owner and self.may(user, "PutBucketVersioning")
             self.decide("CreateSnapshot", expected, self.native, user, "CreateSnapshot", name=user.name)
+
+    def may_original(self, user: User, key: str, current: str) -> bool:
+        """Returns whether the rules for a file's own key let a user read it under another name."""
+        trashed = re.fullmatch(r"(?:\.Trash/([^/]+)|user/([^/]+)/\.Trash)/[^/]+/(.*)", current)
+        if not trashed:
+            return self.may(user, "GetObject", key)
+        typed = trashed[3].removeprefix(".reserved/volumes/").removeprefix(f"s3v/{self.bucket.name}/")
+        is_denied = self.is_denied(user, "GetObject", key)
+        if user.name in (trashed[1], trashed[2]):
+            return not (is_denied and typed.startswith(key))
+        return not is_denied and self.may(user, "GetObject", typed)
 
     def read(self, user: User, protocol: str, path: str, keys: list[str]) -> None:
         data = self.testbed.send(self.request(protocol, user, "read", path))

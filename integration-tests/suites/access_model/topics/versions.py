@@ -155,7 +155,7 @@ class Versions(Topic):
             what += " over `null`"
             is_unlocked_copy = old.copied_ms is not None and not (old.retention or old.is_held)
             is_valid = is_unlocked_copy and (old.is_backdated or old.copied_ms <= new.copied_ms)
-            actions.append("DeleteObjectVersion")
+            actions += ["DeleteObjectVersion"] if old.data else []
         call = ("PUT", key, "", new.data) if new.data else ("DELETE", key)
         expected = self.allows(user, key, *actions)
         if self.decide(what, expected and is_valid, self.s3, user, *call, **headers) is not None:
