@@ -24,6 +24,13 @@ use crate::prepare::policy::{self, Subject};
 /// LIMIT: stopped jobs that the status names.
 const STOPPED_MAX: usize = 100;
 
+/// A job that must not run.
+pub(super) struct StoppedJob {
+    pub bucket: BucketId,
+    pub kind: SettingKind,
+    pub cause: String,
+}
+
 fn denied(text: String) -> Error {
     Error::new(ErrorCode::PermissionDenied, text)
 }
@@ -157,18 +164,28 @@ impl<L: Log> Om<L> {
         }
     }
 
-    /// Returns why each stopped job has stopped. Site replication has its own status.
-    pub(super) async fn stopped_jobs(&self) -> Result<Vec<String>, Error> {
+    /// Checks the jobs of all buckets, and returns the stopped ones. Site replication has its own status.
+    pub(super) async fn stopped_jobs(&self) -> Result<Vec<StoppedJob>, Error> {
         let read =
             self.read_blocking(|view| if view.is_strict(StrictLevel::Two)? { job::all(view) } else { Ok(Vec::new()) });
+        let mut jobs = read.await?;
+        jobs.retain(|(_, kind)| *kind != SettingKind::SiteRules);
+        Ok(self.stopped_among(jobs).await)
+    }
+
+    /// Returns the first [`STOPPED_MAX`] of `jobs` that must not run now.
+    pub(super) async fn stopped_among(&self, jobs: Vec<(BucketId, SettingKind)>) -> Vec<StoppedJob> {
         let mut stopped = Vec::new();
-        for (id, kind) in read.await? {
-            if kind != SettingKind::SiteRules && stopped.len() < STOPPED_MAX {
-                // A check that fails, as for a missing log bucket, stops the work too.
-                stopped.extend(self.job_refusal(id, kind).await.unwrap_or_else(Some).map(|error| error.message));
+        for (bucket, kind) in jobs {
+            // A check that fails, as for a missing log bucket, stops the work too.
+            if let Some(error) = self.job_refusal(bucket, kind).await.unwrap_or_else(Some) {
+                stopped.push(StoppedJob { bucket, kind, cause: error.message });
+            }
+            if stopped.len() == STOPPED_MAX {
+                break;
             }
         }
-        Ok(stopped)
+        stopped
     }
 
     /// Checks a read that a gateway makes to replicate a bucket, as if the author of its rules had made it.

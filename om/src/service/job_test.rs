@@ -69,6 +69,12 @@ impl Lake {
         self.run("root", Op::ChangeUser(om::ChangeUser { user: user.into(), change: change as i32 })).await.unwrap();
     }
 
+    /// Returns the causes that the status reports after its next scan of the buckets.
+    async fn stop_causes(&self) -> Vec<String> {
+        self.0.clock.advance(100);
+        self.0.om.work_summary().await.unwrap().stopped_jobs
+    }
+
     async fn deny(&self, user: &str, action: &str, resource: &str) {
         self.attach(user, false, &[statement("Allow", "*", "*"), statement("Deny", action, resource)]).await;
     }
@@ -113,7 +119,7 @@ async fn expiry_stops_visibly_while_its_author_may_not_delete() {
     for (loss, is_stored) in stored.into_iter().chain([("deny", false), ("delete", false)]) {
         let lake = Lake::new(true).await;
         lake.run("alice", lifecycle(expire_after("data/", 1))).await.unwrap();
-        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        assert_eq!(lake.stop_causes().await, [""; 0]);
         if !is_stored {
             lake.forget_authors();
         }
@@ -129,7 +135,7 @@ async fn expiry_stops_visibly_while_its_author_may_not_delete() {
         }
         lake.pass_days(3).await;
         assert!(lake.has("data/secret/pay", "").await, "{loss}");
-        let stopped = lake.0.om.stopped_jobs().await.unwrap().concat();
+        let stopped = lake.stop_causes().await.concat();
         assert!(stopped.contains("lifecycle rules of `/s3v/lake`") && stopped.contains("`alice`"), "{loss}: {stopped}");
 
         match loss {
@@ -138,7 +144,26 @@ async fn expiry_stops_visibly_while_its_author_may_not_delete() {
         }
         lake.pass_days(0).await;
         assert!(!lake.has("data/secret/pay", "").await, "{loss}");
-        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        assert_eq!(lake.stop_causes().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn the_status_drops_a_stopped_job_as_soon_as_its_cause_is_removed() {
+    for remedy in ["resume", "replace", "remove"] {
+        let lake = Lake::new(true).await;
+        lake.run("alice", logging("logs/")).await.unwrap();
+        lake.change_user("alice", om::UserChange::SuspendUser).await;
+        let causes = lake.stop_causes().await;
+        assert_eq!(causes.len(), 1);
+        // The clock stands still from here on, so the OM reuses that scan.
+        assert_eq!(lake.0.om.work_summary().await.unwrap().stopped_jobs, causes);
+        match remedy {
+            "resume" => lake.change_user("alice", om::UserChange::ResumeUser).await,
+            "replace" => lake.expect("root", [(logging("logs/"), true)]).await,
+            _ => lake.expect("root", [(unset(SettingKind::Logging), true)]).await,
+        }
+        assert_eq!(lake.0.om.work_summary().await.unwrap().stopped_jobs, [""; 0], "{remedy}");
     }
 }
 
@@ -186,7 +211,7 @@ async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
     // The receiver accepts nothing, so only dropping the event empties the queue.
     Worker::new(&om.config, "hook").step(om).await.unwrap();
     assert_eq!(dispatcher.step(om).await.unwrap().0, [""; 0]);
-    assert_eq!(om.stopped_jobs().await.unwrap().len(), 1);
+    assert_eq!(lake.stop_causes().await.len(), 1);
 }
 
 #[tokio::test]
@@ -249,7 +274,7 @@ async fn conditions_on_the_form_of_requests_stop_no_rule() {
         let mut deny = statement("Deny", "*", "lake/*");
         deny["Condition"] = condition;
         lake.attach("alice", false, &[statement("Allow", "*", "*"), deny]).await;
-        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        assert_eq!(lake.stop_causes().await, [""; 0]);
     }
 }
 
@@ -262,8 +287,8 @@ async fn the_status_reports_an_admins_log_that_has_lost_its_target() {
         lake.create(address(), None).await;
         let logging = om::Logging { bucket: "logs".into(), ..Default::default() };
         lake.run("root", setting(SettingKind::Logging, logging.encode_to_vec())).await.unwrap();
-        assert_eq!(lake.0.om.stopped_jobs().await.unwrap(), [""; 0]);
+        assert_eq!(lake.stop_causes().await, [""; 0]);
         lake.run("root", loss).await.unwrap();
-        assert!(lake.0.om.stopped_jobs().await.unwrap().concat().contains("access log of `/s3v/lake`"));
+        assert!(lake.stop_causes().await.concat().contains("access log of `/s3v/lake`"));
     }
 }

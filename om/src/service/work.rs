@@ -70,6 +70,15 @@ impl Leases {
     }
 }
 
+/// The result of a scan of all buckets.
+struct BucketScan {
+    /// The time until which the result is reused.
+    expires: Duration,
+    progress: om::WorkSummary,
+    /// The settings whose jobs had stopped.
+    stopped: Vec<(BucketId, om::SettingKind)>,
+}
+
 /// What the leader knows about the work beyond its rows.
 #[derive(Default)]
 pub(crate) struct Workers {
@@ -77,8 +86,7 @@ pub(crate) struct Workers {
     leases: tokio::sync::Mutex<Leases>,
     /// A term, and when this member last heard from a worker in it or first noticed the term.
     last_seen: parking_lot::Mutex<Option<(u64, Duration)>>,
-    /// The last summary, and the time until which it is reused.
-    summary: tokio::sync::Mutex<Option<(Duration, om::WorkSummary)>>,
+    last_scan: tokio::sync::Mutex<Option<BucketScan>>,
     /// Whether the last step of the background loop was refused for the layout version.
     pub needs_finalization: AtomicBool,
 }
@@ -158,23 +166,29 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::BucketWork(om::BucketWork { has_workers: self.has_workers(), ..work })))
     }
 
-    /// Returns the progress of all buckets. The figures are reused for a millisecond per bucket, so that polling costs
-    /// the same in a cluster of any size.
+    /// Returns the progress of all buckets, and the stopped jobs. A scan of the buckets is reused for a millisecond per
+    /// bucket, so that polling costs the same in a cluster of any size.
     pub(crate) async fn work_summary(&self) -> Result<om::WorkSummary, Error> {
-        let mut cached = self.workers.summary.lock().await;
-        let mut summary = match cached.as_ref().filter(|(until, _)| self.env.clock.boot() < *until) {
-            Some((_, summary)) => summary.clone(),
+        let mut last_scan = self.workers.last_scan.lock().await;
+        let (mut summary, stopped) = match last_scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires) {
+            // An admin who has removed the cause of a stop must not be told that it persists.
+            Some(scan) => (scan.progress.clone(), self.stopped_among(scan.stopped.clone()).await),
             None => {
                 let time = self.work_time();
                 let read = self.read_blocking(move |view| {
                     Ok((progress::summary(view, time)?, meta::get(view, GlobalCounter::Buckets)?))
                 });
-                let (mut summary, buckets) = read.await?;
-                summary.stopped_jobs = self.stopped_jobs().await?;
-                *cached = Some((self.env.clock.boot() + Duration::from_millis(buckets), summary.clone()));
-                summary
+                let (progress, buckets) = read.await?;
+                let stopped = self.stopped_jobs().await?;
+                *last_scan = Some(BucketScan {
+                    expires: self.env.clock.boot() + Duration::from_millis(buckets),
+                    progress: progress.clone(),
+                    stopped: stopped.iter().map(|job| (job.bucket, job.kind)).collect(),
+                });
+                (progress, stopped)
             }
         };
+        summary.stopped_jobs = stopped.into_iter().map(|job| job.cause).collect();
         let has_workers = self.has_workers();
         summary.buckets.iter_mut().for_each(|bucket| bucket.has_workers = has_workers);
         let needs_finalization = self.workers.needs_finalization.load(Ordering::Relaxed);

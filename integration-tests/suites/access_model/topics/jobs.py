@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from harness.program import attempt, program
+from harness.wait import wait_for
 from suites.access_model.model import User
 from suites.access_model.topics.topic import Topic, xml
 
@@ -56,6 +57,9 @@ class Jobs(Topic):
                 self.testbed.attach_policy(user)
 
     def finish(self) -> None:
+        # The manual lets the status report a stop late, but not the end of one.
+        stopped = {kind for kind, job in self.jobs.items() if job and not self.can_run(job)}
+        wait_for(f"the status reports {stopped} of {self.bucket.name}", lambda: stopped <= self.stops().keys())
         if self.check_status():
             variables = self.testbed.environment | {"HOME": str(self.testbed.directory)}
             status = attempt([program(), "admin", "status", "--json"], variables)
@@ -89,10 +93,14 @@ class Jobs(Topic):
         if self.decide(what, expected, self.s3, user, method, "", f"{kind}=", body.encode()) is not None:
             self.jobs[kind] = new
 
+    def stops(self) -> dict[str, str]:
+        """Returns the status message of each kind of rules whose work has stopped."""
+        messages = [it for it in self.testbed.om.call("GetWorkSummary").stopped_jobs if self.bucket.name in it]
+        return {kind: message for message in messages for kind, (_, _, word) in KINDS.items() if word in message}
+
     def check_status(self) -> bool:
         """Returns whether a job has stopped."""
-        messages = [it for it in self.testbed.om.call("GetWorkSummary").stopped_jobs if self.bucket.name in it]
+        stops = self.stops()
         for kind, job in self.jobs.items():
-            runs = not any(KINDS[kind][2] in message for message in messages)
-            self.compare(f"the work of {kind} rules", runs, not job or self.can_run(job), job, messages)
-        return bool(messages)
+            self.compare(f"the work of {kind} rules", kind not in stops, not job or self.can_run(job), job, stops)
+        return bool(stops)
