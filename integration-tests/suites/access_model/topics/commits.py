@@ -12,6 +12,8 @@ from suites.access_model.topics.topic import Topic, inline
 
 KEYS = ["a/x", "a/y", "b/x", "b/y"]
 REQUESTS = 120
+# The most bytes of an inline key. No key reaches it, because each write makes a key at most one marker longer.
+LENGTH_MAX = 4096
 
 
 class Commits(Topic):
@@ -65,14 +67,16 @@ class Commits(Topic):
         """Returns the fields for the data. The OM reads no blocks, so they are not written."""
         if is_inline:
             return inline(data)
-        grant = self.testbed.call_as(user, "AcquireGrant", replication="RATIS/ONE", blocks=1, max_block_length=4096)
+        fields = {"replication": "RATIS/ONE", "blocks": 1, "max_block_length": LENGTH_MAX}
+        grant = self.testbed.call_as(user, "AcquireGrant", **fields)
         ids = grant.ranges[0]
         block = {"id": ids.container << 24 | ids.first_local, "epoch": ids.epoch, "length": len(data)}
         return {"length": len(data), "blocks": [block], "grants": [grant.id]}
 
     def commit(self, user: User, key: str, stored: Object) -> None:
         append, extends = self.chance(0.1 if stored.is_inline else 0.4), self.chance(0.5 if stored.is_inline else 0.1)
-        is_inline, data = self.chance(0.2 if append else 0.75), stored.data * self.chance(0.6) + self.marker()
+        is_inline, repeats = self.chance(0.2 if append else 0.75), self.chance(0.6) and (extends or not append)
+        data = stored.data * repeats + self.marker()
         tags, grants = {"by": user.name} if self.chance(0.4) else {}, self.grants() if self.chance(0.4) else []
         meta = {"tags": tags, "acl": s3_acl(grants) if grants else None, "is_bucket_owners": self.chance(0.2)}
         # The bucket has no versioning, and only gateways may make replica writes.
@@ -107,7 +111,7 @@ class Commits(Topic):
         for close in [False] * self.chance(0.4) + [True]:
             writer, anew = user if self.chance(0.9) else self.random.choice(self.users), self.chance(0.5)
             kept = b"" if anew or stored.is_inline else stored.data
-            data = stored.data * (not kept and self.chance(0.5)) + self.marker().ljust(len(stored.data) * (not kept))
+            data = (stored.data * (not kept and self.chance(0.5)) + self.marker()).ljust(len(stored.data) - len(kept))
             is_inline = not kept and self.chance(0.8 if close else 0.5)
             is_append = bool(kept) or (not anew and is_inline and data.startswith(stored.data))
             may_replace = self.owns(user, stored) or not (stored.tags or stored.grants)
