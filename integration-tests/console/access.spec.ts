@@ -105,8 +105,11 @@ test("an admin gives a new user access through a group, and deletes her", async 
   await fill(page, `Type ${name} to confirm`, name);
   await submit(page, "Delete user");
   for (const key of [user, second]) await expectStatus(cluster, key, "GET", "access-data/in*/a", 403);
-  await expect(cluster.ozone("s3", "user", "info", name)).rejects.toThrow("no access keys, policies or memberships");
   await expect(page.getByRole("link", { name, exact: true })).toHaveCount(0);
+  // Only her restriction outlasts her.
+  expect(await cluster.ozone("s3", "user", "info", name)).toContain("still restricted");
+  await cluster.ozone("s3", "policy", "unrestrict", "-u", name);
+  await expect(cluster.ozone("s3", "user", "info", name)).rejects.toThrow("no access keys, policies or memberships");
 
   await page.goto("/groups/group?name=..");
   await click(page, "Delete group");
