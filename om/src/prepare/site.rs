@@ -77,7 +77,7 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
     }
     let is_invalid = entry.encoded_len() > ENTRY_BYTES_MAX
         || entry.acl.len() > ACL_LENGTH_MAX
-        || entry.modified_ms > MODIFIED_MS_MAX
+        || entry.modified_ms.max(entry.backdated_from_ms) > MODIFIED_MS_MAX
         || entry.path.ends_with(b"/") && entry.length != 0
         || split_snapshot(&entry.path).is_some();
     if is_invalid {
@@ -92,6 +92,7 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
     let row = KeyRow {
         length: entry.length,
         modified_ms: entry.modified_ms,
+        backdated_from_ms: entry.backdated_from_ms,
         etag_md5: metadata.etag_md5,
         etag_parts: metadata.etag_parts,
         checksum: metadata.checksum,

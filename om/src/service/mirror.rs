@@ -15,6 +15,7 @@ use crate::core::site::placement::{self, Step, Wanted};
 use crate::core::site::{Site, pages, rounds};
 use crate::log::Log;
 use crate::prepare::{convert, operations::Action, site::wanted};
+use crate::tables::Feature;
 use crate::tables::site::IncomingRow;
 
 /// LIMIT: commands of one page in flight.
@@ -30,6 +31,14 @@ struct Attempt<'a, L> {
 }
 
 impl<L: Log> Attempt<'_, L> {
+    /// Validates an entry, and drops what this cluster's layout version cannot store.
+    fn wanted(&self, mut entry: om::MirrorEntry) -> Result<Wanted, Error> {
+        if !Feature::OwnTimes.is_in(self.om.log.layout()?) {
+            entry.backdated_from_ms = 0;
+        }
+        wanted(entry)
+    }
+
     /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
     async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Box<CommitKey>>) -> Result<Vec<u32>, Error> {
         let (&Self { om, id, attempt }, has_data, mut missing) = (self, data.is_some(), Vec::new());
@@ -60,7 +69,7 @@ impl<L: Log> Attempt<'_, L> {
         if !page.entries.is_sorted_by(|a, b| a.path < b.path) {
             return Err(Error::invalid("the entries of a page must be ordered by path"));
         }
-        let entries = (0..).zip(page.entries.clone()).map(|(number, entry)| Ok((number, wanted(entry)?)));
+        let entries = (0..).zip(page.entries.clone()).map(|(number, entry)| Ok((number, self.wanted(entry)?)));
         let (mut entries, mut missing) = (entries.collect::<Result<Vec<_>, Error>>()?, Vec::new());
         // Removals come last, so that a renamed entry moves only once.
         let turn = |(_, entry): &(u32, Wanted)| match entry.row {
@@ -129,7 +138,9 @@ impl<L: Log> Om<L> {
             Some(apply_mirror::Step::File(entry)) => {
                 let data = request.data.unwrap_or_default();
                 self.pool.record(&data.blocks);
-                attempt.place(vec![(0, wanted(entry)?)], Some(Box::new(self.key_commit(context, data)?))).await?;
+                attempt
+                    .place(vec![(0, attempt.wanted(entry)?)], Some(Box::new(self.key_commit(context, data)?)))
+                    .await?;
             }
             Some(apply_mirror::Step::Finish(_)) => {
                 self.propose_site(SiteCommand::Finish(site.id, request.attempt)).await?

@@ -44,7 +44,8 @@ impl TestSite {
             let name = path::find(&view, &site.bucket, &path, as_of).unwrap().unwrap().location.name;
             let time = times::time_and_child_count(&view, site.id, &name, &row, as_of).unwrap();
             let content = value::get(&view, site.id, &row).unwrap().unwrap_or_default().0;
-            tree.insert(path, (content, format!("{:?}", (time, row.owner, row.attributes, row.acl, row.implicit))));
+            let metadata = (time, row.backdated_from_ms, row.owner, row.attributes, row.acl, row.implicit);
+            tree.insert(path, (content, format!("{metadata:?}")));
         }
         tree
     }
@@ -61,7 +62,9 @@ impl TestSite {
                 4 => directory(data(), &new),
                 5 => {
                     let (bucket, extended) = (Some(data().to_wire()), [("user.a".into(), new.into())].into());
-                    let set = om::SetAttributes { bucket, path: old, mode, extended, ..Default::default() };
+                    let modified_ms = [None, Some(1)][pick(2)];
+                    let set =
+                        om::SetAttributes { bucket, path: old, mode, modified_ms, extended, ..Default::default() };
                     Command::SetAttributes(convert::attributes(set).unwrap())
                 }
                 6 => {

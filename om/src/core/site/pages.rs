@@ -170,6 +170,7 @@ impl Page<'_> {
             attributes: row.attributes(true),
             acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
             is_implicit: row.implicit,
+            backdated_from_ms: row.backdated_from_ms,
         };
         self.push(entry);
         Ok(())

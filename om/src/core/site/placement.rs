@@ -61,6 +61,7 @@ impl Wanted {
             AttributesRow { storage_policy, erasure_coding, replicas, ..new.attributes.unwrap_or_default() };
         KeyRow {
             modified_ms: new.modified_ms,
+            backdated_from_ms: new.backdated_from_ms,
             etag_md5: new.etag_md5,
             // Readers take the number of stored parts from the ETag.
             etag_parts: if old.upload.is_empty() { new.etag_parts } else { old.etag_parts },
