@@ -46,6 +46,21 @@ actions! {
     ReplicateObject ReplicateDelete ReplicateTags GetObjectVersionForReplication ObjectOwnerOverrideToBucketOwner InitiateReplication
 }
 
+impl Action {
+    /// Returns the action that reads of any version what this one reads of the latest.
+    pub(crate) const fn on_versions(self) -> Option<Self> {
+        match self {
+            Self::ListBucket => Some(Self::ListBucketVersions),
+            Self::GetObject => Some(Self::GetObjectVersion),
+            Self::GetObjectAttributes => Some(Self::GetObjectVersionAttributes),
+            Self::GetObjectTorrent => Some(Self::GetObjectVersionTorrent),
+            Self::GetObjectAcl => Some(Self::GetObjectVersionAcl),
+            Self::GetObjectTagging => Some(Self::GetObjectVersionTagging),
+            _ => None,
+        }
+    }
+}
+
 /// S3 actions that a policy may name although no request to this server uses them. A name that is in no list of this
 /// module is rejected as a typo.
 const UNUSED_ACTIONS: &str = "\

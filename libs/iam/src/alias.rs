@@ -9,6 +9,32 @@ const SUFFIX_DIGITS_MAX: usize = 20;
 /// LIMIT: original paths of one path in the trash. Without it, their total size is quadratic in the path's length.
 const ORIGINALS_MAX: usize = 256;
 
+/// The names under which Hadoop's clients know a bucket with directories. They keep that name in the trash.
+#[derive(Clone, Copy, Debug)]
+pub struct BucketNames<'a> {
+    /// The volume that contains the bucket.
+    pub volume: &'a str,
+    /// The bucket's own name.
+    pub bucket: &'a str,
+    /// The links through which entries were moved to the trash, as `VOLUME/BUCKET`.
+    pub links: &'a [String],
+}
+
+impl BucketNames<'_> {
+    /// Removes the bucket's own name from the start of a path.
+    fn without_own<'p>(&self, typed: &'p [u8]) -> Option<&'p [u8]> {
+        let in_volume = below(typed, self.volume)?;
+        below(in_volume, self.bucket).or((self.volume == "tmp").then_some(in_volume)).filter(|key| !key.is_empty())
+    }
+
+    /// Returns the keys for which a client that used any of the names has typed a path.
+    fn keys_of<'p>(&self, typed: &'p [u8]) -> Vec<&'p [u8]> {
+        let path = without_reserved(typed);
+        let in_links = self.links.iter().filter_map(|link| below(path, link));
+        [path].into_iter().chain(self.without_own(path)).chain(in_links).collect()
+    }
+}
+
 /// The other paths of a key or of a listing's prefix.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct Aliases {
@@ -16,24 +42,24 @@ pub struct Aliases {
     pub live: Option<Vec<u8>>,
     /// For a path in the trash, the paths that it may have had before. A `Deny` on any of them denies the request.
     pub originals: Vec<Vec<u8>>,
-    /// The further paths that it has had if its client knew the bucket as `/VOLUME/BUCKET` or `/tmp`. Hadoop keeps that
-    /// name in the trash, and through a link it can be any name.
+    /// The further paths that it has had if its client knew the bucket as `/tmp`, or through a link that is not in the
+    /// [`BucketNames`], which can have any name.
     pub unmounted: Vec<Vec<u8>>,
 }
 
 impl Aliases {
-    /// Returns the aliases of `path` that matter for `action`. A bucket without directories has no trash, and only the
-    /// bucket itself can have snapshots.
-    pub fn of(path: &[u8], action: Action, has_directories: bool) -> Self {
+    /// Returns the aliases of `path` that matter for `action`. `names` is `None` for a bucket without directories, which
+    /// has no trash, and in which only the bucket itself can have snapshots.
+    pub fn of(path: &[u8], action: Action, names: Option<BucketNames<'_>>) -> Self {
         let live = split_snapshot(path)
-            .filter(|(directory, name, _)| !name.is_empty() && (has_directories || directory.is_empty()))
+            .filter(|(directory, name, _)| !name.is_empty() && (names.is_some() || directory.is_empty()))
             .map(|(directory, _, rest)| [directory, rest].concat());
         // A move to the trash writes there, and must not need the permission to write the original path.
-        if !has_directories || action == Action::PutObject {
+        let Some(names) = names.filter(|_| action != Action::PutObject) else {
             return Self { live, ..Self::default() };
-        }
+        };
         let path = live.as_deref().unwrap_or(path);
-        let originals = earlier_paths(path, |typed| vec![without_reserved(typed)]);
+        let originals = earlier_paths(path, |typed| names.keys_of(typed));
         let mut unmounted = earlier_paths(path, |typed| {
             let rest = without_reserved(typed);
             let in_bucket = [without_components(rest, 2), rest.strip_prefix(b"tmp/")];
@@ -42,17 +68,11 @@ impl Aliases {
         unmounted.retain(|path| !originals.contains(path));
         Self { live, originals, unmounted }
     }
-
-    /// Returns the paths of `unmounted` for which the client has used the bucket's own name.
-    pub fn in_bucket<'a>(&'a self, volume: &'a str, bucket: &'a str) -> impl Iterator<Item = &'a [u8]> {
-        self.originals.iter().filter_map(|typed| without_bucket(typed, volume, bucket))
-    }
 }
 
-fn without_bucket<'a>(typed: &'a [u8], volume: &str, bucket: &str) -> Option<&'a [u8]> {
-    let in_volume = typed.strip_prefix(volume.as_bytes())?.strip_prefix(b"/")?;
-    let in_bucket = in_volume.strip_prefix(bucket.as_bytes()).and_then(|rest| rest.strip_prefix(b"/"));
-    in_bucket.or((volume == "tmp").then_some(in_volume)).filter(|key| !key.is_empty())
+/// Returns the part of `path` that follows `directory` and a slash.
+fn below<'p>(path: &'p [u8], directory: &str) -> Option<&'p [u8]> {
+    path.strip_prefix(directory.as_bytes())?.strip_prefix(b"/")
 }
 
 /// Returns the user whose trash has `path`, unless the entry came from another trash.
@@ -63,7 +83,7 @@ pub(crate) fn deleter_of(path: &[u8]) -> Option<&[u8]> {
 
 /// Returns the paths that an entry may have had before one or more moves to a trash. `keys_of` returns the keys for
 /// which a client may have typed a path.
-fn earlier_paths(path: &[u8], keys_of: fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> {
+fn earlier_paths(path: &[u8], keys_of: impl Fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> {
     let typed_in = |path: &[u8]| split_trash(path).map_or_else(Vec::new, |(_, typed)| without_suffixes(typed));
     let mut pending = typed_in(path);
     // The paths that lose no digits are the most likely, so the limit must cut them last.
@@ -81,10 +101,10 @@ fn earlier_paths(path: &[u8], keys_of: fn(&[u8]) -> Vec<&[u8]>) -> Vec<Vec<u8>> 
 }
 
 /// Returns the path that an entry in the trash of a bucket has had, unless it got a suffix or was deleted through a link.
-pub(crate) fn plain_original<'a>(mut path: &'a [u8], volume: &str, bucket: &str) -> &'a [u8] {
+pub(crate) fn plain_original<'a>(mut path: &'a [u8], names: BucketNames<'_>) -> &'a [u8] {
     while let Some((_, typed)) = split_trash(path) {
         let rest = without_reserved(typed);
-        path = without_bucket(rest, volume, bucket).unwrap_or(rest);
+        path = names.without_own(rest).unwrap_or(rest);
     }
     path
 }
@@ -126,6 +146,8 @@ pub fn may_contain_trash(directory: &[u8]) -> bool {
 mod tests {
     use super::*;
 
+    const NAMES: BucketNames<'_> = BucketNames { volume: "v", bucket: "b", links: &[] };
+
     #[test]
     fn limits_the_original_paths() {
         assert_eq!(without_suffixes("a12/".repeat(1000).as_bytes()).len(), ORIGINALS_MAX);
@@ -147,8 +169,9 @@ mod tests {
         for (path, has_directories, live, originals) in cases {
             let originals = originals.iter().map(|path| path.as_bytes().to_vec()).collect();
             let expected = Aliases { live: live.map(Vec::from), originals, unmounted: Vec::new() };
-            assert_eq!(Aliases::of(path.as_bytes(), Action::GetObject, has_directories), expected, "{path}");
-            assert!(Aliases::of(path.as_bytes(), Action::PutObject, has_directories).originals.is_empty());
+            let names = has_directories.then_some(NAMES);
+            assert_eq!(Aliases::of(path.as_bytes(), Action::GetObject, names), expected, "{path}");
+            assert!(Aliases::of(path.as_bytes(), Action::PutObject, names).originals.is_empty());
         }
     }
 
@@ -157,7 +180,7 @@ mod tests {
         let names = ["", "v/b/", "tmp/", "tmp17/", ".reserved/raw/v/b/", ".reserved/volumes/v/b/", ".reserved9/raw/"];
         let trashes = [".Trash/u/Current/", "user/u/.Trash/Current/", ".Trash/w/Current/v/b/user5/u/.Trash/Current/"];
         for path in trashes.iter().flat_map(|trash| names.map(|name| format!("{trash}{name}hr/pay"))) {
-            let Aliases { originals, unmounted, .. } = Aliases::of(path.as_bytes(), Action::GetObject, true);
+            let Aliases { originals, unmounted, .. } = Aliases::of(path.as_bytes(), Action::GetObject, Some(NAMES));
             assert!([originals, unmounted].concat().contains(&b"hr/pay".to_vec()), "{path}");
         }
     }

@@ -12,6 +12,20 @@ use crate::policy::PolicyError;
 pub trait RequestContext {
     /// Returns the values of a key, or an empty list if the request does not have the key.
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>>;
+
+    /// Returns what to assume about a key whose values cannot decide a condition.
+    fn assumption(&self, _: &ConditionKey) -> Option<Assumption> {
+        None
+    }
+}
+
+/// The result of all conditions on a key that has no definite values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Assumption {
+    /// The requester could choose the values: the conditions hold in an `Allow`, and fail in a `Deny`.
+    Best,
+    /// The values are unknown: the conditions fail in an `Allow`, and hold in a `Deny`.
+    Worst,
 }
 
 /// A request context in which every key is absent.
@@ -237,7 +251,16 @@ impl Condition {
         Ok(Self { key, kind: ConditionKind::Match { matcher, negated, if_exists, quantifier } })
     }
 
-    /// Returns whether the request satisfies the condition.
+    /// Returns whether the condition holds in a statement that allows the request, or else denies it.
+    pub fn holds(&self, is_allow: bool, context: &dyn RequestContext) -> bool {
+        match context.assumption(&self.key) {
+            Some(Assumption::Best) => is_allow,
+            Some(Assumption::Worst) => !is_allow,
+            None => self.evaluate(context),
+        }
+    }
+
+    /// Returns whether the request's values satisfy the condition.
     pub fn evaluate(&self, context: &dyn RequestContext) -> bool {
         let values = context.values(&self.key);
         match &self.kind {

@@ -7,10 +7,10 @@ use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_common::name::{S3_VOLUME, trash_home};
 use ozone_proto::om::v1 as om;
 
-use crate::alias::{Aliases, deleter_of, may_contain_trash, plain_original};
+use crate::alias::{Aliases, BucketNames, deleter_of, may_contain_trash, plain_original};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
 use crate::principal::{arn_of, plain_name, short_name};
-use crate::{Action, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
+use crate::{Action, Assumption, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
 const EXAMPLES_MAX: usize = 64;
@@ -89,6 +89,38 @@ pub struct Scope<'a> {
     pub has_directories: bool,
     /// Whether `volume` is a tenant's and the access rules are strict, so that `TENANT$USER` is also `USER` in it.
     pub joins_names: bool,
+    /// Whether the bucket has or had versioning, so that its snapshots can show noncurrent versions.
+    pub has_versions: bool,
+    /// Whether level 2 of the strict access rules applies. It matters only in snapshots.
+    pub has_level_two: bool,
+    /// See [`BucketNames::links`].
+    pub trash_links: &'a [String],
+}
+
+impl<'a> Scope<'a> {
+    /// Returns the scope of a request that lists the buckets of `volume`, or creates the bucket `name` in it.
+    pub const fn of_volume(volume: &'a str, name: &'a str, joins_names: bool) -> Self {
+        Self {
+            name,
+            addressed_volume: volume,
+            volume,
+            bucket: None,
+            has_directories: false,
+            joins_names,
+            has_versions: false,
+            has_level_two: false,
+            trash_links: &[],
+        }
+    }
+
+    /// Returns the aliases of `path` that matter for `action`.
+    pub fn aliases(&self, path: &[u8], action: Action) -> Aliases {
+        Aliases::of(path, action, self.has_directories.then(|| self.names()))
+    }
+
+    const fn names(&self) -> BucketNames<'a> {
+        BucketNames { volume: self.volume, bucket: self.name, links: self.trash_links }
+    }
 }
 
 /// The subject of one decision: the bucket, a listing or an object.
@@ -102,6 +134,9 @@ pub struct Query<'a> {
     pub owner: Option<&'a str>,
     /// The object's ACL.
     pub acl: Option<&'a om::S3Acl>,
+    /// Whether the object still exists under its own name, if the key is in a snapshot. The context must then have the
+    /// tags that the object has now.
+    pub is_present: bool,
 }
 
 /// Receives each decision with its inputs.
@@ -125,7 +160,7 @@ impl<'a> Evaluator<'a> {
     /// Decides `action` under the query's own path, and under its other paths if it is in a snapshot or in the trash.
     pub fn decide(&self, action: Action, query: Query<'_>, context: &dyn RequestContext) -> Verdict {
         let path = query.key.or(query.prefix);
-        let aliases = path.map(|path| Aliases::of(path, action, self.scope.has_directories)).unwrap_or_default();
+        let aliases = path.map(|path| self.scope.aliases(path, action)).unwrap_or_default();
         let Aliases { live, originals, unmounted } = &aliases;
         // An ACL that is stored in a snapshot may have been revoked since.
         let acl = query.acl.filter(|_| live.is_none()).map(acl_from_om);
@@ -135,9 +170,18 @@ impl<'a> Evaluator<'a> {
             identity: self.caller.policies,
             session: self.caller.session,
         };
-        let decide_at = |path: Option<&[u8]>, only_deny: bool, observer: Option<Observer<'_>>| {
+        let is_strict_snapshot = live.is_some() && self.scope.has_level_two;
+        let shows_versions = is_strict_snapshot && self.scope.has_versions;
+        // Otherwise a delete would undo a later change of the tags. Those who control the bucket can still restore it.
+        let has_unknown_tags = is_strict_snapshot && query.owner.is_some() && !query.is_present && !self.owns_bucket();
+        let decide_as = |action, path: Option<&[u8]>, only_deny: bool, observer: Option<Observer<'_>>| {
             let resource = self.resource(query.key.and(path));
-            let context = Context { evaluator: self, prefix: path.filter(|_| query.key.is_none()), protocol: context };
+            let context = Context {
+                prefix: path.filter(|_| query.key.is_none()),
+                has_unknown_tags,
+                has_unknown_version: shows_versions && query.key.is_some() && !self.owns_bucket(),
+                ..Context::new(self, context)
+            };
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
             let restrictions = Rules { identity: Some(self.caller.restrictions), ..Rules::default() };
             let verdict = match only_deny {
@@ -150,15 +194,18 @@ impl<'a> Evaluator<'a> {
             }
             verdict
         };
+        let decide_at = |path: Option<&[u8]>, only_deny, observer| decide_as(action, path, only_deny, observer);
         let mut verdict = decide_at(path, false, self.observer);
         if let Some(live) = live {
             verdict = verdict.min(decide_at(Some(live), false, self.observer));
+            if let Some(action) = action.on_versions().filter(|_| shows_versions) {
+                verdict = verdict.min(decide_as(action, Some(live), false, self.observer));
+            }
         }
         if originals.is_empty() {
             return verdict;
         }
-        let Scope { volume, name, .. } = self.scope;
-        for original in originals.iter().map(Vec::as_slice).chain(aliases.in_bucket(volume, name)) {
+        for original in originals {
             verdict = verdict.min(decide_at(Some(original), true, self.observer));
         }
         // The move to the trash has checked that it shows its user nothing new.
@@ -170,7 +217,7 @@ impl<'a> Evaluator<'a> {
         }
         let reads_file = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
         if reads_file {
-            verdict = verdict.min(decide_at(Some(plain_original(trashed, volume, name)), false, self.observer));
+            verdict = verdict.min(decide_at(Some(plain_original(trashed, self.scope.names())), false, self.observer));
         }
         let guesses = unmounted.iter().chain(originals.iter().filter(|_| reads_file));
         // Most of these paths never existed. They grant nothing, and refuse only if a rule singles one of them out.
@@ -229,7 +276,7 @@ impl<'a> Evaluator<'a> {
         context: &dyn RequestContext,
     ) -> bool {
         let resource = self.resource(Some(directory));
-        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let context = Context::new(self, context);
         let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
         self.policies().all(|policy| policy.is_uniform_below(&request, selection))
     }
@@ -238,7 +285,7 @@ impl<'a> Evaluator<'a> {
     /// `Allow` with which the caller can read it or change its ACL.
     pub fn may_reveal(&self, from: &[u8], to: &[u8], context: &dyn RequestContext) -> bool {
         let (resource, to) = (self.resource(Some(from)), self.resource(Some(to)));
-        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let context = Context::new(self, context);
         let granting = Self { caller: Caller { session: None, restrictions: &[], ..self.caller }, ..*self };
         REVEALING.into_iter().any(|action| {
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
@@ -257,7 +304,7 @@ impl<'a> Evaluator<'a> {
 
     /// Returns keys below `directory` that the policies name for the caller.
     pub fn example_keys(&self, directory: &[u8], context: &dyn RequestContext) -> Vec<Vec<u8>> {
-        let context = Context { evaluator: self, prefix: None, protocol: context };
+        let context = Context::new(self, context);
         let mut keys = Vec::new();
         // A `Deny` may happen to match the keys that one filler gives, and spare the others.
         for filler in [b'x', b'_'] {
@@ -270,6 +317,11 @@ impl<'a> Evaluator<'a> {
     fn resource(&self, key: Option<&[u8]>) -> Cow<'a, [u8]> {
         let name = self.scope.name.as_bytes();
         key.map_or(name.into(), |key| [name, b"/", key].concat().into())
+    }
+
+    fn owns_bucket(&self) -> bool {
+        let requester = self.requester();
+        requester.is_admin || self.scope.bucket.is_some_and(|bucket| requester.is(bucket.owner))
     }
 
     fn requester(&self) -> Requester<'a> {
@@ -308,10 +360,28 @@ impl<'a> Evaluator<'a> {
 struct Context<'a> {
     evaluator: &'a Evaluator<'a>,
     prefix: Option<&'a [u8]>,
+    /// Whether the object's tags may have changed since those in `protocol` were stored.
+    has_unknown_tags: bool,
+    /// Whether the request reads a version without naming it.
+    has_unknown_version: bool,
     protocol: &'a dyn RequestContext,
 }
 
+impl<'a> Context<'a> {
+    const fn new(evaluator: &'a Evaluator<'a>, protocol: &'a dyn RequestContext) -> Self {
+        Self { evaluator, prefix: None, has_unknown_tags: false, has_unknown_version: false, protocol }
+    }
+}
+
 impl RequestContext for Context<'_> {
+    fn assumption(&self, key: &ConditionKey) -> Option<Assumption> {
+        match key {
+            ConditionKey::ExistingTag(_) if self.has_unknown_tags => Some(Assumption::Worst),
+            ConditionKey::VersionId if self.has_unknown_version => Some(Assumption::Worst),
+            _ => self.protocol.assumption(key),
+        }
+    }
+
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         let Evaluator { caller, scope, .. } = self.evaluator;
         let user = Some(caller.user).filter(|user| !user.is_empty());
@@ -352,11 +422,9 @@ mod tests {
                 is_confined: true,
                 has_tenant_account: is_strict,
             };
-            let (name, volume, joins_names) = ("new", "acme", is_strict);
-            let scope =
-                Scope { name, addressed_volume: volume, volume, bucket: None, has_directories: true, joins_names };
+            let scope = Scope::of_volume("acme", "new", is_strict);
             let evaluator = Evaluator { caller, scope, observer: None };
-            let context = Context { evaluator: &evaluator, prefix: None, protocol: &EmptyContext };
+            let context = Context::new(&evaluator, &EmptyContext);
             let keys = [ConditionKey::PrincipalAccount, ConditionKey::ResourceAccount];
             assert_eq!(keys.map(|key| context.values(&key).concat()), expected);
         }

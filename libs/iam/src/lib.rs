@@ -38,12 +38,12 @@ mod stored;
 
 pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
 pub use action::Action;
-pub use alias::{Aliases, may_contain_trash};
+pub use alias::{Aliases, BucketNames, may_contain_trash};
 pub use authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
     explicit_deny,
 };
-pub use condition::{EmptyContext, RequestContext};
+pub use condition::{Assumption, EmptyContext, RequestContext};
 pub use condition_key::{ConditionKey, remaining_retention_days};
 pub use date::parse_zone;
 pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};

@@ -410,7 +410,7 @@ impl Statement {
                 Resources::Include(patterns) => matches_any(patterns),
                 Resources::Exclude(patterns) => !matches_any(patterns),
             }
-            && self.conditions.iter().all(|condition| condition.evaluate(context))
+            && self.conditions.iter().all(|condition| condition.holds(self.effect == Effect::Allow, context))
     }
 
     /// Returns the name of an element that O3 cannot evaluate as AWS does, if the statement grants more as a result.

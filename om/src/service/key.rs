@@ -18,6 +18,7 @@ use crate::core::command::{
 use crate::core::permissions::{Permissions, hide_attributes};
 use crate::core::queries::list;
 use crate::core::queries::read::{self, KeyDetails};
+use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
@@ -46,6 +47,8 @@ struct Lookup {
     key: KeyName,
     selector: read::KeySelector,
     request: om::LookupKey,
+    /// Whether the caller is an S3 gateway, which evaluates policies on the result.
+    is_for_s3: bool,
 }
 
 impl Lookup {
@@ -60,6 +63,10 @@ impl Lookup {
         let mut details = read::describe_range(view, &self.key, &found, &self.request, parts_max)?;
         if let Some(details) = details.as_mut().filter(|_| permissions.is_some()) {
             hide_attributes(&mut details.info, true);
+        }
+        if let Some(details) = details.as_mut().filter(|_| self.is_for_s3 && found.in_snapshot) {
+            let present = snapshot::present_row(view, &found.bucket, self.key.as_bytes(), &found.row)?;
+            details.info.present_tags = present.map(|row| om::Tags { tags: row.object_meta(true).tags });
         }
         Ok(details)
     }
@@ -126,7 +133,8 @@ impl<L: Log> Om<L> {
         let selector = read::KeySelector { content: request.content, version, include_markers: request.markers };
         let (wants_keys, refresh) = (request.want_data && !request.omit_keys, request.refresh);
         self.log.read_barrier().await?;
-        let found = self.read_key(context, Lookup { address, key, selector, request }).await?;
+        let is_for_s3 = context.identity.has_passed_policies();
+        let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3 }).await?;
         self.locate_key(context, found, wants_keys, refresh).await
     }
 

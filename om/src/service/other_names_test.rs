@@ -5,10 +5,19 @@ use ozone_proto::om::v1::{self as om, om_request::Op};
 use serde_json::json;
 
 use super::policy_test::{Lake, acl_object, at, bytes, get, lake, put, rename, statement};
+use crate::core::StrictLevel;
 
 fn mkdir(path: &str, mode: u32) -> Op {
     let attributes = Some(om::Attributes { mode: Some(mode), ..Default::default() });
     Op::CreateDirectory(om::CreateDirectory { bucket: lake(), path: bytes(path), attributes, ..Default::default() })
+}
+
+fn rename_in(bucket: &str, from: &str, to: &str) -> Op {
+    Op::RenameKey(om::RenameKey { bucket: at("s3v", bucket), from: bytes(from), to: bytes(to), ..Default::default() })
+}
+
+fn snapshot(name: &str) -> Op {
+    Op::CreateSnapshot(om::CreateSnapshot { bucket: lake(), name: name.into() })
 }
 
 #[tokio::test]
@@ -57,7 +66,7 @@ async fn a_move_to_the_trash_keeps_files_protected() {
 #[tokio::test]
 async fn a_diff_is_a_listing_of_its_directory() {
     let lake = Lake::new(true).await;
-    lake.run("alice", Op::CreateSnapshot(om::CreateSnapshot { bucket: self::lake(), name: "s".into() })).await.unwrap();
+    lake.run("alice", snapshot("s")).await.unwrap();
     let diff = |from: &str| {
         Op::DiffSnapshots(om::DiffSnapshots { bucket: self::lake(), from: from.into(), ..Default::default() })
     };
@@ -119,17 +128,76 @@ async fn a_user_restores_what_she_has_deleted_until_a_policy_denies_it() {
     let lake = Lake::new(true).await;
     let mut policy = vec![statement("Deny", "*", "lake/hr/*")];
     policy.extend(["lake/a/b/hr/notes", "lake/.Trash/*"].map(|resource| statement("Allow", "*", resource)));
-    for name in ["", "s3v/lake/", "team/link/"] {
+    lake.create(at("s3v", "link"), self::lake()).await;
+    for (name, bucket) in [("", "lake"), ("s3v/lake/", "lake"), ("s3v/link/", "link")] {
         lake.bucket_policy(policy.clone()).await;
         let directory = format!(".Trash/bob/Current/{name}a/b/hr/");
         let trashed = format!("{directory}notes17");
-        let delete = [put("a/b/hr/notes"), put(&directory), rename("a/b/hr/notes", &trashed), get(&trashed)];
+        let delete = [put("a/b/hr/notes"), put(&directory), rename_in(bucket, "a/b/hr/notes", &trashed), get(&trashed)];
         lake.expect("bob", delete.map(|op| (op, true))).await;
         lake.bucket_policy([&policy[..], &[statement("Deny", "*", "lake/a/b/hr/notes")]].concat()).await;
-        if name != "team/link/" {
-            lake.expect("bob", [(get(&trashed), false)]).await;
-        }
+        lake.expect("bob", [(get(&trashed), false)]).await;
         lake.bucket_policy(policy.clone()).await;
         lake.expect("bob", [(rename(&trashed, "a/b/hr/notes"), true)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_acl_follows_a_file_that_was_deleted_through_a_link() {
+    let lake = Lake::new(true).await;
+    lake.create(at("s3v", "link"), self::lake()).await;
+    lake.grant("user:bob:a", &[""]).await;
+    lake.grant("user:bob:a[DEFAULT]", &[""]).await;
+    let trashed = ".Trash/bob/Current/s3v/link/hr/x";
+    let delete =
+        [put("hr/x"), put(".Trash/bob/Current/s3v/link/hr/"), rename_in("link", "hr/x", trashed), get(trashed)];
+    lake.expect("bob", delete.map(|op| (op, true))).await;
+    lake.run("root", Op::DeleteBucket(om::DeleteBucket { address: at("s3v", "link") })).await.unwrap();
+    lake.grant("user:carol:a", &["hr/"]).await;
+    lake.expect("bob", [(get(trashed), false)]).await;
+    lake.0.check_invariants();
+}
+
+#[tokio::test]
+async fn a_policy_tests_the_present_tags_of_an_object_in_a_snapshot() {
+    let set_tags = |key, value: &str| {
+        let tags = [("class".to_owned(), value.to_owned())].into();
+        Op::SetTags(om::SetTags { bucket: lake(), key: bytes(key), tags, ..Default::default() })
+    };
+    let mut deny = statement("Deny", "GetObject", "lake/*");
+    deny["Condition"] = json!({"StringEquals": {"s3:ExistingObjectTag/class": "secret"}});
+    for level in [StrictLevel::One, StrictLevel::Two] {
+        let lake = Lake::new(true).await;
+        lake.set_level(level);
+        lake.bucket_policy(vec![statement("Allow", "*", "lake/*"), deny.clone()]).await;
+        lake.expect("alice", [snapshot("s"), set_tags("data/b", "secret")].map(|op| (op, true))).await;
+        lake.expect("bob", [(get(".snapshot/s/open/a"), true), (get(".snapshot/s/data/b"), false)]).await;
+        lake.expect("bob", [(put("data/b"), true), (get(".snapshot/s/data/b"), level == StrictLevel::One)]).await;
+        lake.attach("alice", false, &[statement("Allow", "*", "*"), deny.clone()]).await;
+        lake.expect("alice", [(get(".snapshot/s/data/b"), true)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_of_a_versioned_bucket_needs_the_permissions_for_versions() {
+    let allow = |action: &str| statement("Allow", action, if action.starts_with("List") { "lake" } else { "lake/*" });
+    let mut deny_one = statement("Deny", "GetObjectVersion", "lake/pay");
+    deny_one["Condition"] = json!({"StringEquals": {"s3:VersionId": "7"}});
+    let list = Op::ListKeys(om::ListKeys { bucket: lake(), prefix: bytes(".snapshot/s/"), ..Default::default() });
+    let read = get(".snapshot/s/pay");
+    for (policy, op, expected) in [
+        (vec![allow("GetObject")], &read, false),
+        (vec![allow("GetObject"), allow("GetObjectVersion")], &read, true),
+        (vec![allow("Get*"), statement("Deny", "GetObjectVersion", "lake/pay")], &read, false),
+        (vec![allow("Get*"), deny_one], &read, false),
+        (vec![allow("ListBucket")], &list, false),
+        (vec![allow("ListBucket"), allow("ListBucketVersions")], &list, true),
+    ] {
+        let lake = Lake::of_objects(Some(om::BucketLock::default())).await;
+        lake.expect("alice", [put("pay"), snapshot("s"), put("pay")].map(|op| (op, true))).await;
+        lake.bucket_policy(policy).await;
+        lake.expect("bob", [(op.clone(), expected)]).await;
+        lake.set_level(StrictLevel::One);
+        lake.expect("bob", [(op.clone(), true)]).await;
     }
 }

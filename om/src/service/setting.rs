@@ -16,10 +16,11 @@ use crate::core::buckets::{controls, link, setting};
 use crate::core::command::{Address, Command, SettingKind};
 use crate::core::identity::tenant;
 use crate::core::queries::read;
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::tables::Feature;
+use crate::tables::bucket::BucketRow;
 
 /// LIMIT: rules in a lifecycle configuration, as in S3.
 const LIFECYCLE_RULES_MAX: usize = 1000;
@@ -176,11 +177,13 @@ impl<L: Log> Om<L> {
         let mut info = read::info_bucket(&view, &address, self.inline_max_setting(), self.member_count())?;
         self.inline_limit.apply(&mut info);
         // Policies name the bucket at the end of a chain of links.
-        let (source, is_shared, has_public_native_acl) = match link::follow(&view, &address) {
-            Ok((source, row)) => (source, row.is_shared(), controls::has_public_acl(&view, &row)?),
-            Err(CoreError::Rejected(_)) => (None, false, false),
+        let (source, row) = match link::follow(&view, &address) {
+            Ok((source, row)) => (source, Some(row)),
+            Err(CoreError::Rejected(_)) => (None, None),
             Err(error) => return Err(error.into()),
         };
+        let is_shared = row.as_ref().is_some_and(BucketRow::is_shared);
+        let has_public_native_acl = row.as_ref().map_or(Ok(false), |row| controls::has_public_acl(&view, row))?;
         let volume = source.as_ref().unwrap_or(&address).volume.as_str();
         let tenant = if tenant::joins_names(&view, volume)? { volume.to_owned() } else { String::new() };
         if let Some(Address { volume, bucket }) = source {
@@ -206,6 +209,8 @@ impl<L: Log> Om<L> {
             has_public_native_acl,
             tenant,
             log_author,
+            has_level_two: view.is_strict(StrictLevel::Two)?,
+            trash_links: row.map(|row| row.trash_links).unwrap_or_default(),
             takes_replicas: Feature::Work.is_in(self.log.layout()?),
         })))
     }

@@ -187,6 +187,9 @@ pub struct BucketRow {
     /// The bucket's role, if it has a row in the table [`site`](super::site).
     #[prost(message, optional, tag = "43")]
     pub site: Option<ozone_proto::om::v1::SiteRole>,
+    /// The links through which entries were last moved to the bucket's trash, as `VOLUME/BUCKET`, the oldest first.
+    #[prost(string, repeated, tag = "44")]
+    pub trash_links: Vec<String>,
 }
 
 impl BucketRow {

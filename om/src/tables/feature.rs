@@ -47,6 +47,8 @@ pub enum Feature {
     OwnTimes,
     /// The authors of a bucket's rules and of its conversion. Earlier builds would not update them.
     Authors,
+    /// `bucket::BucketRow::trash_links`. Earlier builds would drop them from a changed row.
+    TrashLinks,
 }
 
 impl Feature {
@@ -72,7 +74,7 @@ impl Feature {
             | Self::TwoReplicas
             | Self::HdfsAttributes
             | Self::VolumeCreator => 3,
-            Self::StrictLevelTwo | Self::OwnTimes | Self::Authors => 4,
+            Self::StrictLevelTwo | Self::OwnTimes | Self::Authors | Self::TrashLinks => 4,
         }
     }
 

@@ -110,14 +110,7 @@ pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, ac
         Some(bucket) => bucket.scope(action, volume, has_tenant_account),
         None => {
             let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
-            Scope {
-                name,
-                addressed_volume: volume,
-                volume,
-                bucket: None,
-                has_directories: true,
-                joins_names: has_tenant_account,
-            }
+            Scope::of_volume(volume, name, has_tenant_account)
         }
     };
     Evaluator { caller, scope, observer: None }
@@ -140,14 +133,16 @@ impl<B: Backend> Gateway<B> {
         }
         let Subject { key, object, initiator, prefix, version } = subject;
         let meta = object.and_then(|info| info.meta.as_ref());
+        let present_tags = object.and_then(|info| Some(&info.present_tags.as_ref()?.tags));
         let query = Query {
             key,
             prefix: prefix.or_else(|| request.query.bytes("prefix")),
             owner: object.map(|info| &*info.owner).or(initiator),
             acl: meta.and_then(|meta| meta.acl.as_ref()),
+            is_present: present_tags.is_some(),
         };
-        let (now_ms, region, existing_tags) =
-            (self.env.clock.now_ms(), &*self.config.region, meta.map(|meta| &meta.tags));
+        let existing_tags = present_tags.or(meta.map(|meta| &meta.tags));
+        let (now_ms, region) = (self.env.clock.now_ms(), &*self.config.region);
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         evaluator(request, bucket, action).decide(action, query, &context)
     }

@@ -50,6 +50,10 @@ pub(crate) struct Bucket {
     pub takes_replicas: bool,
     /// The user for whom the access log is written, if her permissions apply to it.
     pub log_author: Option<om::Author>,
+    /// Whether the cluster has level 2 of the strict access rules.
+    has_level_two: bool,
+    /// The links through which entries were moved to the bucket's trash.
+    trash_links: Vec<String>,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -68,9 +72,17 @@ impl Bucket {
             (Some(source), _) => (&*source.volume, self.rules()),
             (None, _) => (addressed_volume, self.rules()),
         };
-        let has_directories = self.layout != "OBJECT_STORE";
-        let joins_names = volume == self.tenant || volume == addressed_volume && is_tenant;
-        Scope { name: &self.name, addressed_volume, volume, bucket: Some(rules), has_directories, joins_names }
+        Scope {
+            name: &self.name,
+            addressed_volume,
+            volume,
+            bucket: Some(rules),
+            has_directories: self.layout != "OBJECT_STORE",
+            joins_names: volume == self.tenant || volume == addressed_volume && is_tenant,
+            has_versions: self.versioning() != om::Versioning::Off,
+            has_level_two: self.has_level_two,
+            trash_links: &self.trash_links,
+        }
     }
 
     /// Returns the name under which `user` owns objects here: `bob` for `acme$bob` in the tenant `acme`.
@@ -248,6 +260,8 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         has_public_native_acl: found.has_public_native_acl,
         takes_replicas: found.takes_replicas,
         log_author: found.log_author,
+        has_level_two: found.has_level_two,
+        trash_links: found.trash_links,
         settings,
     })
 }

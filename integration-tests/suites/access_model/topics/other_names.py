@@ -22,6 +22,8 @@ class OtherNames(Topic):
         bucket.directories = {key: Object(bucket.owner, b"", []) for key in ("", "a/", "b/")}
         bucket.objects = {key: Object(bucket.owner, self.marker(), []) for key in KEYS}
         self.testbed.create(self)
+        self.link = self.address | {"bucket": f"{self.name}-link"}
+        self.testbed.om.call("CreateBucket", address=self.link, source=self.address)
 
     def run(self) -> None:
         self.native(self.admin, "UpdateDirectory", path=b"a", snapshottable=True)
@@ -54,7 +56,7 @@ class OtherNames(Topic):
         typed = trashed[3].removeprefix(".reserved/volumes/").removeprefix(f"s3v/{self.bucket.name}/")
         is_denied = self.is_denied(user, "GetObject", key)
         if user.name in (trashed[1], trashed[2]):
-            return not (is_denied and typed.startswith(key))
+            return not (is_denied and typed.removeprefix(f"s3v/{self.link['bucket']}/").startswith(key))
         return not is_denied and self.may(user, "GetObject", typed)
 
     def read(self, user: User, protocol: str, path: str, keys: list[str]) -> None:
@@ -71,9 +73,11 @@ class OtherNames(Topic):
             return self.native(self.admin, "DeletePath", **fields).trash.decode()
         root, bucket = choice([f".Trash/{user.name}", f"user/{user.name}/.Trash"]), f"s3v/{self.bucket.name}/"
         checkpoint = choice(["Current", "990101000000"])
-        typed = choice(["", "tmp/", "any/link/", bucket, f".reserved/volumes/{bucket}"])
+        link = f"s3v/{self.link['bucket']}/"
+        typed = choice(["", "tmp/", "any/link/", link, bucket, f".reserved/volumes/{bucket}"])
         # Hadoop appends the time to a name that the trash has already.
         target = f"{root}/{checkpoint}/{typed}{key}{choice(['', '1700000000000'])}"
         self.native(self.admin, "CreateDirectory", path=parent(target).encode())
-        self.native(self.admin, "RenameKey", **{"from": key.encode(), "to": target.encode()})
+        move = {"bucket": self.link if typed == link else self.address, "from": key.encode(), "to": target.encode()}
+        self.testbed.call_as(self.admin, "RenameKey", **move)
         return target

@@ -23,17 +23,20 @@ use super::inherit::{self, NewAttributes, NewEntry};
 use super::path::{Directory, Entry};
 use super::stat;
 use super::tree::find_file_or_directory;
+use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, Command, Rename};
 use crate::core::identity::acl::owner_of;
 use crate::core::maintenance::time_repair::SLACK_MS;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
-use crate::tables::decode;
 use crate::tables::key::KeyRow;
+use crate::tables::{Feature, decode};
 
 const TRASH: &str = ".Trash";
 const CURRENT: &str = "Current";
+/// LIMIT: names of links that a bucket records for its trash. A further one replaces the oldest.
+const LINKS_MAX: usize = 64;
 
 /// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
 pub(crate) fn contains(path: &[u8]) -> bool {
@@ -68,6 +71,23 @@ pub(crate) fn check_destination(
         return Err(Error::new(ErrorCode::PermissionDenied, text));
     }
     Ok(())
+}
+
+/// Records the link, if any, through which a client moves an entry to `path` in a trash. Hadoop's clients make the link's
+/// name a part of that path, and policies must tell it from two directories even after the link is deleted.
+pub(crate) fn record_link(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Result<(), CoreError> {
+    if split(path.as_bytes()).is_none() || !tx.has(Feature::TrashLinks) {
+        return Ok(());
+    }
+    let (Some(_), source) = link::follow(tx.view, address)? else { return Ok(()) };
+    let mut bucket = tx.latest_bucket(BucketId(source.id))?.unwrap_or(source);
+    let name = format!("{}/{}", address.volume, address.bucket);
+    if bucket.trash_links.contains(&name) {
+        return Ok(());
+    }
+    bucket.trash_links.push(name);
+    bucket.trash_links.drain(..bucket.trash_links.len().saturating_sub(LINKS_MAX));
+    tx.put_bucket(&bucket)
 }
 
 /// Returns the path of the caller's trash, with a trailing slash.

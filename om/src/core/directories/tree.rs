@@ -197,6 +197,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
     tx.check_contents((address, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
     tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, *call_id)?;
+    trash::record_link(tx, address, to)?;
     Ok(empty_response())
 }
 

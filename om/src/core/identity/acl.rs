@@ -29,7 +29,7 @@ use ozone_common::id::BucketId;
 use ozone_common::name::trash_home;
 use ozone_common::name::{KeyName, VolumeName, split_snapshot};
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Action, Aliases};
+use ozone_iam::{Action, Aliases, BucketNames};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -436,11 +436,14 @@ pub(crate) fn path_allows(
             return Ok(false);
         }
         let action = if right == Right::Read { Action::GetObject } else { Action::PutObject };
-        let aliases = Aliases::of(path, action, true);
         let address = bucket_address(view, BucketId(bucket.id))?;
-        let in_bucket = address.iter().flat_map(|it| aliases.in_bucket(it.volume.as_str(), it.bucket.as_str()));
-        for original in aliases.originals.iter().map(Vec::as_slice).chain(in_bucket) {
-            if !allows(original)? {
+        let names = address.as_ref().map(|address| BucketNames {
+            volume: address.volume.as_str(),
+            bucket: address.bucket.as_str(),
+            links: &bucket.trash_links,
+        });
+        for original in Aliases::of(path, action, names).originals {
+            if !allows(&original)? {
                 return Ok(false);
             }
         }

@@ -320,6 +320,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         part_count: 0,
         child_count: None,
         copy_status: 0,
+        present_tags: None,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
         is_directory: row.is_subdirectory(),

@@ -24,12 +24,14 @@ use crate::core::command::{Address, Caller};
 use crate::core::directories::trash;
 use crate::core::site::{roles::Writer, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket};
+use crate::core::versions::version;
 use crate::core::{CoreError, Hint, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key;
+use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::snapshot::{self, DeletedSnapshotRow, Scope, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
+use crate::tables::version::VersionId;
 use crate::tables::{Feature, decode, deleted, encode, site};
 
 /// The path component under which snapshots are read.
@@ -74,6 +76,20 @@ pub(crate) fn resolve<'a>(
         return Ok(ResolvedPath { as_of: Some(sequence), path: Cow::Owned(original_path), rest_length: rest.len() });
     }
     Ok(ResolvedPath { as_of: None, path: Cow::Borrowed(path), rest_length: path.len() })
+}
+
+/// Returns the row that an object has now, if a snapshot shows it as `row` at `path` and it still has that name.
+pub(crate) fn present_row(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    path: &[u8],
+    row: &KeyRow,
+) -> Result<Option<KeyRow>, CoreError> {
+    let is_snapshot =
+        |(_, name, rest): &(_, &[u8], &[u8])| bucket.last_snapshot != 0 && !name.is_empty() && !rest.is_empty();
+    let Some((directory, _, rest)) = split_snapshot(path).filter(is_snapshot) else { return Ok(None) };
+    let found = version::find(view, bucket, &[directory, rest].concat(), &VersionId::of(row))?;
+    Ok(found.and_then(|version| version.row).filter(|present| present.inode() == row.inode()))
 }
 
 /// Returns the path, with a trailing slash, that the directory of `scope` had at `sequence`.

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{
-    Action, Aliases, BucketAccess, Observer, Policy, Statements, Verdict, is_federated_name, may_contain_trash,
-};
+use ozone_iam::{Action, BucketAccess, Observer, Policy, Statements, Verdict, is_federated_name, may_contain_trash};
 use ozone_kvstore::Read;
 
 use super::bucket_cache::BucketRulesCache;
@@ -23,7 +21,7 @@ use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::prepare::convert;
-use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::upload::{self, UploadId};
 use crate::tables::{decode, usage};
@@ -37,6 +35,8 @@ struct Query<'a> {
     version: &'a str,
     /// The object's row, if the object exists.
     row: Option<&'a KeyRow>,
+    /// For an object in a snapshot, the row that it has now.
+    present: Option<&'a KeyRow>,
     /// The owner of an object without a row: the initiator of an upload, or an empty string for an unknown user.
     owner: Option<&'a str>,
 }
@@ -55,6 +55,8 @@ impl<'a> Query<'a> {
 struct Bucket {
     row: BucketRow,
     access: Arc<BucketAccess>,
+    /// Whether the bucket has snapshots, and level 2 of the strict access rules applies to them.
+    has_strict_snapshots: bool,
 }
 
 /// The rules of one caller in one bucket.
@@ -106,7 +108,8 @@ impl<'a> Evaluator<'a> {
         }
         let Some(row) = row else { return Ok(None) };
         let access = cache.get(view, term, source.as_ref().unwrap_or(address).bucket.as_str(), &row)?;
-        Ok(Some(Self { source, bucket: Some(Bucket { row, access }), ..evaluator }))
+        let has_strict_snapshots = row.last_snapshot != 0 && view.is_strict(StrictLevel::Two)?;
+        Ok(Some(Self { source, bucket: Some(Bucket { row, access, has_strict_snapshots }), ..evaluator }))
     }
 
     /// Describes the caller and the bucket to `ozone-iam`.
@@ -136,8 +139,11 @@ impl<'a> Evaluator<'a> {
             addressed_volume,
             volume,
             joins_names: tenancy.as_ref().is_some_and(|tenancy| *tenancy.tenant == *volume),
-            bucket: bucket.map(|Bucket { row, access }| access.rules(&row.owner)),
+            bucket: bucket.map(|Bucket { row, access, .. }| access.rules(&row.owner)),
             has_directories: bucket.is_some_and(|bucket| bucket.row.layout() != Layout::ObjectStore),
+            has_versions: bucket.is_some_and(|bucket| bucket.row.versioning() != Versioning::Off),
+            has_level_two: bucket.is_some_and(|bucket| bucket.has_strict_snapshots),
+            trash_links: bucket.map_or(&[], |bucket| &bucket.row.trash_links),
         };
         ozone_iam::Evaluator { caller, scope, observer: self.observer }
     }
@@ -197,7 +203,7 @@ impl<'a> Evaluator<'a> {
     /// Evaluates one action. Fails if the public access block forbids it, or if it covers a tree that cannot be evaluated.
     pub fn evaluate(&self, need: &Need) -> Result<Verdict, CoreError> {
         let (action, target) = (need.0, &need.1);
-        let Some(Bucket { row: bucket, access }) = &self.bucket else {
+        let Some(Bucket { row: bucket, access, .. }) = &self.bucket else {
             return Ok(self.decide(action, Query::default()));
         };
         let block = access.public_access_block.unwrap_or_default();
@@ -227,11 +233,14 @@ impl<'a> Evaluator<'a> {
                     true => self.find_version(bucket, name, version)?,
                     false => None,
                 };
-                self.decide(action, Query { version, ..Query::key(name, row.as_ref()) })
+                let present = self.present_row(bucket, name, row.as_ref())?;
+                self.decide(action, Query { version, present: present.as_ref(), ..Query::key(name, row.as_ref()) })
             }
             Target::Entry(path) => {
                 let row = self.find(bucket, path)?;
-                self.decide(action, Query::key(&canonical(bucket, path, row.as_ref()), row.as_ref()))
+                let path = canonical(bucket, path, row.as_ref());
+                let present = self.present_row(bucket, &path, row.as_ref())?;
+                self.decide(action, Query { present: present.as_ref(), ..Query::key(&path, row.as_ref()) })
             }
             Target::Lease(lease) => match found(find_open_file(self.view, bucket, *lease))? {
                 Some((_, path, entry)) => self.decide(action, Query::key(path.as_bytes(), Some(&entry.row))),
@@ -248,11 +257,11 @@ impl<'a> Evaluator<'a> {
                 let row = self.find(bucket, path)?;
                 let path = canonical(bucket, path, row.as_ref());
                 let is_file = !path.is_empty() && !path.ends_with(b"/");
+                let present = self.present_row(bucket, &path, row.as_ref())?;
+                let file = Query { present: present.as_ref(), ..Query::key(&path, row.as_ref()) };
                 match (&row, target) {
-                    (Some(row), _) if is_file && action == Action::GetObject => {
-                        self.decide(action, Query::key(&path, Some(row)))
-                    }
-                    (Some(row), _) if is_file => self.file_status(&path, row),
+                    (Some(_), _) if is_file && action == Action::GetObject => self.decide(action, file),
+                    (Some(_), _) if is_file => self.file_status(&path, file),
                     (_, Target::Status(_)) => self.any_access(&path),
                     // A directory of an `OBJECT_STORE` bucket is a prefix, and need not have a row.
                     _ if is_file => self.decide(Action::ListBucket, Query::listing(&[&path[..], b"/"].concat(), b"/")),
@@ -271,14 +280,18 @@ impl<'a> Evaluator<'a> {
         Ok(found(lookup)?.flatten().map(|entry| entry.row))
     }
 
+    fn present_row(&self, bucket: &BucketRow, path: &[u8], row: Option<&KeyRow>) -> Result<Option<KeyRow>, CoreError> {
+        row.map_or(Ok(None), |row| snapshot::present_row(self.view, bucket, path, row))
+    }
+
     fn find_version(&self, bucket: &BucketRow, name: &[u8], version: &str) -> Result<Option<KeyRow>, CoreError> {
         let Some(version) = convert::version(version)? else { return self.find(bucket, name) };
         Ok(found(version::find(self.view, bucket, name, &version))?.flatten().and_then(|version| version.row))
     }
 
     /// Decides whether the caller may see a file's metadata, which both a read and a listing return.
-    fn file_status(&self, path: &[u8], row: &KeyRow) -> Verdict {
-        match self.decide(Action::GetObject, Query::key(path, Some(row))) {
+    fn file_status(&self, path: &[u8], file: Query<'_>) -> Verdict {
+        match self.decide(Action::GetObject, file) {
             decided @ (Verdict::Denied(_) | Verdict::Allowed) => decided,
             read => read.max(self.decide(Action::ListBucket, Query::listing(path, b"/"))),
         }
@@ -345,6 +358,7 @@ impl<'a> Evaluator<'a> {
         top: Vec<u8>,
     ) -> Result<Verdict, CoreError> {
         let action = need.0;
+        let scope = self.rules().scope;
         let (mut verdict, mut paths, mut pending) = (Verdict::Allowed, 0, vec![(directory.get(), top)]);
         while let Some((directory, parent)) = pending.pop() {
             let prefix = key::key(bucket, &directory.to_be_bytes());
@@ -352,7 +366,7 @@ impl<'a> Evaluator<'a> {
                 let (row_key, value) = entry?;
                 let row: KeyRow = decode(key::TABLE, value)?;
                 let path = [&parent[..], &row_key[prefix.len()..]].concat();
-                paths += 1 + Aliases::of(&path, action, true).originals.len();
+                paths += 1 + scope.aliases(&path, action).originals.len();
                 if paths > TREE_PATHS_MAX {
                     let reason = format!(
                         "policies apply to parts of the directory, and it has more than {TREE_PATHS_MAX} entries; \
@@ -379,7 +393,11 @@ impl<'a> Evaluator<'a> {
             bucket_owner: self.bucket.as_ref().map_or(&self.subject.principal.user, |bucket| &bucket.row.owner),
             change: &self.needs.change,
             request_tags: &self.needs.tags,
-            existing_tags: query.row.and_then(|row| row.meta.as_ref()).map_or(&[][..], |meta| &meta.tags),
+            existing_tags: query
+                .present
+                .or(query.row)
+                .and_then(|row| row.meta.as_ref())
+                .map_or(&[][..], |meta| &meta.tags),
             delimiter: query.listing.map_or(&[], |(_, delimiter)| delimiter),
             version: query.version,
         }
@@ -392,7 +410,8 @@ impl<'a> Evaluator<'a> {
             (row, _) => row.map(|row| row.owner.as_str()).or(query.owner),
         };
         let acl = query.row.and_then(|row| row.meta.as_ref()?.s3_acl.as_ref());
-        let subject = ozone_iam::Query { key: query.key, prefix: query.listing.map(|(prefix, _)| prefix), owner, acl };
+        let prefix = query.listing.map(|(prefix, _)| prefix);
+        let subject = ozone_iam::Query { key: query.key, prefix, owner, acl, is_present: query.present.is_some() };
         self.rules().decide(action, subject, &self.conditions(query))
     }
 }
