@@ -70,7 +70,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
             for bucket in om.read_blocking(|view| scan::pending_buckets(view)).await? {
                 progress.buckets.entry(bucket).or_default();
             }
-            set_gauges(&om.work_summary().await?);
+            set_gauges(&om.work_progress().await?);
             progress.searched.insert((term, now + SEARCH_INTERVAL)).1
         }
     };

@@ -3,11 +3,12 @@
 //! The same check refuses new rules, stops running ones and explains that in the status. Nothing about a stop is stored,
 //! so the work resumes when the permissions return.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::Action;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
 
 use super::read_check::CallerRights;
@@ -15,48 +16,67 @@ use super::{Context, Om};
 use crate::core::buckets::job::{self, Job, Rules};
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, RequiredAccess};
+use crate::core::queries::read::{self, KeySelector};
 use crate::core::{CoreError, NamespaceView, StrictLevel, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
-use crate::prepare::policy::needs::{self, Scope};
+use crate::prepare::policy::needs::{self, Needs, Scope, Target};
 use crate::prepare::policy::{self, Subject};
-
-/// LIMIT: stopped jobs that the status names.
-const STOPPED_MAX: usize = 100;
-
-/// A job that must not run.
-pub(super) struct StoppedJob {
-    pub bucket: BucketId,
-    pub kind: SettingKind,
-    pub cause: String,
-}
+use crate::tables::bucket::BucketRow;
 
 fn denied(text: String) -> Error {
     Error::new(ErrorCode::PermissionDenied, text)
 }
 
-fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, job: &Job) -> Result<(), CoreError> {
-    let needs = needs::job(job)?;
+/// Checks `needs` against the policies, and returns the author as their bucket knows her, with its address and row.
+fn check_policies(
+    view: &NamespaceView<'_>,
+    rights: &CallerRights,
+    needs: Needs,
+) -> Result<(Caller, Address, BucketRow), CoreError> {
     let Scope::Bucket(address) = &needs.scope else { return Err(Error::internal("a job has no bucket").into()) };
     let address = address.clone();
     let bucket = find_bucket(view, &address)?;
-    let actions = Vec::from_iter(BTreeSet::from_iter(needs.grants.iter().map(|(action, _)| action.to_string())));
     let reach = vec![RequiredAccess::to_reach(address.clone())];
     let mut check = rights.check(view, reach, |subject| policy::check_job(needs, subject, &rights.buckets))?;
     check.run(view)?;
-    let caller = &check.caller;
-    let expires_files = matches!(&job.rules, Rules::Lifecycle(it) if it.rules.iter().any(|rule| rule.expires_keys()));
-    let reason = if caller.is_admin_user || caller.is(&bucket.owner) || actions.is_empty() {
+    Ok((check.caller, address, bucket))
+}
+
+/// Checks one request of a job for all keys that its rules can ever cover.
+///
+/// Native ACLs and modes are per key, and say nothing about future keys. So only a policy can allow the work, and only
+/// the owner, who can turn modes off, is exempt from them.
+fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, needs: Needs) -> Result<(), CoreError> {
+    let actions = Vec::from_iter(BTreeSet::from_iter(needs.grants.iter().map(|(action, _)| action.to_string())));
+    let (caller, address, bucket) = check_policies(view, rights, needs)?;
+    let reason = if caller.is(&bucket.owner) || actions.is_empty() {
         return Ok(());
-    } else if !caller.policy_allows {
-        // Native ACLs and modes are per key, and so say nothing about future keys.
+    } else if !caller.policy_allows && !caller.is_admin_user {
         format!("no policy allows {} for all keys of the rules", actions.join(" and "))
-    } else if expires_files && bucket.is_shared() && !caller.superuser {
-        "modes protect its files".to_owned()
+    } else if bucket.posix_permissions && !caller.superuser {
+        "modes can protect its files".to_owned()
     } else {
         return Ok(());
     };
     Err(denied(format!("user `{}` does not own `{address}`, and {reason}", caller.user)).into())
+}
+
+/// Checks that no policy refuses the tags of the version that `lookup` finds, because replication sends them with it.
+fn check_sent_tags(view: &NamespaceView<'_>, rights: &CallerRights, lookup: &om::LookupKey) -> Result<(), CoreError> {
+    let address = convert::address(lookup.bucket.clone())?;
+    let selector = KeySelector { version: convert::version(&lookup.version)?, ..KeySelector::default() };
+    let has_tags = match read::find_key(view, &address, &convert::key(lookup.key.clone())?, selector) {
+        Ok(found) => found.row.meta.is_some_and(|meta| !meta.tags.is_empty()),
+        // The lookup itself reports a missing version.
+        Err(CoreError::Rejected(_)) => false,
+        Err(stop) => return Err(stop),
+    };
+    if has_tags {
+        let version = Target::Key(lookup.key.clone(), lookup.version.clone());
+        check_policies(view, rights, needs::bucket(&lookup.bucket)?.veto(Action::GetObjectVersionTagging, version))?;
+    }
+    Ok(())
 }
 
 /// Checks that the target of an access log exists and has its source's owner, as the gateways require for any author.
@@ -115,9 +135,9 @@ impl<L: Log> Om<L> {
 
     /// Returns whether no user's permissions limit a job. A wrong presumption would stop working rules at an upgrade, so
     /// it applies only once an admin has opted in.
-    pub(super) fn is_unlimited(&self, Job { author, is_presumed, .. }: &Job) -> Result<bool, Error> {
+    pub(super) fn is_unlimited(&self, Job { author, .. }: &Job) -> Result<bool, Error> {
         Ok(author.is_admin
-            || *is_presumed
+            || author.is_presumed
                 && (self.config.is_admin(&author.user) || StrictLevel::read(&self.log.view())? < StrictLevel::Two))
     }
 
@@ -128,7 +148,8 @@ impl<L: Log> Om<L> {
         let failure = format!("cannot run the {} of `{}` with the author's permissions", job.rules.name(), job.address);
         let check = async {
             let rights = self.author_rights(&job.author).await?;
-            self.read_blocking(move |view| check_work(view, &rights, &job)).await
+            let requests = needs::job(&job)?;
+            self.read_blocking(move |view| requests.into_iter().try_for_each(|it| check_work(view, &rights, it))).await
         };
         check.await.map_err(|error| error.context(failure))
     }
@@ -146,7 +167,7 @@ impl<L: Log> Om<L> {
         let author = context.caller().as_author();
         let read = self.read_blocking_checked(context, move |view, _| {
             let address = link::follow(view, &address)?.0.unwrap_or(address);
-            Ok(job::has_author(view, kind)?.then_some(Job { address, rules, author, is_presumed: false }))
+            Ok(job::has_author(view, kind)?.then_some(Job { address, rules, author }))
         });
         let Some(job) = read.await? else { return Ok(()) };
         self.check_author(job).await
@@ -164,28 +185,21 @@ impl<L: Log> Om<L> {
         }
     }
 
-    /// Checks the jobs of all buckets, and returns the stopped ones. Site replication has its own status.
-    pub(super) async fn stopped_jobs(&self) -> Result<Vec<StoppedJob>, Error> {
-        let read =
-            self.read_blocking(|view| if view.is_strict(StrictLevel::Two)? { job::all(view) } else { Ok(Vec::new()) });
-        let mut jobs = read.await?;
-        jobs.retain(|(_, kind)| *kind != SettingKind::SiteRules);
-        Ok(self.stopped_among(jobs).await)
-    }
-
-    /// Returns the first [`STOPPED_MAX`] of `jobs` that must not run now.
-    pub(super) async fn stopped_among(&self, jobs: Vec<(BucketId, SettingKind)>) -> Vec<StoppedJob> {
-        let mut stopped = Vec::new();
-        for (bucket, kind) in jobs {
-            // A check that fails, as for a missing log bucket, stops the work too.
-            if let Some(error) = self.job_refusal(bucket, kind).await.unwrap_or_else(Some) {
-                stopped.push(StoppedJob { bucket, kind, cause: error.message });
-            }
-            if stopped.len() == STOPPED_MAX {
-                break;
+    /// Returns the users other than the caller whose permissions limit the jobs of a bucket, by the kind of setting.
+    pub(super) async fn other_authors(&self, caller: &Caller, address: Address) -> Result<HashMap<i32, String>, Error> {
+        let read = self.read_blocking(move |view| {
+            let id = BucketId(find_bucket(view, &address)?.id);
+            job::KINDS.into_iter().map(|kind| Ok((kind, Job::get(view, id, kind)?))).collect::<Result<Vec<_>, _>>()
+        });
+        let mut authors = HashMap::new();
+        for (kind, job) in read.await? {
+            let Some(job) = job else { continue };
+            let is_callers = !caller.admin && !job.author.is_deleted && caller.is(&job.author.user);
+            if !is_callers && !self.is_unlimited(&job)? {
+                authors.insert(kind as i32, job.author.user);
             }
         }
-        stopped
+        Ok(authors)
     }
 
     /// Checks a read that a gateway makes to replicate a bucket, as if the author of its rules had made it.
@@ -210,6 +224,10 @@ impl<L: Log> Om<L> {
         }
         let rights = self.author_rights(&job.author).await?;
         let read = read.clone();
-        self.read_blocking(move |view| rights.check_for(view, &read)?.run(view).map(drop)).await
+        let check = self.read_blocking(move |view| {
+            rights.check_for(view, &read)?.run(view)?;
+            if let Op::LookupKey(lookup) = &read { check_sent_tags(view, &rights, lookup) } else { Ok(()) }
+        });
+        check.await
     }
 }

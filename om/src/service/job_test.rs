@@ -9,7 +9,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::authorization_test::{certified, verified};
-use super::policy_test::{Lake, document, get, is_allowed, lake, put, setting, statement};
+use super::policy_test::{Lake, document, get, is_allowed, lake, put, put_with, setting, statement};
 use crate::background::notify::test_support::Receiver;
 use crate::background::notify::{Dispatcher, Worker};
 use crate::background::{self, Step};
@@ -221,7 +221,8 @@ async fn replication_reads_as_its_author() {
     for (author, is_remote_allowed, is_stored) in cases {
         let lake = Lake::of_objects(Some(om::BucketLock::default())).await;
         lake.set_level(StrictLevel::Off);
-        lake.expect("alice", [(put("hr/pay"), true), (put("menu"), true)]).await;
+        let tagged = om::ObjectMeta { tags: [("grade".into(), "7".into())].into(), ..Default::default() };
+        lake.expect("alice", [put("hr/pay"), put("menu"), put_with("tagged", tagged)].map(|op| (op, true))).await;
         let set_remote = async |is_allowed: bool| {
             let allowed = Vec::from_iter(is_allowed.then(|| "/s3v".to_owned()));
             let remote = om::Remote { name: "west".into(), allowed, ..Default::default() };
@@ -246,13 +247,17 @@ async fn replication_reads_as_its_author() {
             let origin = om::CallOrigin { site_worker: true, ..Default::default() };
             is_allowed(lake.send(gateway(), "alice", Some(origin), get(key)).await)
         };
-        lake.deny("alice", "*", "lake/hr/*").await;
+        let denials = [statement("Deny", "*", "lake/hr/*"), statement("Deny", "GetObjectVersionTagging", "lake/*")];
+        lake.attach("alice", false, &[&denials[..], &[statement("Allow", "*", "*")]].concat()).await;
+        set_remote(!is_remote_allowed).await;
         if !is_stored {
             assert!(is_sent("hr/pay").await, "an upgrade alone stops no rule");
             lake.set_level(StrictLevel::Two);
         }
-        set_remote(!is_remote_allowed).await;
-        assert_eq!([is_sent("menu").await, is_sent("hr/pay").await], [true, is_admin]);
+        assert_eq!(
+            [is_sent("menu").await, is_sent("hr/pay").await, is_sent("tagged").await],
+            [true, is_admin, is_admin]
+        );
         lake.change_user("alice", om::UserChange::SuspendUser).await;
         assert_eq!(is_sent("menu").await, is_admin);
         lake.change_user("alice", om::UserChange::ResumeUser).await;
@@ -290,5 +295,105 @@ async fn the_status_reports_an_admins_log_that_has_lost_its_target() {
         assert_eq!(lake.stop_causes().await, [""; 0]);
         lake.run("root", loss).await.unwrap();
         assert!(lake.stop_causes().await.concat().contains("access log of `/s3v/lake`"));
+    }
+}
+
+#[tokio::test]
+async fn only_the_owner_has_jobs_where_modes_can_protect_files() {
+    let events = vec!["s3:ObjectCreated:*".into()];
+    let rules = vec![om::notification::Rule { target: "arn:aws:sqs:::hook".into(), events, ..Default::default() }];
+    let notification = setting(SettingKind::Notification, om::Notification { rules }.encode_to_vec());
+    let all = [statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")];
+    let receiver = Receiver::bind().await;
+    for op in [lifecycle(expire_after("", 1)), notification, logging("logs/")] {
+        // Modes below the root hold whether or not the root has one.
+        for root_mode in [None, Some(0o1777)] {
+            let mut lake = Lake::new(true).await;
+            lake.0.om.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+            lake.bucket_policy(all.to_vec()).await;
+            lake.expect("bob", [(op.clone(), true)]).await;
+            lake.enforce_modes(root_mode).await;
+            assert!(lake.stop_causes().await.concat().contains("modes can protect its files"), "{op:?}");
+            lake.pass_days(3).await;
+            assert!(lake.has("data/secret/pay", "").await);
+
+            lake.expect("bob", [(op.clone(), false)]).await;
+            let session = verified("root", UserMethod::Session, &[], &document(&all));
+            assert!(!is_allowed(lake.send(session, "root", None, op.clone()).await));
+            lake.expect("alice", [(op.clone(), true)]).await;
+            assert_eq!(lake.stop_causes().await, [""; 0]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_log_needs_the_permission_to_see_the_names_in_it() {
+    let lake = Lake::new(true).await;
+    lake.deny("alice", "ListBucket", "lake").await;
+    lake.expect("alice", [(logging("logs/"), false)]).await;
+}
+
+#[tokio::test]
+async fn conditions_for_uploads_stop_no_lifecycle_rule() {
+    let transition = om::lifecycle::Transition {
+        storage_class: "STANDARD_IA".into(),
+        replication: "RATIS/ONE".into(),
+        ..Default::default()
+    };
+    let rule = Rule { transitions: vec![transition], ..expire_after("", 400) };
+    for (action, condition, expected) in [
+        ("PutObject", json!({"Null": {"s3:x-amz-server-side-encryption": "true"}}), true),
+        ("PutObject", json!({"StringNotEquals": {"s3:x-amz-server-side-encryption-aws-kms-key-id": "hr"}}), true),
+        ("PutObject", json!({"Null": {"s3:if-none-match": "true"}}), true),
+        ("PutObject", json!({"Null": {"s3:RequestObjectTag/team": "true"}}), true),
+        ("DeleteObject", json!({"Null": {"s3:if-match": "true"}}), true),
+        ("PutObject", json!({"StringEquals": {"s3:x-amz-storage-class": "ONEZONE_IA"}}), true),
+        ("PutObject", json!({"StringEquals": {"s3:x-amz-storage-class": "STANDARD_IA"}}), false),
+        ("PutObject", json!({"StringEquals": {"aws:username": "alice"}}), false),
+    ] {
+        let lake = Lake::of_objects(None).await;
+        let mut deny = statement("Deny", action, "lake/*");
+        deny["Condition"] = condition.clone();
+        lake.attach("alice", false, &[statement("Allow", "*", "*"), deny]).await;
+        assert_eq!(is_allowed(lake.run("alice", lifecycle(rule.clone())).await), expected, "{condition}");
+    }
+}
+
+#[tokio::test]
+async fn the_status_reports_a_log_that_a_gateway_cannot_write() {
+    for end in ["delivered", "reconfigured", "removed", "forgotten"] {
+        let lake = Lake::new(true).await;
+        lake.run("root", logging("logs/")).await.unwrap();
+        let report = async |cause: &str| {
+            let destination = Some(om::Logging { bucket: "lake".into(), prefix: "logs/".into(), ..Default::default() });
+            let report =
+                om::ReportAccessLog { volume: "s3v".into(), bucket: "lake".into(), destination, cause: cause.into() };
+            let gateway = certified(CertificateRole::S3Gateway, "gateway");
+            lake.send(gateway, "", None, Op::ReportAccessLog(report)).await.unwrap();
+        };
+        report("the quota is full.").await;
+        assert_eq!(lake.stop_causes().await, ["cannot write the access log of `/s3v/lake`: the quota is full"]);
+        match end {
+            "delivered" => report("").await,
+            "reconfigured" => lake.expect("root", [(logging("other/"), true)]).await,
+            "removed" => lake.expect("root", [(unset(SettingKind::Logging), true)]).await,
+            _ => lake.0.clock.advance(DAY_MS),
+        }
+        assert_eq!(lake.stop_causes().await, [""; 0], "{end}");
+    }
+}
+
+#[tokio::test]
+async fn a_buckets_work_names_the_other_users_who_limit_it() {
+    let lake = Lake::new(true).await;
+    lake.bucket_policy(vec![statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")]).await;
+    let authors = async |user| match lake.run(user, Op::GetBucketWork(om::GetBucketWork { bucket: self::lake() })).await
+    {
+        Ok(om::om_response::Op::BucketWork(work)) => Vec::from_iter(work.other_authors.into_values()).concat(),
+        other => panic!("{other:?}"),
+    };
+    for (author, expected) in [("bob", ["bob", "bob", ""]), ("alice", ["alice", "", ""]), ("root", [""; 3])] {
+        lake.run(author, lifecycle(expire_after("", 1))).await.unwrap();
+        assert_eq!([authors("root").await, authors("alice").await, authors("bob").await], expected);
     }
 }

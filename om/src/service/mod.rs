@@ -73,6 +73,7 @@ pub(crate) mod site;
 mod site_work;
 mod snapshot;
 mod status;
+mod stopped_jobs;
 #[cfg(test)]
 mod tenant_test;
 #[cfg(test)]
@@ -450,6 +451,7 @@ impl<L: Log> Om<L> {
             Op::LeaseWork(request) => Box::pin(self.lease_work(context, request)).await,
             Op::LookupWork(request) => Box::pin(self.lookup_work(context, request)).await,
             Op::ReportWork(request) => Box::pin(self.report_work(context, request)).await,
+            Op::ReportAccessLog(request) => Box::pin(self.report_access_log(request)).await,
             Op::PutRemote(request) => Box::pin(self.put_remote(context, request)).await,
             Op::DeleteRemote(request) => {
                 self.propose_change(context, Command::Site(SiteCommand::DeleteRemote(request.name))).await

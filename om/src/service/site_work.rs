@@ -104,10 +104,8 @@ impl<L: Log> Om<L> {
             for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
                 let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
                 if site.state.ready != 0 || has_retries || rounds::offer(&site, now_ms).is_some() {
-                    let job = Job::get(view, site.id, om::SettingKind::SiteRules)?
-                        .filter(|job| !job.author.is_admin && !job.is_presumed);
-                    let user = job.map_or_else(|| site.bucket.owner.clone(), |job| job.author.user);
-                    due.push((site.rules(view)?, site.remote(view)?, user, site));
+                    let job = Job::get(view, site.id, om::SettingKind::SiteRules)?;
+                    due.push((site.rules(view)?, site.remote(view)?, job, site));
                 }
             }
             Ok(due)
@@ -116,7 +114,11 @@ impl<L: Log> Om<L> {
         let (now, mut sites) = (self.env.clock.boot(), self.sites());
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
-        for (rules, (remote, revision), user, site) in due {
+        for (rules, (remote, revision), job, site) in due {
+            let user = match job {
+                Some(job) if !self.is_unlimited(&job)? => job.author.user,
+                _ => site.bucket.owner.clone(),
+            };
             let tracked = sites.buckets.entry(site.id).or_default();
             let Some(is_foreign) = tracked.passed_probe(revision).map(|probe| probe.peer.is_none()) else { continue };
             // Another store would keep the versions of both workers.

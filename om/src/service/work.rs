@@ -16,11 +16,12 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::WriteTolerance;
 
 use super::prefetch::dry_run_stamp;
+use super::stopped_jobs::{FailedLogs, JobId};
 use super::{Context, Om, reply};
 use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
 use crate::core::work::progress::{self, Time};
 use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
-use crate::core::{NamespaceView, check_commit, find_bucket};
+use crate::core::{CoreError, NamespaceView, check_commit, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::tables::meta::{self, GlobalCounter};
@@ -70,13 +71,11 @@ impl Leases {
     }
 }
 
-/// The result of a scan of all buckets.
-struct BucketScan {
-    /// The time until which the result is reused.
+/// The result of a scan of all buckets. It is reused for a millisecond per bucket, so that polling costs the same in a
+/// cluster of any size.
+struct BucketScan<T> {
     expires: Duration,
-    progress: om::WorkSummary,
-    /// The settings whose jobs had stopped.
-    stopped: Vec<(BucketId, om::SettingKind)>,
+    result: T,
 }
 
 /// What the leader knows about the work beyond its rows.
@@ -86,7 +85,10 @@ pub(crate) struct Workers {
     leases: tokio::sync::Mutex<Leases>,
     /// A term, and when this member last heard from a worker in it or first noticed the term.
     last_seen: parking_lot::Mutex<Option<(u64, Duration)>>,
-    last_scan: tokio::sync::Mutex<Option<BucketScan>>,
+    progress_scan: tokio::sync::Mutex<Option<BucketScan<om::WorkSummary>>>,
+    /// The jobs that had stopped at the last scan.
+    job_scan: tokio::sync::Mutex<Option<BucketScan<Vec<JobId>>>>,
+    pub failed_logs: FailedLogs,
     /// Whether the last step of the background loop was refused for the layout version.
     pub needs_finalization: AtomicBool,
 }
@@ -151,48 +153,63 @@ impl<L: Log> Om<L> {
     }
 
     async fn bucket_work(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
-        let (caller, time) = (context.caller(), self.work_time());
-        let read = self.read_blocking(move |view| {
-            let mut work = progress::of_bucket(view, &address, time)?;
-            if !caller.admin && !caller.is(&find_bucket(view, &address)?.owner) {
-                for problem in &mut work.problems {
-                    (problem.key, problem.version) = Default::default();
-                    problem.cause.iter_mut().for_each(|cause| cause.message.clear());
-                }
+        let (bucket, time) = (address.clone(), self.work_time());
+        let read = self
+            .read_blocking(move |view| Ok((progress::of_bucket(view, &bucket, time)?, find_bucket(view, &bucket)?)));
+        let (mut work, bucket) = read.await?;
+        let caller = context.caller();
+        if caller.admin || caller.is(&bucket.owner) {
+            work.other_authors = self.other_authors(&caller, address).await?;
+        } else {
+            for problem in &mut work.problems {
+                (problem.key, problem.version) = Default::default();
+                problem.cause.iter_mut().for_each(|cause| cause.message.clear());
             }
-            Ok(work)
-        });
-        let work = read.await?;
+        }
         Ok(reply(Op::BucketWork(om::BucketWork { has_workers: self.has_workers(), ..work })))
     }
 
-    /// Returns the progress of all buckets, and the stopped jobs. A scan of the buckets is reused for a millisecond per
-    /// bucket, so that polling costs the same in a cluster of any size.
-    pub(crate) async fn work_summary(&self) -> Result<om::WorkSummary, Error> {
-        let mut last_scan = self.workers.last_scan.lock().await;
-        let (mut summary, stopped) = match last_scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires) {
-            // An admin who has removed the cause of a stop must not be told that it persists.
-            Some(scan) => (scan.progress.clone(), self.stopped_among(scan.stopped.clone()).await),
+    /// Returns the time until which a scan of all buckets is reused.
+    fn scan_expiry(&self) -> Result<Duration, CoreError> {
+        let buckets = meta::get(&self.log.view(), GlobalCounter::Buckets)?;
+        Ok(self.env.clock.boot() + Duration::from_millis(buckets))
+    }
+
+    /// Returns the progress of all buckets.
+    pub(crate) async fn work_progress(&self) -> Result<om::WorkSummary, Error> {
+        let mut scan = self.workers.progress_scan.lock().await;
+        let mut summary = match scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires) {
+            Some(scan) => scan.result.clone(),
             None => {
                 let time = self.work_time();
-                let read = self.read_blocking(move |view| {
-                    Ok((progress::summary(view, time)?, meta::get(view, GlobalCounter::Buckets)?))
-                });
-                let (progress, buckets) = read.await?;
-                let stopped = self.stopped_jobs().await?;
-                *last_scan = Some(BucketScan {
-                    expires: self.env.clock.boot() + Duration::from_millis(buckets),
-                    progress: progress.clone(),
-                    stopped: stopped.iter().map(|job| (job.bucket, job.kind)).collect(),
-                });
-                (progress, stopped)
+                let result = self.read_blocking(move |view| progress::summary(view, time)).await?;
+                scan.insert(BucketScan { expires: self.scan_expiry()?, result }).result.clone()
             }
         };
-        summary.stopped_jobs = stopped.into_iter().map(|job| job.cause).collect();
         let has_workers = self.has_workers();
         summary.buckets.iter_mut().for_each(|bucket| bucket.has_workers = has_workers);
         let needs_finalization = self.workers.needs_finalization.load(Ordering::Relaxed);
         Ok(om::WorkSummary { has_workers, needs_finalization, ..summary })
+    }
+
+    /// Returns the progress of all buckets, and the stopped jobs.
+    pub(super) async fn work_summary(&self) -> Result<om::WorkSummary, Error> {
+        let mut scan = self.workers.job_scan.lock().await;
+        let known = scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires).map(|scan| scan.result.clone());
+        let stopped = match known {
+            // An admin who has removed the cause of a stop must not be told that it persists.
+            Some(jobs) => {
+                drop(scan);
+                self.stopped_among(jobs).await
+            }
+            None => {
+                let stopped = self.stopped_among(self.all_jobs().await?).await;
+                *scan = Some(BucketScan { expires: self.scan_expiry()?, result: stopped.keys().copied().collect() });
+                drop(scan);
+                stopped
+            }
+        };
+        Ok(om::WorkSummary { stopped_jobs: self.stop_causes(stopped)?, ..self.work_progress().await? })
     }
 
     pub(super) async fn lease_work(&self, context: &Context<'_>, request: om::LeaseWork) -> Result<Bytes, Error> {

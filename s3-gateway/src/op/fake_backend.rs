@@ -55,6 +55,8 @@ pub(crate) struct State {
     pub fail_commit: Option<Error>,
     /// If set, every `Authorize` fails with this error.
     pub fail_authorize: Option<Error>,
+    /// The reports of access logs, in order.
+    pub log_reports: Vec<om::ReportAccessLog>,
     /// The operation of the last `Authorize`.
     pub last_authorized: Option<om::authorize::Op>,
     /// If set, another client creates an empty object at the same key just before the next commit.
@@ -318,6 +320,11 @@ impl Backend for FakeBackend {
 
     async fn delete_path(&self, _: &CallContext, _: om::DeletePath) -> Result<om::PathDeleted, Error> {
         Err(Error::new(ErrorCode::NotSupported, "no bucket has directories"))
+    }
+
+    async fn report_access_log(&self, _: &CallContext, request: om::ReportAccessLog) -> Result<om::Empty, Error> {
+        self.state.lock().log_reports.push(request);
+        Ok(om::Empty {})
     }
 
     async fn apply_mirror(&self, _: &CallContext, _: om::ApplyMirror) -> Result<om::MirrorReply, Error> {

@@ -33,6 +33,8 @@ const DELIVERY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const BATCH_TTL: Duration = Duration::from_secs(60 * 60);
 /// LIMIT: maximum number of logs that are written concurrently. A slow target bucket occupies only one of them.
 const DELIVERIES_MAX: usize = 16;
+/// How long the report of a delivery may take. It is short, because a shutdown waits for it.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const DATE_SOURCES: [&str; 2] = ["EventTime", "DeliveryTime"];
 
 /// Parses a logging configuration. Returns `None` if it disables logging.
@@ -128,11 +130,31 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn deliver_or_requeue(&self, batch: Batch) {
-        let Err(error) = self.deliver_batch(&batch).await else { return };
+        let Err(error) = self.deliver_batch(&batch).await else {
+            if batch.has_failed {
+                self.report_delivery(&batch, String::new()).await;
+            }
+            return;
+        };
+        self.report_delivery(&batch, error.to_string()).await;
         let will_retry = self.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
         let (bucket, to) = (&batch.bucket, &batch.destination.bucket);
         tracing::warn!(%error, bucket, to, will_retry, "failed to deliver an access log");
         if will_retry { self.access_log.requeue(batch) } else { self.access_log.discard(&batch) }
+    }
+
+    /// Tells the OM why `batch` could not be written, so that the cluster's status shows it. No cause ends that.
+    async fn report_delivery(&self, batch: &Batch, cause: String) {
+        let report = om::ReportAccessLog {
+            volume: batch.volume.to_string(),
+            bucket: batch.bucket.clone(),
+            destination: Some(batch.destination.clone()),
+            cause,
+        };
+        let ctx = CallContext::new("access-log", None, REPORT_TIMEOUT);
+        if let Err(error) = self.client.report_access_log(&ctx, report).await {
+            tracing::warn!(%error, bucket = batch.bucket, "failed to report the state of an access log");
+        }
     }
 
     /// Checks that `author` could write `log` herself. The call is a native one, so the OM applies her policies.
@@ -292,6 +314,17 @@ mod tests {
             let outcome = gateway.deliver_batch(&gateway.access_log.take(true).pop().unwrap()).await;
             assert_eq!(outcome.is_ok(), is_written, "{author:?}");
         }
+
+        // The OM learns of each failure, and of the success that ends them.
+        let full = ozone_common::Error::new(ozone_common::ErrorCode::QuotaExceeded, "the quota is full");
+        gateway.access_log.record(&line, &batch.destination);
+        for failure in [Some(full), None] {
+            fixture.backend.state.lock().fail_commit = failure;
+            gateway.deliver_or_requeue(gateway.access_log.take(true).pop().unwrap()).await;
+        }
+        let reports = fixture.backend.state.lock().log_reports.clone();
+        assert!(matches!(&reports[..], [failed, ended] if failed.cause.contains("is full") && ended.cause.is_empty()));
+        assert_eq!((&*reports[0].bucket, reports[0].destination.as_ref()), ("bucket", Some(&batch.destination)));
 
         // A tenant's bucket of the name `alice` must not write to her bucket outside the tenant.
         fixture.send(call("PUT", "/logs").tenant("acme")).await.ok();

@@ -66,7 +66,7 @@ rows! {
     deleted::DeletedRow { not_before_ms ranges bytes_before }
     deleted::DeletedPartsRow { not_before_ms bucket upload replication; text cursor }
     deleted::DeletedDirectoryRow { not_before_ms bucket directory removed; text cursor }
-    Author { user is_admin address groups session_policy is_deleted }
+    Author { user is_admin address groups session_policy is_deleted is_presumed }
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
     expiry::BackfillRow { done; text cursor }

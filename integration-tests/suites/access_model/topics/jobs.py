@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from harness.program import attempt, program
 from harness.wait import wait_for
-from suites.access_model.model import User
+from suites.access_model.model import Object, User
 from suites.access_model.topics.topic import Topic, xml
 
 WEBHOOK = "model"
@@ -38,7 +38,13 @@ class Jobs(Topic):
     def create(self) -> None:
         self.jobs: dict[str, Job | None] = dict.fromkeys(KINDS)
         self.give_policies(self.users)
+        # The root gets no mode, but the modes below it are enforced.
+        self.has_modes = self.chance(0.3)
+        if self.has_modes:
+            self.bucket.directories = {"": Object(self.bucket.owner, b"", [])}
         self.testbed.create(self)
+        if self.has_modes:
+            self.testbed.om.call("UpdateBucket", address=self.address, posix_permissions=True)
 
     def run(self) -> None:
         for _ in range(REQUESTS):
@@ -69,7 +75,13 @@ class Jobs(Topic):
         self.check_status()
 
     def can_run(self, job: Job) -> bool:
-        return job.author.has_key and all(self.may(job.author, job.action, key) for key in SAMPLES[job.prefix])
+        author = job.author
+        if not author.has_key or (self.has_modes and not author.is_admin and author is not self.owner):
+            return False
+        # A log shows the names of all keys.
+        if job.action == "PutObject" and not self.may(author, "ListBucket"):
+            return False
+        return all(self.may(author, job.action, key) for key in SAMPLES[job.prefix])
 
     def any_rules(self, user: User, kind: str) -> tuple[Job | None, dict]:
         prefix = self.random.choice(list(SAMPLES))

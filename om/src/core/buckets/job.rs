@@ -71,8 +71,6 @@ pub(crate) struct Job {
     pub address: Address,
     pub rules: Rules,
     pub author: Author,
-    /// Whether the rules predate [`Feature::Authors`], so that `author` may not be the user who set them.
-    pub is_presumed: bool,
 }
 
 impl Job {
@@ -86,9 +84,8 @@ impl Job {
         let Some(rules) = document.and_then(|document| Rules::parse(kind, &document)) else { return Ok(None) };
         let site = Site::get(view, id)?;
         let stored: Option<Author> = tables::get(view, setting::AUTHORS, &setting::key(id, kind))?;
-        let is_presumed = stored.is_none();
         let author = stored.map_or_else(|| presumed_author(view, &site, &rules), Ok)?;
-        Ok(Some(Self { address: site.address, rules, author, is_presumed }))
+        Ok(Some(Self { address: site.address, rules, author }))
     }
 }
 
@@ -101,7 +98,7 @@ fn presumed_author(view: &NamespaceView<'_>, site: &Site, rules: &Rules) -> Resu
     let volume = site.address.volume.as_str();
     // A tenant's admin can assign any name, so the plain name's permissions at a KMS must not apply.
     let user = if tenant::is_joined(view, &owner, volume)? { format!("{volume}${}", owner.user) } else { owner.user };
-    Ok(Author { user, is_admin, ..Author::default() })
+    Ok(Author { user, is_admin, is_presumed: true, ..Author::default() })
 }
 
 impl Caller {
@@ -114,6 +111,7 @@ impl Caller {
             groups: self.asserted_groups.clone(),
             session_policy: self.session_policy.clone(),
             is_deleted: false,
+            is_presumed: false,
         }
     }
 }
@@ -159,13 +157,9 @@ pub(crate) fn all(view: &dyn Read) -> Result<Vec<(BucketId, SettingKind)>, CoreE
 }
 
 /// Stores the presumed authors of replication rules, before a change of a remote can alter the presumption.
-/// Below level 2, that would start to restrict the rules.
 pub(crate) fn keep_replication_authors(tx: &mut Tx<'_>) -> Result<(), CoreError> {
-    if !tx.view.is_strict(StrictLevel::Two)? {
-        return Ok(());
-    }
     for Site { id, .. } in Site::all(tx.view)? {
-        if let Some(job) = Job::read(tx.view, id, SettingKind::SiteRules)?.filter(|job| job.is_presumed) {
+        if let Some(job) = Job::read(tx.view, id, SettingKind::SiteRules)?.filter(|job| job.author.is_presumed) {
             record(tx, &job.author, id, SettingKind::SiteRules, true);
         }
     }
@@ -176,7 +170,7 @@ pub(crate) fn keep_replication_authors(tx: &mut Tx<'_>) -> Result<(), CoreError>
 pub(crate) fn orphan(tx: &mut Tx<'_>, names: &[String]) -> Result<(), CoreError> {
     for (id, kind) in all(tx.view)? {
         if let Some(job) = Job::read(tx.view, id, kind)?.filter(|job| names.contains(&job.author.user)) {
-            record(tx, &Author { is_deleted: true, ..job.author }, id, kind, true);
+            record(tx, &Author { is_deleted: true, is_presumed: false, ..job.author }, id, kind, true);
         }
     }
     Ok(())

@@ -188,7 +188,7 @@ index! {
         CancelUserTokens LookupToken PutPolicy ListPolicies ChangeIdentity ListIdentities ChangeTenantUser ListUsers
         GetUser ExplainAccess DescribeUser GetCaller ChangeUser CreateExpiringKey SetKeyExpiry
     }
-    work { StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork }
+    work { StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork ReportAccessLog }
     site { PutRemote DeleteRemote ListRemotes ChangeSite GetSiteStatus LeaseSites PullSiteWork ReadMirror ApplyMirror }
     cluster {
         Status RollbackStatus GetCapacity GetSpace GetShardMap AddShard AcceptRollback ReleaseRestore PinBlocks

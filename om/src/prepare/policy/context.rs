@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ozone_common::Error;
 use ozone_common::time::Utc;
-use ozone_iam::{CannedAcl, ConditionKey, Policy, RequestContext, acl_from_om, remaining_retention_days};
+use ozone_iam::{Assumption, CannedAcl, ConditionKey, Policy, RequestContext, acl_from_om, remaining_retention_days};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::needs::opened_meta;
@@ -15,6 +15,8 @@ use crate::prepare::commit::Purpose;
 use crate::prepare::principal::Principal;
 use crate::prepare::tenancy::Tenancy;
 use crate::tables::key::Pair;
+
+const STORAGE_CLASS: &str = "x-amz-storage-class";
 
 /// The caller of a request.
 #[derive(Clone)]
@@ -61,6 +63,8 @@ pub struct Change {
     headers: Vec<(&'static str, String)>,
     /// The tags of a new bucket.
     bucket_tags: BTreeMap<String, String>,
+    /// Whether the change keeps the object's data and metadata, apart from its storage class.
+    is_transition: bool,
 }
 
 impl Change {
@@ -88,9 +92,19 @@ impl Change {
         })
     }
 
+    /// Returns the properties of a lifecycle rule's transition to a storage class.
+    pub(super) fn of_transition(class: &str) -> Self {
+        Self { headers: vec![(STORAGE_CLASS, class.to_owned())], is_transition: true, ..Self::default() }
+    }
+
+    /// Returns the properties of an expiry, which deletes only the object that it has examined.
+    pub(super) fn of_expiry() -> Self {
+        Self { if_match: true, ..Self::default() }
+    }
+
     fn with_meta(self, meta: Option<&om::ObjectMeta>) -> Self {
         let Some(meta) = meta else { return self };
-        let names = ["x-amz-storage-class", "x-amz-website-redirect-location"].into_iter();
+        let names = [STORAGE_CLASS, "x-amz-website-redirect-location"].into_iter();
         let headers = names.filter_map(|name| Some((name, meta.headers.get(name)?.clone()))).collect();
         Self { lock: meta.lock.unwrap_or_default(), acl: meta.acl.clone(), headers, ..self }
     }
@@ -133,6 +147,15 @@ pub(super) struct Conditions<'a> {
 }
 
 impl RequestContext for Conditions<'_> {
+    /// A transition creates no object, so it cannot violate the conditions that a policy sets for new ones.
+    fn assumption(&self, key: &ConditionKey) -> Option<Assumption> {
+        let is_about_upload = match key {
+            ConditionKey::Header(name) => *name != STORAGE_CLASS,
+            key => key.describes_new_object() || *key == ConditionKey::ObjectCreation,
+        };
+        (self.change.is_transition && is_about_upload).then_some(Assumption::Best)
+    }
+
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         let Subject { address, is_encrypted, is_session, is_delegated, now_ms, .. } = self.subject;
         let value: Option<Cow<'_, str>> = match key {

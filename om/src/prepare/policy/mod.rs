@@ -53,11 +53,12 @@ pub(crate) fn check_for(
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
-/// Returns the check of the policies for the work of a job. As over S3, a user with policies needs an `Allow` in every
-/// mode.
+/// Returns the check of the policies for a part of a job's work. As over S3, a user with policies needs an `Allow` for
+/// its actions in every mode. Work that has only vetoes needs none.
 pub(crate) fn check_job(needs: Needs, subject: Subject, buckets: &Arc<BucketRulesCache>) -> Result<Policies, Error> {
     needs.check_lengths()?;
-    Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow: true }))
+    let requires_allow = !needs.grants.is_empty();
+    Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
 impl Check {

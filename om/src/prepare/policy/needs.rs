@@ -1,6 +1,6 @@
 //! Builds the S3 actions that have the same effect as the [operations](crate::prepare::operations).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -310,32 +310,41 @@ pub fn check_access(request: &om::CheckAccess) -> Result<Option<Needs>, Error> {
     }))
 }
 
-/// Returns the actions that a job's work consists of. Replication also needs to read each version that it sends.
-pub(crate) fn job(Job { address, rules, .. }: &Job) -> Result<Needs, Error> {
+/// Returns the requests that a job's work consists of. Replication also needs to read each version that it sends.
+pub(crate) fn job(Job { address, rules, .. }: &Job) -> Result<Vec<Needs>, Error> {
     let keys = |prefix: &str| Target::Prefix(prefix.to_owned().into());
     let names = |prefix: &str| Target::Listing(prefix.to_owned().into(), Bytes::new());
-    let needs = Needs::new(Scope::Bucket(address.clone()));
+    let request = |change| Needs { change, ..Needs::new(Scope::Bucket(address.clone())) };
+    let needs = request(Change::default());
     Ok(match rules {
-        Rules::Replication(it) => it
-            .rules
-            .iter()
-            .filter(|rule| !rule.disabled)
-            .fold(needs, |needs, rule| needs.grant(Action::ListBucketVersions, names(&rule.prefix))),
-        // An event shows what a listing does.
-        Rules::Notification(it) => {
-            it.rules.iter().fold(needs, |needs, rule| needs.grant(Action::ListBucket, names(&rule.prefix)))
+        Rules::Replication(it) => {
+            let enabled = it.rules.iter().filter(|rule| !rule.disabled);
+            vec![enabled.fold(needs, |needs, rule| needs.grant(Action::ListBucketVersions, names(&rule.prefix)))]
         }
-        Rules::Lifecycle(it) => it.rules.iter().fold(needs, |needs, rule| {
-            let keys = || keys(&rule.prefix);
-            needs
-                .grant_if(rule.expires_keys() || rule.expire_marker, Action::DeleteObject, keys)
-                .grant_if(rule.noncurrent_days != 0, Action::DeleteObjectVersion, keys)
-                .grant_if(rule.abort_days != 0, Action::AbortMultipartUpload, keys)
-                .grant_if(rule.has_transitions(), Action::PutObject, keys)
-        }),
+        // An event shows what a listing does, and so does a line of a log.
+        Rules::Notification(it) => {
+            vec![it.rules.iter().fold(needs, |needs, rule| needs.grant(Action::ListBucket, names(&rule.prefix)))]
+        }
         Rules::Logging(it) => {
             let target = om::BucketAddress { bucket: it.bucket.clone(), ..address.to_wire() };
-            bucket(&Some(target))?.grant(Action::PutObject, keys(&it.prefix))
+            let write = bucket(&Some(target))?.grant(Action::PutObject, keys(&it.prefix));
+            vec![needs.grant(Action::ListBucket, names("")), write]
+        }
+        Rules::Lifecycle(it) => {
+            let mut expiry = request(Change::of_expiry());
+            let mut transitions = BTreeMap::new();
+            for rule in &it.rules {
+                let keys = || keys(&rule.prefix);
+                expiry = expiry
+                    .grant_if(rule.expires_keys() || rule.expire_marker, Action::DeleteObject, keys)
+                    .grant_if(rule.noncurrent_days != 0, Action::DeleteObjectVersion, keys)
+                    .grant_if(rule.abort_days != 0, Action::AbortMultipartUpload, keys);
+                for class in rule.transitions.iter().chain(&rule.noncurrent_transitions).map(|it| &it.storage_class) {
+                    let needs = transitions.entry(class).or_insert_with(|| request(Change::of_transition(class)));
+                    needs.grants.push((Action::PutObject, keys()));
+                }
+            }
+            [expiry].into_iter().chain(transitions.into_values()).collect()
         }
     })
 }
