@@ -57,6 +57,7 @@ def test_server_applies_declarations_and_reloads_its_settings(servers):
     assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("76MiB", "derived"))
     wait_for("the datanode is healthy", lambda: "HEALTHY" in host.run("admin datanode list"))
     apply_example(host, endpoint)
+    take_over_rules(host, endpoint)
     reload(host, endpoint)
     assert not any(secret in host.log() for secret in SECRETS.values())
 
@@ -106,6 +107,21 @@ def apply_example(host: Server, endpoint: str) -> None:
     moves = [change["detail"] for change in host.json(f"apply {file} --dry-run")["changes"]]
     assert moves == ["add user carol", "remove user carol"], moves
     wait_for("the old secret is refused", lambda: error_of(etl) == "SignatureDoesNotMatch")
+
+
+def take_over_rules(host: Server, endpoint: str) -> None:
+    rules = {"Rules": [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 9}}]}
+    owner = s3(endpoint, "dora", "secret-of-dora")
+    file = write(host.directory / "dora.toml", '[access_keys.dora]\nsecret = "secret-of-dora"\n')
+    host.run(f"apply {file}")
+    wait_for("the key is accepted", lambda: not error_of(owner))
+    owner.create_bucket(Bucket="scratch")
+    owner.put_bucket_lifecycle_configuration(Bucket="scratch", LifecycleConfiguration=rules)
+
+    write(file, f"[buckets.scratch]\nlifecycle = '{json.dumps(rules)}'\n")
+    assert "update bucket /s3v/scratch: take over the lifecycle rules from `dora`" in host.run(f"apply {file}")
+    assert host.run(f"apply {file}") == "nothing to change\n"
+    assert error_of(owner, "delete_bucket_lifecycle", Bucket="scratch") == "AccessDenied"
 
 
 def reload(host: Server, endpoint: str) -> None:

@@ -259,4 +259,23 @@ impl Planner<'_> {
         let request = om::GetSetting { address: Some(bucket.address.clone()), kind: kind as i32 };
         Ok(self.target.client.get_setting(&self.context(), request).await?.document.map(|document| document.to_vec()))
     }
+
+    /// Plans to store the unchanged `rules` of a bucket again if another user has set them. They would otherwise stop
+    /// with her permissions, and she could change them.
+    pub(super) async fn take_over(
+        &mut self,
+        subject: Subject<'_>,
+        bucket: &Bucket,
+        (kind, name): (SettingKind, &str),
+        rules: Vec<u8>,
+    ) -> Result<()> {
+        let address = Some(bucket.address.clone());
+        let request = om::GetBucketWork { bucket: address.clone() };
+        let work = self.target.client.get_bucket_work(&self.context(), request).await?;
+        if let Some(author) = work.other_authors.get(&(kind as i32)) {
+            let request = om::PutSetting { address, kind: kind as i32, document: Some(rules.into()) };
+            self.update(subject, format!("take over the {name} from `{author}`"), Request::PutSetting(request));
+        }
+        Ok(())
+    }
 }

@@ -91,6 +91,8 @@ impl Planner<'_> {
                     detail,
                     Request::PutSetting(om::PutSetting { address, kind: kind as i32, document }),
                 );
+            } else if let Some(rules) = declared.filter(|_| kind == SettingKind::Lifecycle) {
+                self.take_over(subject, bucket, (kind, name), rules).await?;
             }
         }
         Ok(())

@@ -101,7 +101,8 @@ impl Planner<'_> {
         });
         let document = rules.as_ref().map(Message::encode_to_vec);
         if document == if current.is_some() { self.setting(bucket, SettingKind::SiteRules).await? } else { None } {
-            return Ok(());
+            let Some(rules) = document else { return Ok(()) };
+            return self.take_over(subject, bucket, (SettingKind::SiteRules, "replication rules"), rules).await;
         }
         let mut detail = "stop site replication".to_owned();
         if let Some(rules) = rules {
