@@ -7,6 +7,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from . import ROOT
+from .dev import DevCluster
 from .paths import CACHE, CLIENTS
 from .program import Variables, run
 from .tools import install
@@ -16,13 +17,19 @@ def require_jdk() -> None:
     install("a JDK and Maven", "require javac default-jdk-headless && require mvn maven")
 
 
-def class_path(module: str) -> str:
-    """Returns the dependencies of a Maven module in integration-tests/clients."""
+def class_path(module: str, *properties: str) -> str:
+    """Returns the dependencies of a Maven module in integration-tests/clients. Each property is `NAME=VALUE`."""
     require_jdk()
-    pom = CLIENTS / module / "pom.xml"
-    file = CACHE / f"maven-{hashlib.sha256(pom.read_bytes()).hexdigest()[:12]}.classpath"
-    resolve = f"mvn -q -B -Dstyle.color=never -f '{pom}' dependency:build-classpath '-Dmdep.outputFile={file}' >&2"
+    pom, options = CLIENTS / module / "pom.xml", "".join(f" -D{it}" for it in properties)
+    file = CACHE / f"maven-{hashlib.sha256(pom.read_bytes() + options.encode()).hexdigest()[:12]}.classpath"
+    maven = f"mvn -q -B -Dstyle.color=never{options} -f '{pom}'"
+    resolve = f"{maven} dependency:build-classpath '-Dmdep.outputFile={file}' >&2"
     return install(f"the libraries of {module}", f"{{ [ -s '{file}' ] || {resolve}; }} && cat '{file}'")
+
+
+def stored_blocks(cluster: DevCluster, address: str) -> list[int]:
+    """Returns the offsets of a file's blocks on datanodes, which differ from the blocks that HDFS clients see."""
+    return [int(offset) for offset in re.findall(r"(?m)^\d+/\d+\s+(\d+)", cluster.ozone("sh", "key", "info", address))]
 
 
 def write_site(path: Path, properties: Mapping[str, object]) -> None:

@@ -34,7 +34,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::handshake::{Handshake, MAGIC};
-pub(crate) use self::pending_acks::FULL_PACKET_MIN;
+pub(crate) use self::pending_acks::may_be_hidden_flush;
 use crate::auth::{self, Origin, Protocol};
 use crate::block_token::BlockClaims;
 use crate::config::MESSAGE_TIMEOUT_MAX;

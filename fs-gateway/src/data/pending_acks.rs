@@ -10,6 +10,7 @@
 //!   data durable and visible to readers.
 //! - A partial packet ends a flush. If more packets follow it, one client thread may be flushing while another writes.
 //!   From then on, the gateway acknowledges only durable data.
+//! - Hadoop's client shortens some packets at the boundaries of a block. They count as full ([`BlockExtent`]).
 //! - A flush can also end with a full packet. Hadoop's client reports the first flush of each block with `fsync`, and
 //!   waits for the response. That call makes the data durable and ends the block's early acknowledgements.
 
@@ -38,7 +39,12 @@ const RESUME_TIME_MAX: Duration = Duration::from_millis(20);
 /// Maximum time for which the sync of a flushed packet is postponed because more packets keep arriving.
 const FLUSH_DELAY_MAX: Duration = Duration::from_millis(200);
 /// Minimum number of data bytes in a full packet. With default client settings, a full packet has 64,512.
-pub(crate) const FULL_PACKET_MIN: usize = 60 << 10;
+const FULL_PACKET_MIN: usize = 60 << 10;
+/// A shortened packet counts as full only if its length is a multiple of this, as it is with default client settings.
+const SHORTENED_UNIT: u64 = 512;
+/// The bytes of a packet that Hadoop's client sets aside for the header, and for each checksum.
+const HEADER_LENGTH_MAX: u64 = 33;
+const CHECKSUM_LENGTH: u64 = 4;
 /// Number of packets that are acknowledged together in a steady stream, because each response wakes the client.
 const BATCH_PACKETS: usize = 8;
 /// Number of bytes that complete a batch of large packets.
@@ -83,9 +89,41 @@ impl ClientKind {
     }
 }
 
+/// Returns whether a flush at this length of a block may have ended with a packet that counts as full. The length is 0
+/// if another thread has already begun the next block.
+pub(crate) const fn may_be_hidden_flush(length: u64) -> bool {
+    length >= FULL_PACKET_MIN as u64 || length.is_multiple_of(SHORTENED_UNIT)
+}
+
+/// The place of an HDFS block in its file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BlockExtent {
+    /// The block's offset in the file.
+    pub start: u64,
+    /// The length at which the block is full.
+    pub size: u64,
+}
+
+impl BlockExtent {
+    /// Returns whether Hadoop's client cuts a packet to `range` of the block without a flush.
+    ///
+    /// The client limits each packet, with its header and checksums, to the space that is left in the block. Before 3.5,
+    /// it limits a block's first packet to the space that was left in the previous block, which allows one chunk
+    /// (HDFS-17293).
+    fn is_shortened(self, range: &Range<u64>, chunk: u64) -> bool {
+        let length = range.end - range.start;
+        let length_for =
+            |space: u64| (space.saturating_sub(HEADER_LENGTH_MAX) / (chunk + CHECKSUM_LENGTH)).max(1) * chunk;
+        let is_first = range.start == 0 && self.start != 0 && length == length_for(0);
+        let is_last = length == length_for(self.size.saturating_sub(range.start));
+        (is_first || is_last) && length != 0 && range.end.is_multiple_of(SHORTENED_UNIT)
+    }
+}
+
 /// The received packets of a block that are not yet acknowledged.
 pub(super) struct PendingAcks {
     client: ClientKind,
+    block: BlockExtent,
     /// The sequence number of each packet, and the offset in the block at which it ends.
     packets: Vec<(i64, u64)>,
     /// The offset up to which packets were acknowledged.
@@ -113,9 +151,10 @@ pub(super) struct PendingAcks {
 }
 
 impl PendingAcks {
-    pub fn new(client: ClientKind) -> Self {
+    pub fn new(client: ClientKind, block: BlockExtent) -> Self {
         Self {
             client,
+            block,
             packets: Vec::new(),
             acknowledged: 0,
             full_length: None,
@@ -223,7 +262,9 @@ impl PendingAcks {
         let may_be_full = self.client != ClientKind::FanOut
             && length >= FULL_PACKET_MIN
             && length.is_multiple_of(bytes_per_checksum.max(1));
-        self.last_is_partial = !may_be_full || length != *self.full_length.get_or_insert(length);
+        let is_shortened =
+            self.client == ClientKind::Hadoop && self.block.is_shortened(&range, bytes_per_checksum as u64);
+        self.last_is_partial = !is_shortened && (!may_be_full || length != *self.full_length.get_or_insert(length));
         if self.last_is_partial {
             self.flushed_at.get_or_insert(now);
         }

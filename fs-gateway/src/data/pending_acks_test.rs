@@ -4,6 +4,7 @@ use super::*;
 use crate::hadoop::ClientOperationHeader;
 
 const FULL: usize = 64_512;
+const FIRST_BLOCK: BlockExtent = BlockExtent { start: 0, size: 1 << 30 };
 const SYNC_TIME: Duration = Duration::from_millis(3);
 
 /// Simulates back-to-back packets of the given lengths. Returns the packets that are acknowledged before a sync.
@@ -30,7 +31,8 @@ struct Outcome {
 /// Simulates a client that sends `packets` as fast as its `window` allows. Each packet is a length, and whether the
 /// client then waits for a flush.
 fn simulate(client: ClientKind, window: usize, packets: &[(usize, bool)]) -> Outcome {
-    let (mut pending, mut outcome, mut now) = (PendingAcks::new(client), Outcome::default(), Instant::now());
+    let (mut pending, mut outcome, mut now) =
+        (PendingAcks::new(client, FIRST_BLOCK), Outcome::default(), Instant::now());
     let mut acked = Vec::new();
     for (index, (length, is_flush)) in packets.iter().enumerate() {
         pending.record_arrival();
@@ -113,7 +115,7 @@ fn flush_is_never_acknowledged_early() {
 
 #[test]
 fn pause_does_not_shrink_batches_of_client_with_large_window() {
-    let mut pending = PendingAcks::new(ClientKind::Hadoop);
+    let mut pending = PendingAcks::new(ClientKind::Hadoop, FIRST_BLOCK);
     assert_eq!(stream(&mut pending, 0, &[FULL; 11]).len(), BATCH_PACKETS);
     assert_eq!((pending.stall_delay(), pending.take_stalled_acks()), (Some(STALL_TIMEOUT), vec![8, 9]));
     assert_eq!((pending.stall_delay(), pending.sync_delay()), (None, Some(FULL_PACKET_TIMEOUT)));
@@ -122,7 +124,7 @@ fn pause_does_not_shrink_batches_of_client_with_large_window() {
 
 #[test]
 fn flush_of_go_client_is_synced_while_packets_keep_arriving() {
-    let (mut pending, start) = (PendingAcks::new(ClientKind::Unflushed), Instant::now());
+    let (mut pending, start) = (PendingAcks::new(ClientKind::Unflushed, FIRST_BLOCK), Instant::now());
     pending.add(0, 0..100, 512, start);
     assert!(!stream(&mut pending, 1, &[65_536; 10]).is_empty());
     assert_eq!(pending.sync_delay(), Some(PARTIAL_PACKET_TIMEOUT));
@@ -132,7 +134,7 @@ fn flush_of_go_client_is_synced_while_packets_keep_arriving() {
 #[test]
 fn acks_stream_in_order_except_latest_packets() {
     for count in 1..100 {
-        let mut pending = PendingAcks::new(ClientKind::Other);
+        let mut pending = PendingAcks::new(ClientKind::Other, FIRST_BLOCK);
         let acked = stream(&mut pending, 0, &vec![FULL; count]);
         assert_eq!((pending.sync_delay(), pending.is_sync_due(Instant::now())), (Some(FULL_PACKET_TIMEOUT), false));
         assert_eq!([acked, pending.take(None)].concat(), (0..count as i64).collect::<Vec<_>>());
@@ -141,7 +143,7 @@ fn acks_stream_in_order_except_latest_packets() {
 
 #[test]
 fn concurrent_flush_disables_early_acks() {
-    let (mut pending, start) = (PendingAcks::new(ClientKind::Other), Instant::now());
+    let (mut pending, start) = (PendingAcks::new(ClientKind::Other, FIRST_BLOCK), Instant::now());
     assert!(stream(&mut pending, 0, &[FULL, 100]).is_empty());
     assert_eq!(pending.sync_delay(), Some(PARTIAL_PACKET_TIMEOUT));
     for seqno in 2..40 {
@@ -157,13 +159,13 @@ fn concurrent_flush_disables_early_acks() {
 fn detects_flush_that_ends_with_large_packet() {
     for lengths in [[FULL, 62_000], [FULL, 61_440], [70_001, 66_003], [70_001, 70_001]] {
         let lengths = [&lengths[..], &[FULL; 20]].concat();
-        assert!(stream(&mut PendingAcks::new(ClientKind::Other), 0, &lengths).is_empty(), "{lengths:?}");
+        assert!(stream(&mut PendingAcks::new(ClientKind::Other, FIRST_BLOCK), 0, &lengths).is_empty(), "{lengths:?}");
     }
 }
 
 #[test]
 fn syncs_partial_packet_of_hadoop_client_immediately() {
-    let mut pending = PendingAcks::new(ClientKind::Hadoop);
+    let mut pending = PendingAcks::new(ClientKind::Hadoop, FIRST_BLOCK);
     stream(&mut pending, 0, &[100]);
     assert_eq!(pending.sync_delay(), Some(Duration::ZERO));
 }
@@ -171,7 +173,7 @@ fn syncs_partial_packet_of_hadoop_client_immediately() {
 #[test]
 fn any_flush_of_hadoop_client_ends_the_early_acks_of_its_block() {
     for last in [100, FULL] {
-        let mut pending = PendingAcks::new(ClientKind::Hadoop);
+        let mut pending = PendingAcks::new(ClientKind::Hadoop, FIRST_BLOCK);
         stream(&mut pending, 0, &[FULL, last]);
         assert_eq!(pending.may_hide_flush(), last == FULL);
         pending.take(None);
@@ -186,7 +188,7 @@ fn any_flush_of_hadoop_client_ends_the_early_acks_of_its_block() {
 #[test]
 fn stream_that_datanodes_back_needs_no_sync_with_any_window() {
     for window in 2..=80 {
-        let (mut pending, now) = (PendingAcks::new(ClientKind::Hadoop), Instant::now());
+        let (mut pending, now) = (PendingAcks::new(ClientKind::Hadoop, FIRST_BLOCK), Instant::now());
         let (mut acked, mut stored, mut pushes, mut idle) = (0, 0, 0, Duration::ZERO);
         for seqno in 0..2048 {
             let end = (seqno + 1) * FULL as u64;
@@ -203,6 +205,52 @@ fn stream_that_datanodes_back_needs_no_sync_with_any_window() {
         }
         assert!(idle <= PUSH_TIMEOUT * (2048 / PROBE_INTERVAL as u32), "{window}: {idle:?}");
         assert!(pushes == 0 || window <= SMALL_WINDOW_MAX as u64, "{window}");
+    }
+}
+
+/// Returns the packets into which Hadoop's client cuts a full block. `space` limits the first one.
+fn packets_of_block(size: u64, chunk: u64, mut space: u64) -> Vec<Range<u64>> {
+    let (mut packets, mut offset) = (Vec::new(), 0);
+    while offset < size {
+        let chunks = (space.min(65_536).saturating_sub(33) / (chunk + 4)).max(1);
+        packets.push(offset..size.min(offset + chunks * chunk));
+        offset += chunks * chunk;
+        space = size.saturating_sub(offset);
+    }
+    packets
+}
+
+#[test]
+fn packets_that_hadoop_shortens_at_block_boundaries_are_no_flushes() {
+    for (size, chunk) in [(128 << 20, 512), (32 << 20, 512), (1 << 20, 512), (64 << 20, 1024)] {
+        for (start, first_space) in [(0, size), (size, size), (size, 0)] {
+            let (mut pending, now) =
+                (PendingAcks::new(ClientKind::Hadoop, BlockExtent { start, size }), Instant::now());
+            for (seqno, range) in (0..).zip(packets_of_block(size, chunk, first_space)) {
+                pending.record_arrival();
+                assert!(!pending.take_early_acks().contains(&seqno));
+                pending.add(seqno, range.clone(), chunk as usize, now);
+                let case = format!("{range:?} of {size} at {start}");
+                assert!(pending.sync_delay() == Some(FULL_PACKET_TIMEOUT) && !pending.is_sync_due(now), "{case}");
+                // A flush that does end here is acknowledged only after a sync, or revealed by the client's `fsync`.
+                assert!(pending.may_hide_flush() && may_be_hidden_flush(range.end), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn other_short_first_packets_are_flushes() {
+    let later = BlockExtent { start: 1 << 30, ..FIRST_BLOCK };
+    for (client, block, length) in [
+        (ClientKind::Hadoop, FIRST_BLOCK, 512),
+        (ClientKind::Hadoop, later, 511),
+        (ClientKind::Hadoop, later, 1024),
+        (ClientKind::Other, later, 512),
+        (ClientKind::FanOut, later, 512),
+    ] {
+        let lengths = [&[length][..], &[FULL; 20]].concat();
+        assert!(stream(&mut PendingAcks::new(client, block), 0, &lengths).is_empty(), "{client:?} {block:?} {length}");
     }
 }
 

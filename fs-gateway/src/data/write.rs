@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::open_block::{Backup, OpenBlock};
 use super::peer::Link;
-use super::pending_acks::{ClientKind, PendingAcks};
+use super::pending_acks::{BlockExtent, ClientKind, PendingAcks};
 use super::receive::{Receiver, keep_alive};
 use super::standby::Standby;
 use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, OOB_RESTART, SUCCESS, fan_out, packet, unsynced};
@@ -132,7 +132,7 @@ pub(super) async fn write_block(
     let chunk_size =
         if checksum.bytes_per_checksum as usize == BYTES_PER_CRC { 0 } else { checksum.bytes_per_checksum };
     block.writer.set_crc_format(CrcFormat { is_crc32: checksum.r#type == packet::CRC32, chunk_size });
-    let mut pending = PendingAcks::new(client);
+    let mut pending = PendingAcks::new(client, BlockExtent { start: claims.start, size: block.size });
     if client.recovers_pipeline() {
         let link = || Link::new(gateway, connection.protection);
         let standby = || Standby::new(claims.standby.clone(), request.header.base_header.clone(), link());

@@ -18,7 +18,7 @@ use super::locate::{block_id, file_id_of};
 use super::modify::creation_failed;
 use super::{Call, HAS_EC, WRITE, policies, to_unnamed_hdfs_status};
 use crate::block_token::BlockClaims;
-use crate::data::FULL_PACKET_MIN;
+use crate::data::may_be_hidden_flush;
 use crate::data::unsynced::{Need, settle};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
@@ -309,8 +309,7 @@ pub async fn abandon_block(_: &Call, _: Void) -> HdfsResult<Void> {
 pub async fn fsync(call: &Call, request: FsyncRequest) -> HdfsResult<Void> {
     let (lease, flushed) = (request.file_id(), u64::try_from(request.last_block_length()).unwrap_or(0));
     check_writer(call, lease)?;
-    // The length is 0 if another thread has already begun the next block.
-    if !(1..FULL_PACKET_MIN as u64).contains(&flushed)
+    if may_be_hidden_flush(flushed)
         && is_hadoop_client(&request.client_name)
         && let ResolvedPath::In(bucket, _) = call.resolve(&request.src).await?
     {
