@@ -41,6 +41,10 @@ const LONG_WAIT: Duration = Duration::from_secs(10);
 const PROBATION_BYTES: u64 = 16 << 20;
 /// How long a new transfer waits for another fast transfer to release a window, before it starts narrow.
 const WINDOW_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The read-ahead with which a download starts if its client may stop early.
+const FIRST_READ_AHEAD: u64 = 256 << 10;
+/// Such a download reads one byte ahead for this many that it has sent, which bounds the bytes that it wastes.
+const SENT_PER_READ_AHEAD: u64 = 3;
 /// How often [`Flow::receive`] returns while a narrow transfer waits.
 const NARROW_TICK: Duration = Duration::from_secs(5);
 
@@ -58,6 +62,8 @@ pub struct Flow {
     /// Number of bytes that the transfer must move at a fast rate to get a window.
     sample_bytes: u64,
     probation_bytes: u64,
+    /// The bytes that a download has sent, while they limit its read-ahead. See [`Flow::expect_early_end`].
+    sent_bytes: Option<u64>,
     /// For a download, the time since which sent bytes have been waiting for the client to receive them.
     sending_since: Option<Instant>,
     recheck: Option<Pin<Box<Sleep>>>,
@@ -97,6 +103,7 @@ impl Memory {
             transferred: 0,
             waited: Duration::ZERO,
             sample_bytes: SAMPLE_BYTES,
+            sent_bytes: None,
             sending_since: None,
             recheck: None,
             throttle: Throttle::default(),
@@ -115,9 +122,17 @@ impl Flow {
         self.throttle = throttle;
     }
 
+    /// Makes the window of a download start small, and grow with the bytes that are sent. A client that seeks requests
+    /// everything up to the end of the data, and closes the connection at its next seek.
+    pub fn expect_early_end(&mut self) {
+        self.sent_bytes = Some(0);
+        self.size_socket_buffers();
+    }
+
     /// Returns the number of bytes that the transfer may currently buffer.
     pub fn window(&self) -> u64 {
-        self.window.as_ref().map_or(NARROW, |window| window.bytes)
+        let earned = self.sent_bytes.map_or(u64::MAX, |sent| FIRST_READ_AHEAD.max(sent / SENT_PER_READ_AHEAD));
+        self.window.as_ref().map_or(NARROW, |window| window.bytes.min(earned))
     }
 
     /// Returns whether the transfer is limited to one small buffer.
@@ -185,6 +200,10 @@ impl Flow {
     pub fn sent(&mut self, bytes: usize) {
         self.record_bytes(bytes);
         self.sending_since = Some(Instant::now());
+        if let Some(sent) = self.sent_bytes.map(|sent| sent + bytes as u64) {
+            self.sent_bytes = (sent / SENT_PER_READ_AHEAD < self.desired_window).then_some(sent);
+            self.size_socket_buffers();
+        }
     }
 
     /// Records that the client has still not received the bytes that were last sent.
@@ -252,7 +271,7 @@ impl Flow {
 
     fn size_socket_buffers(&self) {
         if let Some(pacing) = &self.pacing {
-            pacing.set_small_buffers(self.probation_bytes > 0);
+            pacing.set_small_buffers(self.probation_bytes > 0 || self.sent_bytes.is_some());
         }
     }
 }
@@ -260,6 +279,7 @@ impl Flow {
 impl Drop for Flow {
     fn drop(&mut self) {
         self.probation_bytes = 0;
+        self.sent_bytes = None;
         self.size_socket_buffers();
     }
 }
@@ -335,5 +355,17 @@ mod tests {
         let windows: Vec<u64> = open.iter().take(6).map(Flow::window).collect();
         assert_eq!(windows, [DESIRED, DESIRED, 4 * MIB, 4 * MIB, 4 * MIB, NARROW]);
         memory.reserve(4 * MIB).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_download_that_may_end_early_earns_its_window() {
+        let memory = Memory::new(ByteSize::mib(256), Duration::from_secs(1), metrics::Counter::noop());
+        let mut flow = memory.flow(DESIRED).await.unwrap();
+        flow.expect_early_end();
+        let windows = [0, 3, 9, 12, 64].map(|mib| {
+            flow.sent(mib << 20);
+            flow.window()
+        });
+        assert_eq!(windows, [FIRST_READ_AHEAD, MIB, 4 * MIB, DESIRED, DESIRED]);
     }
 }

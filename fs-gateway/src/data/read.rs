@@ -17,7 +17,6 @@ use ozone_client::{CallContext, KeyReader};
 use ozone_common::name::split_snapshot;
 use ozone_common::telemetry::{Span, traffic};
 use ozone_common::{Error, ErrorCode};
-use ozone_rpc::connections::ConnectionHandle;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -25,8 +24,8 @@ use super::packet::{self, CHECKSUM, CRC32, CRC32C};
 use super::{Connection, ConnectionAction, SUCCESS, read_message};
 use crate::block_token::BlockClaims;
 use crate::hadoop::{
-    BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
-    OpReadBlock, PacketHeader, ReadOpChecksumInfo,
+    BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse, OpReadBlock,
+    PacketHeader, ReadOpChecksumInfo,
 };
 use crate::state::{Download, FileKey, Gateway, STREAM_MEMORY};
 
@@ -45,20 +44,17 @@ const NEXT_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// blocks.
 async fn open(
     gateway: &Gateway,
-    header: &BaseHeader,
+    claims: &BlockClaims,
     range: Option<Range<u64>>,
-    client: &ConnectionHandle,
     span: &Span,
 ) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
-    let claims = gateway.verify_block_token(header, client)?;
     let range = range.unwrap_or(0..claims.length);
     if claims.lease != 0 || range.start > range.end || range.end > claims.length {
         return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", claims.length)));
     }
     let is_sequential = range.end == claims.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = claims.start + range.start..claims.start + range.end;
-    let (client, ctx, address) =
-        (gateway.fs.client(), gateway.block_context(&claims).with_span(span), claims.address());
+    let (client, ctx, address) = (gateway.fs.client(), gateway.block_context(claims).with_span(span), claims.address());
     let cache_key =
         (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
     let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());
@@ -68,7 +64,7 @@ async fn open(
         None => {
             // The client is expected to request the rest of the block, or of the file, next.
             let prefetch_end = if is_sequential { range.end + LEASED_MAX } else { range.end };
-            let found = locate(gateway, &ctx, &claims, &cache_key, range.start..prefetch_end).await?;
+            let found = locate(gateway, &ctx, claims, &cache_key, range.start..prefetch_end).await?;
             let leased = range.start..prefetch_end.min(file_length(&found));
             if leased.end <= range.end {
                 return Ok((client.reader(&ctx, &address, &found, range)?, None));
@@ -82,7 +78,7 @@ async fn open(
     let found = match is_fresh(&download.found, gateway.env.clock.now_ms()) {
         true => download.found.clone(),
         // If the file was deleted, the reader finds its blocks through the read lease.
-        false => locate(gateway, &ctx, &claims, &cache_key, range.clone()).await.unwrap_or_else(|error| {
+        false => locate(gateway, &ctx, claims, &cache_key, range.clone()).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "failed to refresh block locations; continuing under the read lease");
             download.found.clone()
         }),
@@ -158,14 +154,16 @@ pub(super) async fn read_block(
     span.set_operation("readBlock");
     let opening = async {
         let mut flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
+        let claims = gateway.verify_block_token(&block, &connection.handle)?;
         if gateway.limiter.is_enabled() {
-            let claims = gateway.verify_block_token(&block, &connection.handle)?;
             flow.set_throttle(gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket));
         }
-        Ok::<_, Error>((
-            flow,
-            open(gateway, &block, Some(offset..offset.saturating_add(len)), &connection.handle, &span).await?,
-        ))
+        let range = offset..offset.saturating_add(len);
+        // A scan starts each block at its beginning, and a positioned read requests only what it needs.
+        if range.start != 0 && range.end == claims.length {
+            flow.expect_early_end();
+        }
+        Ok::<_, Error>((flow, open(gateway, &claims, Some(range), &span).await?))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
@@ -196,9 +194,9 @@ pub(super) async fn read_block(
             Ok(None) => break,
             // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
             Err(error) if error.code == ErrorCode::KeyChanged && position > opened_at => {
-                (reader, download) = open(gateway, &block, Some(position..offset + len), &connection.handle, &span)
-                    .await
-                    .map_err(io::Error::other)?;
+                let claims = gateway.verify_block_token(&block, &connection.handle).map_err(io::Error::other)?;
+                let reopened = open(gateway, &claims, Some(position..offset + len), &span).await;
+                (reader, download) = reopened.map_err(io::Error::other)?;
                 opened_at = position;
                 continue;
             }
@@ -250,8 +248,8 @@ pub(super) async fn checksum(
         let length = header.block.num_bytes();
         let _memory =
             gateway.memory.reserve(if length > 0 { STREAM_MEMORY.min(length) } else { STREAM_MEMORY }).await?;
-        let (mut reader, _) =
-            open(gateway, &header, (length > 0).then_some(0..length), &connection.handle, &Span::default()).await?;
+        let claims = gateway.verify_block_token(&header, &connection.handle)?;
+        let (mut reader, _) = open(gateway, &claims, (length > 0).then_some(0..length), &Span::default()).await?;
         let mut sum = BlockChecksum::for_reader(&reader);
         while let Some(bytes) = reader.next().await? {
             sum.update(&bytes);

@@ -90,8 +90,12 @@ pub(super) async fn open(req: WebRequest) -> HdfsResult<Reply> {
         return Ok(redirect);
     }
     let offset = req.parameters.value("offset")?.unwrap_or(0);
-    let (_, reader) = req.reader(offset, req.parameters.value("length")?).await?;
-    let flow = req.flow(reader.as_ref().map_or(0, KeyReader::remaining)).await?;
+    let length = req.parameters.value("length")?;
+    let (_, reader) = req.reader(offset, length).await?;
+    let mut flow = req.flow(reader.as_ref().map_or(0, KeyReader::remaining)).await?;
+    if offset != 0 && length.is_none() {
+        flow.expect_early_end();
+    }
     Ok(Reply::FileData(FileBody(reader, Box::new(flow))))
 }
 

@@ -282,8 +282,13 @@ impl<B: Backend> Gateway<B> {
         if length == 0 {
             return Ok(Ok(response));
         }
+        // S3A names the object's last byte where other clients leave the range open.
+        let is_seek = matches!(selection, Selection::Range(ByteRange::From(1.., _))) && range.end == info.length;
         let mut reader = self.open_reader(&object.ctx, &object.address(), &found, range, lock.as_ref())?;
         let mut flow = self.memory.flow(length.min(self.read_window())).await?;
+        if is_seek {
+            flow.expect_early_end();
+        }
         if !request.extras.is_site_worker {
             flow.set_throttle(self.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
         }

@@ -45,6 +45,8 @@ const UNLEASED_MAX: u64 = 64 << 10;
 /// Maximum number of bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such
 /// slice.
 const SLICE_MAX: usize = 256 << 10;
+/// Reads of at least this size end at a multiple of it, where the chunks and cells of a block end.
+const ALIGNED_READ_MIN: u64 = 1 << 20;
 
 /// The running CRC32C of a block that is being read from its first byte.
 #[derive(Clone, Copy)]
@@ -560,7 +562,8 @@ impl KeyReader {
             // End the read at a multiple of the read size or stripe size, so that no checksum window is read twice.
             let step = source.scheme.map_or(read_size, |scheme| scheme.stripe_size() as u64);
             let to = ((from / step + 1) * step).min(source.block.length).min(self.end - source.offset);
-            let to = to.min(read_max.saturating_add(from - from % BYTES_PER_CHECKSUM as u64));
+            let unit = if read_max < ALIGNED_READ_MIN { BYTES_PER_CHECKSUM as u64 } else { ALIGNED_READ_MIN };
+            let to = to.min(from.saturating_add(read_max) / unit * unit);
             let (client, request_id) = (&self.client, &self.ctx.request_id);
             if let Some(chunk) = client.inner.cache.as_ref().and_then(|cache| cache.get(&source.block, from..to)) {
                 self.planned += chunk.bytes.len() as u64;
