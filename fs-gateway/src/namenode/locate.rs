@@ -19,6 +19,7 @@ use crate::block_token::{BlockClaims, TOKEN_TTL_MS};
 use crate::data::unsynced::{Need, settle};
 use crate::hadoop::{DatanodeInfo, ExtendedBlock, LocatedBlock, LocatedBlocks};
 use crate::state::group_commit::SMALL_FILE_MAX;
+use crate::state::topology::WantedBlock;
 
 /// LIMIT: maximum number of HDFS blocks in a file. If the requested block size would exceed this, the gateway reports
 /// larger blocks.
@@ -81,13 +82,17 @@ impl Call {
         length: u64,
     ) -> LocatedBlocks {
         let (size, end) = (block_size(file), offset.saturating_add(length).min(file.length));
-        let block = |index: u64| self.block(location, file, index * size, size.min(file.length - index * size), stored);
+        let block = |index: u64, is_read| {
+            self.block(location, file, index * size..file.length.min((index + 1) * size), stored, is_read)
+        };
+        // Listings and schedulers ask for exactly the file. A reader asks for ten blocks before it knows the length.
+        let is_read = (offset, length) != (0, file.length);
         let (first, last) = (offset / size, end.div_ceil(size));
-        let blocks: Vec<_> = if offset < end { (first..last).map(block).collect() } else { Vec::new() };
+        let blocks = Vec::from_iter((first..last).filter(|_| offset < end).map(|index| block(index, is_read)));
         let last_block = match blocks.last() {
             // A copy is cheaper than a second signature.
             Some(listed) if last == file.length.div_ceil(size) => Some(listed.clone()),
-            _ => file.length.checked_sub(1).map(|last| block(last / size)),
+            _ => file.length.checked_sub(1).map(|last| block(last / size, false)),
         };
         LocatedBlocks {
             file_length: file.length,
@@ -103,19 +108,23 @@ impl Call {
         &self,
         location: &ResolvedPath,
         file: &Inode,
-        start: u64,
-        length: u64,
+        range: Range<u64>,
         stored: &[StoredBlock],
+        is_read: bool,
     ) -> LocatedBlock {
+        let (start, length) = (range.start, range.end - range.start);
         let claims =
             BlockClaims { content: file.content, inode: file.id, length, ..self.block_claims(location, start) };
         // The ID must be stable while the content is unchanged, because a stream compares IDs when it refetches
         // locations.
         let id = block_id(file.content, start, block_size(file));
-        // This gateway has cached the lookup, which is a large part of a short read.
-        let spread_by = (length > SMALL_FILE_MAX).then_some(id);
-        let hosts = bytes_by_host(stored, start..start + length);
-        self.located_block(claims, id, length, self.gateway.topology.for_block(self.addresses, &hosts, spread_by))
+        let wanted = WantedBlock {
+            bytes_by_host: bytes_by_host(stored, range),
+            // This gateway has cached the lookup, which is a large part of a short read.
+            spread_by: (length > SMALL_FILE_MAX).then_some(id),
+            read_length: is_read.then_some(length),
+        };
+        self.located_block(claims, id, length, self.gateway.topology.for_block(self.addresses, &wanted))
     }
 
     /// Returns the token claims that identify the block at offset `start` of a file.

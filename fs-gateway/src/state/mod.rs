@@ -5,6 +5,7 @@ mod fifo_cache;
 pub(crate) mod group_commit;
 pub(crate) mod inodes;
 mod pending_creates;
+mod read_load;
 mod renames;
 mod requests;
 pub(crate) mod standby_buffers;

@@ -5,7 +5,7 @@
 //! they have the same host name.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::IpAddr;
@@ -15,9 +15,11 @@ use std::time::Duration;
 use ozone_client::proto::scm::v1::{ListNodes, WebPorts};
 use ozone_client::{CallContext, Client};
 use ozone_rpc::address::{is_loopback, with_port};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::time::Instant;
 
+use super::read_load::ReadLoad;
 use crate::hadoop::{DatanodeId, DatanodeInfo};
 
 /// LIMIT: maximum number of gateways that are reported as the locations of a block.
@@ -45,6 +47,17 @@ impl ConnectionAddresses {
     }
 }
 
+/// A block whose locations a client has requested.
+#[derive(Default)]
+pub(crate) struct WantedBlock<'a> {
+    /// The number of the block's bytes that each host can read from its own disks.
+    pub bytes_by_host: HashMap<&'a str, u64>,
+    /// Chooses among equal gateways. Without it, this gateway wins.
+    pub spread_by: Option<u64>,
+    /// The block's length if the client is about to read it, and `None` if it may only be scheduling tasks.
+    pub read_length: Option<u64>,
+}
+
 /// The known gateways, with their addresses and racks.
 pub(crate) struct Topology {
     /// This gateway's data transfer port.
@@ -59,7 +72,10 @@ pub(crate) struct Topology {
     is_draining: AtomicBool,
     /// The rack of each datanode host.
     racks: RwLock<HashMap<String, String>>,
+    /// The hosts that have a datanode.
+    storage_hosts: RwLock<HashSet<String>>,
     addresses: RwLock<HashMap<String, Vec<IpAddr>>>,
+    read_load: Mutex<ReadLoad>,
     /// The number of writes that were assigned to the gateways in turn.
     turn: AtomicUsize,
     /// This gateway's configured or detected data transfer address, even if it announces none.
@@ -85,7 +101,9 @@ impl Topology {
             others: RwLock::new(others.iter().filter_map(|other| split_address(other)).collect()),
             is_draining: AtomicBool::new(false),
             racks: RwLock::default(),
+            storage_hosts: RwLock::default(),
             addresses: RwLock::default(),
+            read_load: Mutex::default(),
             turn: AtomicUsize::new(0),
             detected_address: String::new(),
             own_web_ports: WebPorts::default(),
@@ -143,11 +161,11 @@ impl Topology {
 
     /// Returns all gateways: first the ones on the client's host, then this gateway, then the rest.
     pub fn all(&self, addresses: ConnectionAddresses) -> Vec<DatanodeInfo> {
-        self.choose(addresses, usize::MAX, &HashMap::new(), None)
+        self.choose(addresses, usize::MAX, &WantedBlock::default())
     }
 
     /// Moves the gateway whose turn it is to the front of `gateways`, which come from [`Topology::all`], unless the first
-    /// one is on the client's host.
+    /// one is on the client's host. A gateway on a host without a datanode takes no turn, unless all are.
     pub fn take_turns(&self, gateways: &mut [DatanodeInfo], addresses: ConnectionAddresses) {
         let count = gateways.len().saturating_sub(self.is_draining.load(Ordering::Relaxed).into());
         let is_local = |first: &DatanodeInfo| {
@@ -156,31 +174,28 @@ impl Topology {
         if count > 1 && !is_local(&gateways[0]) {
             // Each gateway starts with itself and follows the same ring, so that their turns do not coincide.
             let own = gateways[0].id.datanode_uuid.clone();
+            let storage_hosts = self.storage_hosts.read();
+            let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
             gateways[..count].sort_by(|a, b| {
-                (a.id.datanode_uuid < own, &a.id.datanode_uuid).cmp(&(b.id.datanode_uuid < own, &b.id.datanode_uuid))
+                let place = |gateway: &DatanodeInfo| (!has_storage(gateway), gateway.id.datanode_uuid < own);
+                (place(a), &a.id.datanode_uuid).cmp(&(place(b), &b.id.datanode_uuid))
             });
-            gateways.swap(0, self.turn.fetch_add(1, Ordering::Relaxed) % count);
+            let in_turn = match gateways[..count].partition_point(has_storage) {
+                0 => count,
+                with_storage => with_storage,
+            };
+            gateways.swap(0, self.turn.fetch_add(1, Ordering::Relaxed) % in_turn);
         }
     }
 
     /// Returns the gateways from which to read a block: those whose hosts store the most of its bytes. The client's host
-    /// comes first, and then its rack. Among equal gateways `spread_by` decides, or else this gateway wins.
-    pub fn for_block(
-        &self,
-        addresses: ConnectionAddresses,
-        bytes_by_host: &HashMap<&str, u64>,
-        spread_by: Option<u64>,
-    ) -> Vec<DatanodeInfo> {
-        self.choose(addresses, LOCATIONS_MAX, bytes_by_host, spread_by)
+    /// comes first, then its rack, and then the gateways that were assigned the fewest reads.
+    pub fn for_block(&self, addresses: ConnectionAddresses, block: &WantedBlock<'_>) -> Vec<DatanodeInfo> {
+        self.choose(addresses, LOCATIONS_MAX, block)
     }
 
-    fn choose(
-        &self,
-        addresses: ConnectionAddresses,
-        limit: usize,
-        bytes_by_host: &HashMap<&str, u64>,
-        spread_by: Option<u64>,
-    ) -> Vec<DatanodeInfo> {
+    fn choose(&self, addresses: ConnectionAddresses, limit: usize, block: &WantedBlock<'_>) -> Vec<DatanodeInfo> {
+        let WantedBlock { bytes_by_host, spread_by, read_length } = block;
         let others = self.others.read();
         let local = self.own(&others, addresses.local);
         let mut chosen: Vec<_> = [&local].into_iter().chain(others.iter().filter(|other| **other != local)).collect();
@@ -189,17 +204,33 @@ impl Topology {
         };
         let racks = self.racks.read();
         let client_rack = chosen.iter().find(|gateway| is_client_host(gateway)).and_then(|(host, _)| racks.get(host));
-        // One client always reads a block from the same gateway, whose caches then have it.
+        // Unless that is busy, one client always reads a block from the same gateway, whose caches then have it.
         let spread = |gateway| {
             spread_by.map(|id| BuildHasherDefault::<DefaultHasher>::default().hash_one((id, addresses.client, gateway)))
         };
         let bytes = |gateway: &(String, u16)| bytes_by_host.get(gateway.0.as_str()).copied().unwrap_or(0);
         let is_other_rack = |(host, _): &(String, u16)| client_rack.is_some() && racks.get(host) != client_rack;
-        chosen.sort_by_cached_key(|gateway| {
-            (Reverse(bytes(gateway)), !is_client_host(gateway), is_other_rack(gateway), spread(*gateway))
-        });
-        chosen.truncate(limit);
+        // If every gateway must fetch a part of the block, the client's own saves sending the block a second time.
+        let is_scattered = read_length.is_some_and(|length| bytes_by_host.values().all(|bytes| *bytes < length));
+        let rank = |gateway: &(String, u16)| {
+            let is_remote = !is_client_host(gateway);
+            (is_scattered && is_remote, Reverse(bytes(gateway)), is_remote, is_other_rack(gateway))
+        };
+        chosen.sort_by_cached_key(|gateway| (rank(gateway), spread(*gateway)));
         let is_draining = self.is_draining.load(Ordering::Relaxed);
+        if let Some(length) = read_length.filter(|_| spread_by.is_some()) {
+            let best = rank(chosen[0]);
+            let equal = chosen.iter().take_while(|gateway| rank(gateway) == best).count();
+            let mut load = self.read_load.lock();
+            load.advance(Instant::now());
+            let least = chosen[..equal].iter().map(|gateway| load.of(gateway)).min().unwrap_or(0);
+            // The margin is below one block, so that the load that has decayed since does not make a gateway look idle.
+            chosen[..equal].sort_by_key(|gateway| (load.of(gateway) - least) / length.div_ceil(2).max(1));
+            if !is_client_host(chosen[0]) {
+                load.assign(chosen[0], length);
+            }
+        }
+        chosen.truncate(limit);
         chosen.sort_by_key(|gateway| (is_draining && **gateway == local, !is_client_host(gateway)));
         drop(racks);
         chosen.into_iter().map(|(host, port)| self.datanode_info(host, *port)).collect()
@@ -265,6 +296,8 @@ pub(crate) async fn refresh_loop(topology: &Topology, client: &Client) {
         let ctx = CallContext::new("racks", None, REFRESH_INTERVAL);
         match async { client.scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
             Ok(list) => {
+                let hosts = list.nodes.iter().filter_map(|node| Some(node.address.as_ref()?.host.clone()));
+                *topology.storage_hosts.write() = hosts.collect();
                 let with_rack = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
                 *topology.racks.write() = with_rack.filter_map(|node| Some((node.address?.host, node.rack))).collect();
             }
@@ -278,6 +311,55 @@ pub(crate) async fn refresh_loop(topology: &Topology, client: &Client) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn first(
+        topology: &Topology,
+        addresses: ConnectionAddresses,
+        bytes: &[(&str, u64)],
+        id: u64,
+        read_length: Option<u64>,
+    ) -> String {
+        let block = WantedBlock { bytes_by_host: bytes.iter().copied().collect(), spread_by: Some(id), read_length };
+        topology.for_block(addresses, &block).swap_remove(0).id.host_name
+    }
+
+    fn twelve_hosts() -> (Vec<String>, Topology) {
+        let hosts = Vec::from_iter((1..=12).map(|n| format!("192.0.2.{n}")));
+        let topology = Topology::new(9, &Vec::from_iter(hosts.iter().map(|host| format!("{host}:9"))));
+        (hosts, topology)
+    }
+
+    fn from_host(client: u8) -> ConnectionAddresses {
+        ConnectionAddresses { local: [192, 0, 2, 1].into(), client: [192, 0, 2, client].into() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_go_to_the_replica_that_was_assigned_the_least() {
+        const LENGTH: u64 = 128 << 20;
+        let (hosts, topology) = twelve_hosts();
+        let replicas =
+            |id: u64| [0, 1 + id % 5, 6 + id % 6].map(|step| (&*hosts[((id * 7 + step) % 12) as usize], LENGTH));
+        let reader = |id, read_length| first(&topology, from_host(99), &replicas(id), id, read_length);
+        let listed = Vec::from_iter((0..96).map(|id| reader(id, None)));
+        let read = Vec::from_iter((0..96).map(|id| reader(id, Some(LENGTH))));
+        let busiest = |chosen: &[String]| hosts.iter().map(|host| chosen.iter().filter(|it| *it == host).count()).max();
+        assert!(busiest(&read) <= Some(9) && busiest(&listed) > Some(9), "{read:?} {listed:?}");
+
+        for id in 0..96 {
+            tokio::time::advance(Duration::from_secs(60)).await;
+            assert_eq!(reader(id, Some(LENGTH)), listed[id as usize], "an idle cluster keeps each block's gateway");
+        }
+    }
+
+    #[test]
+    fn a_reader_uses_its_own_gateway_unless_another_host_has_the_whole_block() {
+        let (hosts, topology) = twelve_hosts();
+        let shards = [1, 2, 3].map(|index| (&*hosts[index], 2));
+        let is_own = |bytes: &[_], read_length| first(&topology, from_host(9), bytes, 7, read_length) == hosts[8];
+        assert!(is_own(&shards, Some(6)));
+        assert!(!is_own(&shards, None), "a scheduler must not favor the host on which it runs");
+        assert!(!is_own(&shards, Some(2)));
+    }
 
     #[tokio::test]
     async fn gateway_listed_by_host_name_is_not_its_own_standby() {
@@ -325,8 +407,13 @@ mod tests {
         assert_eq!(turns, [3, 4, 0, 1, 2].map(|index| hosts[index]));
         assert_eq!([3, 3, 1].map(writer), [2, 2, 0].map(|index| hosts[index]), "the client's own host");
 
-        let bytes = [(hosts[0], 3), (hosts[1], 4), (hosts[2], 4), (hosts[3], 4)].into();
-        let reader = |client, block| topology.for_block(from(client), &bytes, Some(block)).swap_remove(0).id.host_name;
+        topology.storage_hosts.write().extend([hosts[1], hosts[3]].map(str::to_owned));
+        let mut turns = [9; 4].map(writer);
+        turns.sort_unstable();
+        assert_eq!(turns, [1, 1, 3, 3].map(|index| hosts[index]), "only the hosts that have a datanode");
+
+        let bytes = [(hosts[0], 3), (hosts[1], 4), (hosts[2], 4), (hosts[3], 4)];
+        let reader = |client, block| first(&topology, from(client), &bytes, block, None);
         let reads = hosts.map(|host| (0..300).filter(|block| reader(9, *block) == host).count());
         assert!(matches!(reads, [0, 70..130, 70..130, 70..130, 0]), "{reads:?}");
         topology.racks.write().extend([2, 4].map(|index| (hosts[index].to_owned(), "/east".to_owned())));
@@ -337,12 +424,12 @@ mod tests {
     fn client_that_connects_over_loopback_is_on_this_host() {
         let topology = Topology::new(9, &["h2:9".into(), "h3:9".into()]).with_host("h1".into(), false);
         let addresses = ConnectionAddresses { local: [127, 0, 1, 1].into(), client: [127, 0, 0, 1].into() };
-        let bytes = [("h1", 4), ("h2", 4), ("h3", 4)].into();
+        let bytes = [("h1", 4), ("h2", 4), ("h3", 4)];
         for block in 0..10 {
             let mut gateways = topology.all(addresses);
             topology.take_turns(&mut gateways, addresses);
             assert_eq!(gateways[0].id.host_name, "h1");
-            assert_eq!(topology.for_block(addresses, &bytes, Some(block))[0].id.host_name, "h1");
+            assert_eq!(first(&topology, addresses, &bytes, block, Some(4)), "h1");
         }
     }
 
@@ -362,8 +449,8 @@ mod tests {
             (1, &[5], [1, 5, 2]),
         ] {
             let names: Vec<_> = replicas.iter().map(|n| host(*n)).collect();
-            let locations =
-                topology.for_block(addresses(client), &names.iter().map(|name| (&**name, 1)).collect(), None);
+            let bytes_by_host = names.iter().map(|name| (&**name, 1)).collect();
+            let locations = topology.for_block(addresses(client), &WantedBlock { bytes_by_host, ..Default::default() });
             assert_eq!(hosts(locations), expected.map(host), "{client} {replicas:?}");
         }
         let all = topology.all(addresses(4));

@@ -11,6 +11,7 @@ use crate::config::Redirect;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::DatanodeInfo;
 use crate::namenode::locate::bytes_by_host;
+use crate::state::topology::WantedBlock;
 
 /// Marks the request that transfers the data, which is never redirected again.
 pub(super) const DATA_SUFFIX: &str = "&data=true";
@@ -74,9 +75,12 @@ impl WebRequest {
             let found = found.map_err(|error| HdfsError::with_path(error, &self.path))?;
             let info = found.info.unwrap_or_default();
             if info.length.saturating_sub(offset) >= REDIRECTED_READ_MIN {
-                let hosts = bytes_by_host(&found.blocks, offset..offset + length);
-                let spread_by = Some(info.content.wrapping_add(offset / LOCATED_BYTES));
-                other = self.first_address(&call.gateway.topology.for_block(call.addresses, &hosts, spread_by));
+                let wanted = WantedBlock {
+                    bytes_by_host: bytes_by_host(&found.blocks, offset..offset + length),
+                    spread_by: Some(info.content.wrapping_add(offset / LOCATED_BYTES)),
+                    read_length: Some(length.min(info.length - offset)),
+                };
+                other = self.first_address(&call.gateway.topology.for_block(call.addresses, &wanted));
             }
         }
         match other {
