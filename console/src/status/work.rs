@@ -65,8 +65,9 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         let cause = failures().find_map(|problem| problem.cause.as_ref()).map(|cause| format!(": {}", cause.message));
         let objects = objects_in(&failing, |it| it.failed);
         let text = format!("Rewriting {objects} has failed, and will be retried{}.", cause.unwrap_or_default());
-        // Blocks that were written as replicas during an outage are fully protected meanwhile.
-        let is_harmless = failures().next().is_some() && failures().all(|it| it.reason() == WorkReason::Fallback);
+        // These objects only take too much space meanwhile.
+        let harmless = [WorkReason::Fallback, WorkReason::Fragmented];
+        let is_harmless = failures().next().is_some() && failures().all(|it| harmless.contains(&it.reason()));
         problems.push(Code::ConversionFailing.with(text).informational_if(is_harmless));
     }
 

@@ -64,10 +64,11 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         return Ok(after(POLL));
     }
     let (term, now) = (om.log.state().term, om.env.clock.boot());
+    let layout = om.log.layout()?;
     let search_at = match progress.searched {
         Some((searched_in, next)) if searched_in == term && now < next => next,
         _ => {
-            for bucket in om.read_blocking(|view| scan::pending_buckets(view)).await? {
+            for bucket in om.read_blocking(move |view| scan::pending_buckets(view, layout)).await? {
                 progress.buckets.entry(bucket).or_default();
             }
             set_gauges(&om.work_progress().await?);
@@ -83,7 +84,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
     }
     // The turn passes on even if this step fails, so that one bucket cannot block the others.
     *due = now;
-    let mut next = match om.read_blocking(move |view| scan::plan(view, bucket, Limits::STEP)).await? {
+    let mut next = match om.read_blocking(move |view| scan::plan(view, bucket, layout, Limits::STEP)).await? {
         Plan::Step(next) => next,
         Plan::Paused => {
             *due = now + POLL;

@@ -190,6 +190,9 @@ pub struct BucketRow {
     /// The links through which entries were last moved to the bucket's trash, as `VOLUME/BUCKET`, the oldest first.
     #[prost(string, repeated, tag = "44")]
     pub trash_links: Vec<String>,
+    /// Whether the bucket has no files that predate layout version 4, or the search for the fragmented ones has begun.
+    #[prost(bool, tag = "45")]
+    pub is_searched_for_fragments: bool,
 }
 
 impl BucketRow {

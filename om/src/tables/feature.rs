@@ -49,6 +49,10 @@ pub enum Feature {
     Authors,
     /// `bucket::BucketRow::trash_links`. Earlier builds would drop them from a changed row.
     TrashLinks,
+    /// `open::StreamRow::process`. Gateways of earlier builds do not tell the leader that they are alive.
+    StreamProcess,
+    /// `bucket::BucketRow::is_searched_for_fragments`. Earlier builds would not queue fragmented files.
+    Fragments,
 }
 
 impl Feature {
@@ -74,7 +78,12 @@ impl Feature {
             | Self::TwoReplicas
             | Self::HdfsAttributes
             | Self::VolumeCreator => 3,
-            Self::StrictLevelTwo | Self::OwnTimes | Self::Authors | Self::TrashLinks => 4,
+            Self::StrictLevelTwo
+            | Self::OwnTimes
+            | Self::Authors
+            | Self::TrashLinks
+            | Self::StreamProcess
+            | Self::Fragments => 4,
         }
     }
 

@@ -25,7 +25,8 @@ rows! {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
-        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links;
+        lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links
+        is_searched_for_fragments;
         text index_cursor statistics_cursor
     }
     key::KeyRow {

@@ -12,6 +12,7 @@ use ozone_common::id::BucketId;
 use ozone_common::replication::Replication;
 use ozone_kvstore::{Op, Read};
 
+use super::fragments::is_fragmented;
 use super::task::Object;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, Hint};
@@ -124,6 +125,7 @@ impl Ledger {
             self.count(bucket, &new, Amount::plus);
             let is_due = new.row.has_fallback
                 || new.row.due_target().is_some()
+                || new.is_fragmented()
                 || new.is_converting(bucket, &self.state) && has_passed(self.state.queue_cursor.as_ref(), &new.item);
             let row = match queued.remove(&new.row.generation) {
                 Some((old, row)) if has_same_task(&old, &new.row) => row,
@@ -166,7 +168,10 @@ impl Tx<'_> {
     pub fn note_key(&mut self, id: BucketId, row: &KeyRow) -> Result<(), CoreError> {
         if !row.is_directory()
             && self.has(Feature::Work)
-            && (row.has_fallback || row.due_target().is_some() || row.replication != self.bucket_replication(id)?)
+            && (row.has_fallback
+                || row.due_target().is_some()
+                || is_fragmented(row)
+                || row.replication != self.bucket_replication(id)?)
             && let Some(bucket) = self.latest_bucket(id)?
         {
             self.ledger(&bucket)?;

@@ -3,6 +3,7 @@
 //! ```text
 //!  a conversion ── scan ─────────┐                     ┌─▶ a gateway copies the data ─▶ RewriteWork
 //!  a commit with fallback blocks ├─▶ row ─▶ evaluate ──┼─▶ the OM changes only the key's row
+//!  closing a fragmented file ────┤                     │
 //!  a due lifecycle transition ───┘                     └─▶ skipped, or obsolete
 //! ```
 //!
@@ -10,6 +11,9 @@
 //! again, so a stale row or lease is harmless. Every task ends in a state that has no task, so nothing loops.
 
 mod conversion;
+mod fragments;
+#[cfg(test)]
+mod fragments_test;
 #[cfg(any(test, feature = "test-util"))]
 pub(super) mod invariants;
 pub(super) mod ledger;

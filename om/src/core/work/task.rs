@@ -8,6 +8,7 @@ use ozone_kvstore::Read;
 use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::WorkReason;
 
+use super::fragments;
 use crate::core::directories::path::path_of;
 use crate::core::lifecycle::due_transition;
 use crate::core::snapshots::history::has_snapshot_between;
@@ -68,6 +69,15 @@ impl Object {
 
     pub const fn has_blocks(&self) -> bool {
         self.row.length != 0 && !self.row.is_inline()
+    }
+
+    pub fn is_fragmented(&self) -> bool {
+        self.removed == 0 && fragments::is_fragmented(&self.row)
+    }
+
+    /// Returns whether the object's blocks take more space than its replication needs.
+    fn is_wasteful(&self) -> bool {
+        self.row.has_fallback || self.is_fragmented()
     }
 
     /// Returns whether a conversion would give the object its bucket's replication.
@@ -189,13 +199,15 @@ impl Task {
                 (WorkReason::Conversion, key::replication_of(bucket.replication), None)
             }
             _ if row.has_fallback => (WorkReason::Fallback, row.replication(), None),
+            _ if object.is_fragmented() => (WorkReason::Fragmented, row.replication(), None),
             _ => return Ok(None),
         };
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
         let target = key::replication_number(replication);
         let step = if row.is_open() {
             Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
-        } else if !object.has_blocks() && own_target.is_none() || replication == row.replication() && !row.has_fallback
+        } else if !object.has_blocks() && own_target.is_none()
+            || replication == row.replication() && !object.is_wasteful()
         {
             Step::Relabel
         } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.replication) > 0 {
@@ -211,9 +223,9 @@ impl Task {
     }
 
     /// Returns whether the copy takes less space than the object does on the same disks.
-    pub fn frees_space(&self, Object { row, .. }: &Object) -> bool {
-        let (old, new) = (row.replication(), self.replication);
-        (row.has_fallback || new.stored(row.length) < old.stored(row.length))
+    pub fn frees_space(&self, object: &Object) -> bool {
+        let (old, new, length) = (object.row.replication(), self.replication, object.row.length);
+        (object.is_wasteful() || new.stored(length) < old.stored(length))
             && new.media.is_none_or(|it| old.media == Some(it))
     }
 
