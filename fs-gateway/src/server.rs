@@ -175,6 +175,7 @@ async fn start_services(
         let discover = async move { discovery::run(&shared, address).await };
         tasks.spawn(drain.finished.clone().run_until_cancelled_owned(discover));
     }
+    tasks.spawn(drain.finished.clone().run_until_cancelled_owned(data::due_streams::run(gateway.clone())));
     let client = gateway.fs.client().clone();
     tasks.spawn(health::serve_draining(http, client, drain.requested.clone(), drain.finished.clone()));
     tasks.spawn(drain.finished.clone().run_until_cancelled_owned(end_streams(gateway.clone(), hdfs_closing, expired)));

@@ -99,7 +99,7 @@ pub struct Config {
     pub groups: BTreeMap<String, Vec<String>>,
     /// Time without a lease renewal after which another writer may append to an open file.
     pub lease_soft_limit: TimeSpan,
-    /// Time without a lease renewal after which the OM closes an open file at its last synced length.
+    /// Time without a lease renewal after which the OM closes an open file, with all its acknowledged data.
     pub lease_hard_limit: TimeSpan,
     /// Time after which the OM aborts an incomplete multipart upload. 0s disables the limit.
     pub multipart_upload_ttl: TimeSpan,

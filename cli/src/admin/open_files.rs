@@ -75,7 +75,7 @@ fn parse_position(text: &str) -> Result<(u64, u64), &'static str> {
 /// The subcommands of `ozone admin om lease`.
 #[derive(Subcommand, Debug)]
 pub enum Lease {
-    /// Revoke the writer's lease and close a file at its last synced length
+    /// Revoke the writer's lease and close a file, with all its acknowledged data
     Recover {
         /// Path of the file, as /VOLUME/BUCKET/PATH or an ofs:// URI
         #[arg(long, value_parser = path_parser())]

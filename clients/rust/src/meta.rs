@@ -370,6 +370,8 @@ operations! {
     set_write_stream: SetWriteStream => Empty(om::Empty);
     /// Returns where the unsynced data of an open file is. For filesystem gateways only.
     get_write_stream: GetWriteStream => WriteStream(om::WriteStreamFound);
+    /// Returns the write streams whose data must be added to their files. Only filesystem gateways may call this.
+    poll_write_streams: PollWriteStreams => WriteStreamsDue(om::WriteStreamsDue);
     /// Acquires a grant of block ids. Writers do this automatically through the [lease pool](crate::lease).
     acquire_grant: AcquireGrant => Grant(om::Grant);
     /// Extends the expiry of a grant.

@@ -4,6 +4,7 @@
 //! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
 //! In a cluster with certificates, other gateways connect to the same port with mutual TLS (`peer.rs`).
 
+pub(crate) mod due_streams;
 mod fan_out;
 mod handshake;
 mod open_block;
@@ -52,6 +53,7 @@ const BLOCK_CHECKSUM: u8 = 85;
 /// Extensions that only gateways use with each other. HDFS has no such opcodes.
 const STAND_BY: u8 = 120;
 const SYNC_STREAM: u8 = 121;
+const APPEND_STANDBY: u8 = 122;
 /// The first byte of a TLS connection. No request of a client starts with it.
 const TLS_HANDSHAKE: u8 = 22;
 /// Status codes of responses.
@@ -148,7 +150,7 @@ async fn serve_operations(
             let text = format!("unsupported data transfer protocol version {version}; expected {VERSION}");
             return connection.send_error(&Error::new(ErrorCode::NotSupported, text)).await;
         }
-        let _transfer = (!matches!(operation, STAND_BY | SYNC_STREAM)).then(|| gateway.transfers.begin());
+        let _transfer = (!matches!(operation, STAND_BY..=APPEND_STANDBY)).then(|| gateway.transfers.begin());
         let action = match operation {
             READ_BLOCK => {
                 let request = connection.read_request().await?;
@@ -162,13 +164,13 @@ async fn serve_operations(
                 let request = connection.read_request().await?;
                 read::checksum(&mut connection, gateway, request).await?
             }
-            STAND_BY | SYNC_STREAM if gateway.tls.is_some() => {
+            STAND_BY..=APPEND_STANDBY if gateway.tls.is_some() => {
                 let error = Error::new(ErrorCode::Unauthenticated, "a request between gateways requires mutual TLS");
                 // The peer would take any response for a confirmation.
                 connection.audit_refusal(&error);
                 return Err(io::Error::other(error));
             }
-            STAND_BY | SYNC_STREAM => {
+            STAND_BY..=APPEND_STANDBY => {
                 return shutdown
                     .run_until_cancelled(serve_peer(connection, gateway, operation))
                     .await
@@ -202,10 +204,10 @@ async fn accept_handshake(connection: &mut Connection, gateway: &Gateway) -> io:
 
 /// Serves the request of another gateway.
 async fn serve_peer(connection: Connection, gateway: &Gateway, operation: u8) -> io::Result<()> {
-    if operation == STAND_BY {
-        serve_standby(connection, gateway).await
-    } else {
-        unsynced::serve(connection, gateway).await
+    match operation {
+        STAND_BY => serve_standby(connection, gateway).await,
+        SYNC_STREAM => unsynced::serve(connection, gateway).await,
+        _ => Box::pin(unsynced::serve_append(connection, gateway)).await,
     }
 }
 

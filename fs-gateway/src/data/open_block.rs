@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_client::FileWriter;
 use ozone_client::flow::Flow;
-use ozone_client::memory::{Memory, Reservation};
+use ozone_client::memory::Memory;
 use ozone_client::proto::om::v1::WriteStreamFound;
 use ozone_client::write::{Unsynced, UnsyncedReader, with_replication};
 use ozone_common::replication::Replication;
@@ -87,14 +87,14 @@ struct Inherited {
     /// The offset and the reader of the data on datanodes.
     stored: Option<(u64, UnsyncedReader)>,
     /// The data that this gateway holds as the standby. It has gaps if the datanodes were the backup.
-    buffered: Vec<(Chunk, Reservation)>,
+    buffered: Vec<Chunk>,
 }
 
 impl Inherited {
     /// Returns the length to which the data extends a block of `length` bytes.
     fn extend(&self, length: u64) -> u64 {
         let stored = self.stored.iter().map(|(offset, reader)| (*offset, reader.remaining()));
-        let buffered = self.buffered.iter().map(|((offset, bytes), _)| (*offset, bytes.len() as u64));
+        let buffered = self.buffered.iter().map(|(offset, bytes)| (*offset, bytes.len() as u64));
         stored
             .chain(buffered)
             .fold(length, |end, (offset, count)| if offset <= end { end.max(offset + count) } else { end })
@@ -250,7 +250,7 @@ impl<'a> OpenBlock<'a> {
     /// block will have after [`Self::append_inherited`].
     pub fn inherit_buffered(&mut self) -> u64 {
         let inherited = self.inherited.get_or_insert_default();
-        inherited.buffered = self.gateway.standby_buffers.take(self.claims);
+        inherited.buffered = self.gateway.standby_buffers.get(self.claims);
         inherited.extend(self.received)
     }
 
@@ -279,13 +279,19 @@ impl<'a> OpenBlock<'a> {
             }
         }
         // The data after a gap was not acknowledged, so the client sends it again.
-        for ((offset, bytes), _reservation) in inherited.buffered {
+        for (offset, bytes) in inherited.buffered {
             if offset <= self.received {
                 Box::pin(self.append(offset, bytes)).await?;
             }
         }
         self.inherited = None;
-        Box::pin(self.sync()).await
+        Box::pin(self.sync()).await?;
+        // ORDER: the buffers stay until their data is durable, because another recovery needs them if this one fails.
+        // Only a pipeline recovery has fenced their writer, which could otherwise still add to them.
+        if self.claims.is_recovery() {
+            self.gateway.standby_buffers.discard(self.claims);
+        }
+        Ok(())
     }
 
     /// Syncs after a failure, unless a part of the inherited data would then hide the rest from a later recovery.

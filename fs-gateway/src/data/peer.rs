@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::handshake::Handshake;
-use super::{Connection, STAND_BY, SYNC_STREAM, VERSION};
+use super::{APPEND_STANDBY, Connection, STAND_BY, VERSION};
 use crate::auth::Protocol;
 use crate::block_token::BlockClaims;
 use crate::hadoop::BaseHeader;
@@ -95,7 +95,7 @@ pub(super) async fn accept_tls(
     let mut request = [0; 3];
     timeout(CONNECT_TIMEOUT, connection.read.read_exact(&mut request)).await??;
     match request {
-        [high, low, operation @ (STAND_BY | SYNC_STREAM)] if [high, low] == VERSION.to_be_bytes() => {
+        [high, low, operation @ STAND_BY..=APPEND_STANDBY] if [high, low] == VERSION.to_be_bytes() => {
             Ok((connection, operation))
         }
         _ => Err(io::Error::new(

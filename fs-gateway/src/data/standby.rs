@@ -182,8 +182,8 @@ mod tests {
         let block = BaseHeader { token, ..BaseHeader::default() };
         let standby = Standby::new(listener.local_addr().unwrap().to_string(), block, link.clone());
         let (is_released, ()) = tokio::join!(serving, writer(standby));
-        assert!(buffers.take(&BlockClaims { user: "another".into(), ..BlockClaims::default() }).is_empty());
-        (is_released, buffers.take(&claims).into_iter().map(|(chunk, _)| chunk).collect())
+        assert!(buffers.get(&BlockClaims { user: "another".into(), ..BlockClaims::default() }).is_empty());
+        (is_released, buffers.get(&claims))
     }
 
     #[tokio::test]

@@ -1,13 +1,17 @@
 //! Makes the data of an open file visible and durable that a gateway has acknowledged before it synced the file.
 //!
 //! Before a gateway acknowledges such data, it records a *write stream* at the OM: its own address, and the block in
-//! which datanodes hold the data. A reader, a flush or a lease recovery at any gateway then calls [`settle`]:
+//! which datanodes hold the data. A reader, a flush, a lease recovery or the OM (`due_streams.rs`) then has any gateway
+//! call [`settle`]:
 //!
 //! ```text
 //!   get the write stream ──▶ ask its gateway to sync ──▶ done
 //!                               │ that gateway has lost the stream
 //!                               ▼
 //!                            read the block back from the datanodes, and append it to the file
+//!                               │ the writer may never return
+//!                               ▼
+//!                            ask the standby to append what it holds
 //! ```
 //! The append uses the epoch of the lost stream, so the OM rejects it once the client has resumed the file elsewhere.
 //! The gateway that resumes the file records its own stream at once, and is then asked instead.
@@ -19,11 +23,11 @@ use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{BucketAddress, GetWriteStream, SetWriteStream, WriteStream, WriteStreamFound};
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::open_block::OpenBlock;
 use super::peer::{self, Link};
-use super::{Connection, ERROR, SUCCESS, SYNC_STREAM};
+use super::{APPEND_STANDBY, Connection, ERROR, SUCCESS, SYNC_STREAM};
 use crate::block_token::{BlockClaims, TOKEN_TTL_MS};
 use crate::hadoop::{BaseHeader, PipelineAck};
 use crate::state::{Gateway, OpenFile};
@@ -41,10 +45,19 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
     Read,
-    /// The writer loses its lease, so its data is taken from the datanodes even if its gateway may be alive.
+    /// The writer loses its lease, so its gateway must acknowledge nothing early from now on.
     LeaseRecovery,
+    /// The OM has not heard from the writer's gateway.
+    DeadGateway,
     /// The client has flushed this many bytes of its current block.
     Flush(u64),
+}
+
+impl Need {
+    /// Returns whether nobody else may ever ask for the data. It is then taken even if its gateway may be alive.
+    const fn is_last_chance(self) -> bool {
+        matches!(self, Self::LeaseRecovery | Self::DeadGateway)
+    }
 }
 
 /// Follows the block's header in a `SYNC_STREAM` request.
@@ -95,7 +108,7 @@ pub(super) async fn find(
 /// Adds the acknowledged data of the file of `lease` to the file. Returns whether the file may have grown.
 ///
 /// # Errors
-/// The OM's error. A flush also fails if its data is not durable by the context's deadline, and a lease recovery if the
+/// The OM's error. A flush also fails if its data is not durable by the context's deadline, and the last chance if the
 /// data may still exist but cannot be copied. A reader gets the file as of its last sync instead.
 pub(crate) async fn settle(
     gateway: &Gateway,
@@ -107,13 +120,14 @@ pub(crate) async fn settle(
     let current = async || find(gateway, &ctx.renewed(gateway.config.request_timeout.duration()), bucket, lease).await;
     let Some(mut stream) = find(gateway, ctx, bucket, lease).await?.stream else { return Ok(false) };
     let (is_flush, mut takeover_deadline) = (matches!(need, Need::Flush(_)), None::<Instant>);
+    let ends_early_acks = is_flush || need == Need::LeaseRecovery;
     loop {
         let writer = writer_of(&stream)?;
         if is_flush && ctx.user.as_deref() != Some(&writer.user) {
             return Ok(false);
         }
         let deadline = if is_flush { ctx.deadline } else { Instant::now() + SYNC_TIMEOUT };
-        let asked = timeout_at(deadline, ask_to_sync(gateway, &stream.gateway, &writer, is_flush)).await;
+        let asked = timeout_at(deadline, ask_to_sync(gateway, &stream.gateway, &writer, ends_early_acks)).await;
         let is_lost = match asked.map_err(io::Error::from).and_then(|outcome| outcome) {
             Ok(true) => return Ok(true),
             Ok(false) => true,
@@ -126,21 +140,28 @@ pub(crate) async fn settle(
         let mut found = current().await?;
         // A gateway that has resumed the file may have died before it recorded its own stream.
         let is_late = takeover_deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        let may_copy = !stream.gateway.is_empty() || is_late && need == Need::LeaseRecovery;
+        let may_copy = !stream.gateway.is_empty() || is_late && need.is_last_chance();
         let is_same_writer = |found: &WriteStreamFound| {
             may_copy && found.stream.as_ref().is_some_and(|now| now.gateway == stream.gateway)
         };
-        if is_same_writer(&found) && found.block.is_some() && (is_lost || need == Need::LeaseRecovery) {
+        if is_same_writer(&found) && found.block.is_some() && (is_lost || need.is_last_chance()) {
             let copied = append_lost_data(gateway, &found).await;
             // The copy also fails if another one, or the client's pipeline recovery, has come first.
             found = current().await?;
             if let (Err(error), true) = (copied, is_same_writer(&found) && found.block.is_some()) {
                 let is_gone =
                     matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted | ErrorCode::Corrupt);
-                if need == Need::LeaseRecovery && !is_gone {
+                if need.is_last_chance() && !is_gone {
                     return Err(error.context("failed to recover the data that the file's gateway has acknowledged"));
                 }
                 tracing::warn!(%error, lease, "failed to recover the unsynced data of another gateway");
+            }
+        }
+        if is_same_writer(&found) && need.is_last_chance() && !ask_standby_to_append(gateway, &writer).await {
+            found = current().await?;
+            if is_same_writer(&found) {
+                let text = format!("the standby gateway {} failed to append the data that it holds", writer.standby);
+                return Err(Error::new(ErrorCode::Unavailable, text));
             }
         }
         let is_same_writer = is_same_writer(&found);
@@ -169,6 +190,54 @@ fn writer_of(stream: &WriteStream) -> Result<BlockClaims, Error> {
     claims.map_err(|error| Error::internal(format!("the write stream of an open file is malformed: {error}")))
 }
 
+/// Starts `operation` at another gateway, on the block of a stream's writer.
+async fn connect_for(gateway: &Gateway, address: &str, operation: u8, writer: &BlockClaims) -> io::Result<Connection> {
+    let claims = BlockClaims { expires_ms: gateway.env.clock.now_ms() + TOKEN_TTL_MS, ..writer.clone() };
+    let header = BaseHeader { token: Some(gateway.sign_block_token(claims)), ..BaseHeader::default() };
+    let link = Link::new(gateway, gateway.config.data_transfer_protection.first().copied());
+    peer::connect(address, &link, operation, &header).await
+}
+
+/// Asks the standby of a lost stream to append the data that it holds. Returns `false` if it may still have some.
+async fn ask_standby_to_append(gateway: &Gateway, writer: &BlockClaims) -> bool {
+    if writer.standby.is_empty() {
+        return true;
+    }
+    let ask = async {
+        let mut connection = connect_for(gateway, &writer.standby, APPEND_STANDBY, writer).await?;
+        let response = timeout(SYNC_TIMEOUT, super::read_message::<PipelineAck>(&mut connection.read)).await;
+        // A standby that has not responded yet may still be appending.
+        response.map_or(Ok(false), |response| response.map(|response| response.reply != [ERROR]))
+    };
+    ask.await.unwrap_or_else(|error| {
+        // A standby that is down has lost its memory, and one of release 0.2 does not know the request.
+        tracing::warn!(%error, standby = writer.standby, "failed to reach the standby of a lost write stream");
+        true
+    })
+}
+
+/// Handles `APPEND_STANDBY`, with which any gateway asks for the data that this one holds for a lost stream.
+pub(super) async fn serve_append(mut connection: Connection, gateway: &Gateway) -> io::Result<()> {
+    let claims = connection.receive_peer_claims(gateway).await?;
+    let append = async {
+        if gateway.standby_buffers.get(&claims).is_empty() {
+            return Ok(());
+        }
+        let found = find(gateway, &gateway.block_context(&claims), &claims.address(), claims.lease).await?;
+        // The client may have resumed the block meanwhile. Only the lost stream's own epoch is fenced by that.
+        let Some(stream) = found.stream.as_ref().filter(|stream| !stream.gateway.is_empty()) else { return Ok(()) };
+        let writer = writer_of(stream)?;
+        if (&writer.standby, writer.start) != (&claims.standby, claims.start) {
+            return Ok(());
+        }
+        let mut block = open_lost_block(gateway, &found, &writer).await?;
+        block.inherit_buffered();
+        block.append_inherited().await
+    };
+    let outcome = append.await.inspect_err(|error| tracing::warn!(%error, "failed to append the data of a standby"));
+    connection.acknowledge([0], if outcome.is_ok() { SUCCESS } else { ERROR }).await
+}
+
 /// Asks the gateway at `address` to sync. Returns `false` if it does not have the write.
 async fn ask_to_sync(gateway: &Gateway, address: &str, writer: &BlockClaims, is_flush: bool) -> io::Result<bool> {
     if address.is_empty() {
@@ -177,10 +246,7 @@ async fn ask_to_sync(gateway: &Gateway, address: &str, writer: &BlockClaims, is_
     if gateway.topology.detected_address == address {
         return Ok(gateway.streams.sync(writer, is_flush).await);
     }
-    let claims = BlockClaims { expires_ms: gateway.env.clock.now_ms() + TOKEN_TTL_MS, ..writer.clone() };
-    let header = BaseHeader { token: Some(gateway.sign_block_token(claims)), ..BaseHeader::default() };
-    let link = Link::new(gateway, gateway.config.data_transfer_protection.first().copied());
-    let mut connection = peer::connect(address, &link, SYNC_STREAM, &header).await?;
+    let mut connection = connect_for(gateway, address, SYNC_STREAM, writer).await?;
     connection.send_message(&SyncOptions { is_flush }).await?;
     let response: PipelineAck = super::read_message(&mut connection.read).await?;
     Ok(response.reply == [SUCCESS])
@@ -194,11 +260,20 @@ pub(super) async fn serve(mut connection: Connection, gateway: &Gateway) -> io::
     connection.acknowledge([0], status).await
 }
 
-/// Appends the block of a lost stream to its file, as the stream's writer.
+/// Opens the block of a lost stream as its `writer`.
+async fn open_lost_block<'a>(
+    gateway: &'a Gateway,
+    found: &WriteStreamFound,
+    writer: &'a BlockClaims,
+) -> Result<OpenBlock<'a>, Error> {
+    let file = OpenFile { length: found.length, ..OpenFile::from(writer) };
+    OpenBlock::for_append(file, gateway, writer, None, &Default::default()).await
+}
+
+/// Appends the stored block of a lost stream to its file.
 async fn append_lost_data(gateway: &Gateway, found: &WriteStreamFound) -> Result<(), Error> {
     let Some(claims) = found.stream.as_ref().map(writer_of).transpose()? else { return Ok(()) };
-    let file = OpenFile { length: found.length, ..OpenFile::from(&claims) };
-    let mut block = OpenBlock::for_append(file, gateway, &claims, None, &Default::default()).await?;
+    let mut block = open_lost_block(gateway, found, &claims).await?;
     if found.stream.as_ref().is_some_and(|stream| stream.gateway.is_empty()) {
         // The stream's epoch is stale, and no writer is left to fence.
         block.writer.set_epoch(0);

@@ -52,13 +52,17 @@ impl StandbyBuffers {
         buffer
     }
 
-    /// Removes and returns a block's buffered chunks, in order, for pipeline recovery.
-    pub fn take(&self, claims: &BlockClaims) -> Vec<(Chunk, Reservation)> {
-        self.blocks
-            .lock()
-            .remove(&block_key(claims))
-            .map(|chunks| std::mem::take(&mut *chunks.lock()))
-            .unwrap_or_default()
+    /// Returns a block's buffered chunks, in order, for a recovery.
+    pub fn get(&self, claims: &BlockClaims) -> Vec<Chunk> {
+        let chunks = self.blocks.lock().get(&block_key(claims)).cloned().unwrap_or_default();
+        chunks.lock().iter().map(|(chunk, _)| chunk.clone()).collect()
+    }
+
+    /// Frees a block's buffered chunks.
+    pub fn discard(&self, claims: &BlockClaims) {
+        if let Some(chunks) = self.blocks.lock().remove(&block_key(claims)) {
+            chunks.lock().clear();
+        }
     }
 }
 

@@ -11,7 +11,7 @@ from harness.program import program
 
 class Gateways:
     def __init__(self, cluster, cleanup):
-        self._cluster, self._cleanup = cluster, cleanup
+        self.cluster, self._cleanup = cluster, cleanup
         # Gateways must know each other's ports before they start.
         ports = free_ports(4)
         self._rpc_ports, self._data_ports = ports[:2], ports[2:]
@@ -22,9 +22,9 @@ class Gateways:
         peers = [f"127.0.0.1:{port}" for port in self._data_ports]
         settings += (f"fs.rpc_bind={self.addresses[index]}", f"fs.data_bind={peers[index]}")
         settings += (f"fs.peer_gateways={peers}", *(f"fs.{name}bind=127.0.0.1:0" for name in ("", "ofs_", "http_")))
-        command = [program(), "httpfs", f"--config={self._cluster.data}/ozone.toml"]
+        command = [program(), "httpfs", f"--config={self.cluster.data}/ozone.toml"]
         command += [f"--set={setting}" for setting in settings]
-        log, ports = self._cluster.directory / f"gateway{index}.log", (self._rpc_ports[index], self._data_ports[index])
+        log, ports = self.cluster.directory / f"gateway{index}.log", (self._rpc_ports[index], self._data_ports[index])
         return self._cleanup.enter_context(daemon(command, log, lambda: is_listening(*ports)))
 
 

@@ -7,6 +7,9 @@ import signal
 import pytest
 from clients.hdfs_writers import SUCCESS, DataNode, NameNode, RemoteError, decode
 
+from harness import s3
+from harness.wait import wait_for
+
 FULL = 64_512
 # Far more than the sockets and the gateway buffer, so an early acknowledgement arrives first.
 PACKETS_MAX = 1000
@@ -106,3 +109,38 @@ def test_every_way_to_take_over_a_file_keeps_its_acknowledged_data(gateways):
         recover_lease(stream)
     other.call("setQuota", {1: "/quota", 2: 100, 3: 1 << 30})
     recover_lease(stream)
+
+
+def test_the_admins_command_keeps_the_acknowledged_data(gateways):
+    writing = gateways.start(0)
+    gateways.start(1)
+    other = NameNode(gateways.addresses[1], "other")
+    for path in "/alive", "/killed":
+        stream = Stream(gateways.addresses[0], path)
+        if path == "/killed":
+            writing.send_signal(signal.SIGKILL)
+            writing.wait()
+        gateways.cluster.ozone("admin", "om", "lease", "recover", f"--path=/s3v/hdfs{path}")
+        assert other.is_closed(path)
+        stream.assert_readable(other)
+
+
+def test_the_data_of_a_dead_gateway_is_saved_although_nobody_asks_for_it(gateways):
+    writing = gateways.start(0)
+    gateways.start(1)
+    other, environment = NameNode(gateways.addresses[1], "other"), gateways.cluster.environment
+    client = s3.client(environment["OZONE_S3_ENDPOINT"], environment)
+    for bucket in "plain", "encrypted":
+        gateways.cluster.ozone("sh", "bucket", "create", f"/s3v/{bucket}", "--layout=fso")
+    # Only the standby has the unsynced data of an encrypted file.
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+    client.put_bucket_encryption(Bucket="encrypted", ServerSideEncryptionConfiguration={"Rules": [rule]})
+    streams = [Stream(gateways.addresses[0], f"/.reserved/volumes/s3v/{it}/file") for it in ("plain", "encrypted")]
+    assert [other.length(stream.path) for stream in streams] == [0, 0]
+    writing.send_signal(signal.SIGKILL)
+    writing.wait()
+    for stream in streams:
+        # Unlike a read, a status makes no gateway look for the data.
+        wait_for(f"{stream.path} has its data", lambda stream=stream: other.length(stream.path) >= len(stream.flushed))
+        stream.assert_readable(other)
+        assert not other.is_closed(stream.path)

@@ -174,6 +174,20 @@ fn plan_unindexed_upload_aborts(
     })
 }
 
+/// Recovers the acknowledged data of the files that `command` closes. A file for which that fails stays open.
+async fn with_recovered_streams<L: Log>(om: &Om<L>, command: Command) -> Command {
+    let Command::ExpireLeases { files, idle_ms } = command else { return command };
+    let outcomes = join_all(files.iter().map(|file| om.recover_stream(*file))).await;
+    let mut recovered = Vec::new();
+    for (file, outcome) in files.into_iter().zip(outcomes) {
+        match outcome {
+            Ok(()) => recovered.push(file),
+            Err(error) => tracing::warn!(%error, lease = file.1, "failed to close a file whose lease has expired"),
+        }
+    }
+    Command::ExpireLeases { files: recovered, idle_ms }
+}
+
 /// Runs the housekeeping loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let pass = Mutex::new(Pass::START);
@@ -195,7 +209,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     if !is_complete {
         *progress.lock() = pass;
     }
-    let outcomes = join_all(commands.into_iter().map(|command| om.log.propose_internal(command))).await;
+    let propose = |command| async { om.log.propose_internal(with_recovered_streams(om, command).await).await };
+    let outcomes = join_all(commands.into_iter().map(propose)).await;
     // A single command may be rejected because a client changed the row first. The loop backs off only if all commands
     // fail.
     if let Some(Err(error)) = outcomes.last().filter(|_| outcomes.iter().all(Result::is_err)) {

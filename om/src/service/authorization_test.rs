@@ -173,7 +173,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys GetStrictAccess EnableStrictAccess"),
     ("SAKJ", "LookupSecret ReportAccessLog LeaseSites PullSiteWork ReadMirror ApplyMirror DescribeMirror"),
     ("WwXKJ", "VerifyLogin"),
-    ("FNKJ", "LookupToken SetWriteStream GetWriteStream"),
+    ("FNKJ", "LookupToken SetWriteStream GetWriteStream PollWriteStreams"),
     ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork"),
 ];
 

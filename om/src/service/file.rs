@@ -16,6 +16,7 @@ use crate::core::command::{
 use crate::core::files::{file, stream};
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::prepare::identity::PeerKind;
 use crate::tables::open::StreamRow;
 
 /// LIMIT: maximum size of a write stream's gateway address and description of the writer.
@@ -68,6 +69,10 @@ impl<L: Log> Om<L> {
             require_parent: request.only_last,
             call_id: request.call,
         };
+        if mode == OpenMode::Append {
+            let command = Command::OpenFile(open.clone());
+            Box::pin(self.prepare_lease_end(context, (&open.address, &open.path), command)).await?;
+        }
         let hide_lease = mode == OpenMode::Create && !request.report_lease;
         match self.propose_change(context, Command::OpenFile(open)).await {
             Ok(opened) if mode == OpenMode::Append => Box::pin(self.decrypt_opened(context, opened)).await,
@@ -128,8 +133,10 @@ impl<L: Log> Om<L> {
                 "the write stream exceeds the maximum of {WRITE_STREAM_BYTES_MAX} bytes"
             )));
         }
-        let (address, stream) = (convert::address(bucket)?, StreamRow { gateway, writer, block, offset, epoch });
+        let address = convert::address(bucket)?;
+        let stream = StreamRow { gateway, writer, block, offset, epoch, ..StreamRow::default() };
         let (holder, grant) = (context.identity.client, GrantId(grant));
+        self.streams().note_writer(holder, self.env.clock.boot());
         self.propose_change(context, Command::SetWriteStream { address, lease, stream, holder, grant }).await
     }
 
@@ -182,7 +189,12 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
-        self.propose_change(context, Command::RecoverLease { address, path }).await
+        let command = || Command::RecoverLease { address: address.clone(), path: path.clone() };
+        // A filesystem gateway has just done itself what the OM would ask of it.
+        if context.identity.peer != PeerKind::FsGateway {
+            self.prepare_lease_end(context, (&address, &path), command()).await?;
+        }
+        self.propose_change(context, command()).await
     }
 
     pub(super) async fn renew_lease(&self, context: &Context<'_>, request: om::RenewLease) -> Result<Bytes, Error> {

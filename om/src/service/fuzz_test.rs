@@ -358,6 +358,7 @@ pub(super) fn samples() -> Vec<Op> {
             grant: 0,
         }),
         Op::GetWriteStream(om::GetWriteStream { bucket: address(), lease: 5 }),
+        Op::PollWriteStreams(om::PollWriteStreams { results: vec![om::StreamResult::default()], limit: 2 }),
         Op::ResumeFile(om::ResumeFile { bucket: address(), lease: 5, holder: "writer".into(), epoch: 2 }),
         Op::RecoverLease(om::RecoverLease { bucket: address(), path: "a/log".into() }),
         Op::SetStorage(om::SetStorage {

@@ -92,6 +92,9 @@ mod volume_acl_test;
 mod work;
 #[cfg(test)]
 mod work_test;
+mod write_streams;
+#[cfg(test)]
+mod write_streams_test;
 
 use std::sync::Arc;
 
@@ -165,6 +168,7 @@ pub(crate) struct Om<L> {
     capacity: status::CapacityCache,
     space: usage::SpaceCache,
     pub workers: work::Workers,
+    streams: parking_lot::Mutex<write_streams::Streams>,
     sites: parking_lot::Mutex<site_work::Sites>,
 }
 
@@ -290,6 +294,7 @@ impl<L: Log> Om<L> {
             capacity: status::CapacityCache::default(),
             space: usage::SpaceCache::default(),
             workers: work::Workers::default(),
+            streams: Default::default(),
             sites: parking_lot::Mutex::default(),
             config,
         }
@@ -410,7 +415,8 @@ impl<L: Log> Om<L> {
             Op::ResumeFile(request) => self.resume_file(context, request).await,
             Op::SetStorage(request) => self.set_storage(context, request).await,
             Op::ConcatFiles(request) => self.concat_files(context, request).await,
-            Op::RecoverLease(request) => self.recover_lease(context, request).await,
+            Op::PollWriteStreams(request) => Box::pin(self.poll_write_streams(context, request)).await,
+            Op::RecoverLease(request) => Box::pin(self.recover_lease(context, request)).await,
             Op::RenewLease(request) => self.renew_lease(context, request).await,
             Op::ListOpenFiles(request) => self.list_open_files(context, request).await,
             Op::ListStatus(request) => self.list_status(context, request).await,

@@ -41,7 +41,7 @@ pub struct OpenRow {
     pub stream: Option<StreamRow>,
 }
 
-/// The stored form of a `WriteStream` message, which describes the fields. Tags 1–5 in use.
+/// The stored form of a `WriteStream` message, which describes the fields. Tags 1–6 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct StreamRow {
     /// The gateway's data transfer address.
@@ -59,6 +59,9 @@ pub struct StreamRow {
     /// The gateway's epoch.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
+    /// The client ID of the gateway's process, or empty if the stream predates layout version 4.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub process: Bytes,
 }
 
 /// A writer that holds file leases. Tags 1–2 in use.

@@ -60,7 +60,7 @@ rows! {
     snapshot::MoveRow { ; text from to }
     snapshot::DeletedSnapshotRow { bucket sequence is_indexed; text cursor released }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
-    open::StreamRow { gateway writer block offset epoch }
+    open::StreamRow { gateway writer block offset epoch process }
     open::HolderRow { renewed_ms files }
     grant::GrantRow { holder expires_ms max_block_length replication ranges user charged_bytes }
     grant::GrantRange { container first_local count epoch epoch_increase }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A lease belongs to the file, not to its path, so a rename does not affect the writer. Only a logged command ends a
-//! lease. Data that was never synced is in blocks of the writer's grants, and is freed when these grants end.
+//! lease. Data that was never synced is in blocks of the writer's grants, and is freed when these grants end. If a
+//! gateway has acknowledged such data, the service has it synced before it ends the lease (`service/write_streams.rs`).
 
 use std::ops::Bound;
 

@@ -16,6 +16,9 @@ use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
 use crate::prepare::policy::needs::{self, Target, snapshot_listing, without_slash};
 
+/// LIMIT: results in one `PollWriteStreams`.
+const STREAM_RESULTS_MAX: usize = 64;
+
 declare! { |r|
     CreateDirectory = "CREATE_DIRECTORY", Change, User, key(&r.bucket, &r.path), NO_LIST => {
         s3: needs::bucket(&r.bucket)?.put(&Bytes::from([&without_slash(&r.path)[..], b"/"].concat()), None),
@@ -106,6 +109,8 @@ declare! { |r|
         native: access::root(&r.bucket, Right::Write, Stat),
     }
     GetWriteStream = "GET_WRITE_STREAM", Read, FsGateway, bucket(&r.bucket), NO_LIST => rule_only
+    PollWriteStreams = "POLL_WRITE_STREAMS", Probe, FsGateway, Cluster,
+        (r.results.len(), STREAM_RESULTS_MAX, "results") => rule_only
     RecoverLease = "RECOVER_LEASE", Change, User, key(&r.bucket, &r.path), NO_LIST => {
         s3: needs::bucket(&r.bucket)?.grant(A::PutObject, Target::Entry(r.path.clone())),
         native: access::key(&r.bucket, &r.path, Right::Write, Access(WRITE)),

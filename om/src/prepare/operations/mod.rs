@@ -181,7 +181,7 @@ index! {
     files {
         CreateDirectory UpdateDirectory RenameKey DeletePath GetStatus LookupInode ListStatus ListEntries
         GetContentSummary SetAttributes OpenFile SyncFile ResumeFile SetWriteStream GetWriteStream RecoverLease
-        RenewLease ListOpenFiles ConcatFiles SetStorage
+        PollWriteStreams RenewLease ListOpenFiles ConcatFiles SetStorage
     }
     users {
         GetSecret SetSecret PutAccessKey RevokeSecret LookupSecret VerifyLogin IssueToken RenewToken CancelToken

@@ -1,0 +1,57 @@
+//! Settles the write streams that the OM hands out, because their lease is about to end or their gateway has died. The
+//! polls also tell the OM that this gateway's own streams are alive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_client::CallContext;
+use ozone_client::proto::om::v1::{DueStream, PollWriteStreams, StreamResult};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::unsynced::{Need, settle};
+use crate::state::Gateway;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// It is below the time after which the OM takes a gateway for dead.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// LIMIT: streams that are settled at the same time.
+const RUNNING_MAX: usize = 16;
+
+async fn settle_due(gateway: Arc<Gateway>, due: DueStream) -> StreamResult {
+    let DueStream { bucket, lease, attempt, ends_lease } = due;
+    let ctx = CallContext::new(format!("stream-{lease}"), None, gateway.config.request_timeout.duration());
+    let need = if ends_lease { Need::LeaseRecovery } else { Need::DeadGateway };
+    let error = settle(&gateway, &ctx, &bucket.unwrap_or_default(), lease, need).await.err();
+    if let Some(error) = &error {
+        tracing::warn!(%error, lease, "failed to recover the acknowledged data of an open file");
+    }
+    StreamResult { attempt, error: error.map(Into::into) }
+}
+
+/// Polls until the future is dropped.
+pub(crate) async fn run(gateway: Arc<Gateway>) {
+    let (mut running, mut results) = (JoinSet::new(), Vec::new());
+    loop {
+        let limit = (RUNNING_MAX - running.len()) as u32;
+        let (ctx, request) =
+            (CallContext::new("streams", None, POLL_TIMEOUT), PollWriteStreams { results: results.clone(), limit });
+        match gateway.fs.client().poll_write_streams(&ctx, request).await {
+            Ok(due) => {
+                results.clear();
+                for stream in due.streams.into_iter().take(limit as usize) {
+                    running.spawn(settle_due(gateway.clone(), stream));
+                }
+            }
+            // The OM is unreachable, or of a release that has no such call.
+            Err(error) => tracing::debug!(%error, "failed to poll the OM for write streams"),
+        }
+        tokio::select! {
+            Some(finished) = running.join_next() => match finished {
+                Ok(result) => results.push(result),
+                Err(error) => tracing::error!(%error, "the recovery of a write stream was interrupted"),
+            },
+            () = sleep(POLL_INTERVAL) => {}
+        }
+    }
+}
