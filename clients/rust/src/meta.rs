@@ -347,6 +347,8 @@ operations! {
     lookup_work: LookupWork => KeyFound(om::KeyFound);
     /// Renews and ends the leases of objects. Only gateways may call this.
     report_work: ReportWork => WorkReported(om::WorkReported);
+    /// Checks that the author of an access log may have it written. Only S3 gateways may call this.
+    check_access_log: CheckAccessLog => Empty(om::Empty);
     /// Reports whether an access log could be written. Only S3 gateways may call this.
     report_access_log: ReportAccessLog => Empty(om::Empty);
     /// Deletes an empty bucket.

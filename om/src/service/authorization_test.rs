@@ -171,7 +171,10 @@ const ALLOWED: &[(&str, &str)] = &[
     ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks NarrowPin UnpinBlocks ListDeleteHolds"),
     ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys GetStrictAccess EnableStrictAccess"),
-    ("SAKJ", "LookupSecret ReportAccessLog LeaseSites PullSiteWork ReadMirror ApplyMirror DescribeMirror"),
+    (
+        "SAKJ",
+        "LookupSecret CheckAccessLog ReportAccessLog LeaseSites PullSiteWork ReadMirror ApplyMirror DescribeMirror",
+    ),
     ("WwXKJ", "VerifyLogin"),
     ("FNKJ", "LookupToken SetWriteStream GetWriteStream PollWriteStreams"),
     ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork"),

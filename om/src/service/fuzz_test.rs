@@ -118,6 +118,7 @@ pub(super) fn samples() -> Vec<Op> {
             change: Some(om::change_site::Change::Resync(Default::default())),
         }),
         Op::GetSiteStatus(om::GetSiteStatus { bucket: address(), keys_after: Some("k".into()) }),
+        Op::CheckAccessLog(om::CheckAccessLog { author: Some(om::Author::default()), ..Default::default() }),
         Op::ReportAccessLog(om::ReportAccessLog { cause: "full".into(), ..Default::default() }),
         Op::LeaseSites(om::LeaseSites {}),
         Op::PullSiteWork(om::PullSiteWork { bucket_id: 2, limit: 8, ..Default::default() }),

@@ -9,15 +9,16 @@ use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
+use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
 
 use super::read_check::CallerRights;
-use super::{Context, Om};
+use super::{Context, Om, reply};
 use crate::core::buckets::job::{self, Job, Rules};
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, RequiredAccess};
 use crate::core::queries::read::{self, KeySelector};
-use crate::core::{CoreError, NamespaceView, StrictLevel, find_bucket};
+use crate::core::{CoreError, NamespaceView, StrictLevel, empty_response, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::prepare::policy::needs::{self, Needs, Scope, Target};
@@ -54,7 +55,7 @@ fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, needs: Needs) -> 
         return Ok(());
     } else if !caller.policy_allows && !caller.is_admin_user {
         format!("no policy allows {} for all keys of the rules", actions.join(" and "))
-    } else if bucket.posix_permissions && !caller.superuser {
+    } else if bucket.posix_permissions && !caller.superuser && !caller.admin {
         "modes can protect its files".to_owned()
     } else {
         return Ok(());
@@ -171,6 +172,16 @@ impl<L: Log> Om<L> {
         });
         let Some(job) = read.await? else { return Ok(()) };
         self.check_author(job).await
+    }
+
+    pub(super) async fn check_access_log(&self, request: om::CheckAccessLog) -> Result<Bytes, Error> {
+        let om::CheckAccessLog { volume, bucket, destination, author } = request;
+        let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
+        let rules = Rules::Logging(required(destination, "destination")?);
+        let author = required(author, "author")?;
+        self.log.read_barrier().await?;
+        self.check_author(Job { address, rules, author }).await?;
+        Ok(reply(empty_response()))
     }
 
     /// Returns why the job in a bucket's setting must not run now, if it must not.

@@ -329,7 +329,16 @@ async fn only_the_owner_has_jobs_where_modes_can_protect_files() {
 #[tokio::test]
 async fn a_log_needs_the_permission_to_see_the_names_in_it() {
     let lake = Lake::new(true).await;
+    let may_deliver = async || {
+        let destination = Some(om::Logging { bucket: "lake".into(), prefix: "logs/".into(), ..Default::default() });
+        let author = Some(om::Author { user: "alice".into(), ..Default::default() });
+        let check = om::CheckAccessLog { volume: "s3v".into(), bucket: "lake".into(), destination, author };
+        let gateway = certified(CertificateRole::S3Gateway, "gateway");
+        is_allowed(lake.send(gateway, "", None, Op::CheckAccessLog(check)).await)
+    };
+    assert!(may_deliver().await);
     lake.deny("alice", "ListBucket", "lake").await;
+    assert!(!may_deliver().await);
     lake.expect("alice", [(logging("logs/"), false)]).await;
 }
 

@@ -457,6 +457,7 @@ impl<L: Log> Om<L> {
             Op::LeaseWork(request) => Box::pin(self.lease_work(context, request)).await,
             Op::LookupWork(request) => Box::pin(self.lookup_work(context, request)).await,
             Op::ReportWork(request) => Box::pin(self.report_work(context, request)).await,
+            Op::CheckAccessLog(request) => Box::pin(self.check_access_log(request)).await,
             Op::ReportAccessLog(request) => Box::pin(self.report_access_log(request)).await,
             Op::PutRemote(request) => Box::pin(self.put_remote(context, request)).await,
             Op::DeleteRemote(request) => {

@@ -4,27 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ozone_client::CallContext;
 use ozone_client::proto::common::v1 as common;
 use ozone_client::proto::om::v1 as om;
-use ozone_client::upload::{Cluster, Sink};
-use ozone_client::{CallContext, Written};
-use ozone_common::checksum::crc32c;
+use ozone_client::upload::Cluster;
 use ozone_common::limits::{LIST_LIMIT_MAX, PART_LENGTH_MIN};
 use ozone_common::{Error, ErrorCode};
 use ozone_md5::md5;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::backend::{Backend, ObjectReader, ObjectWriter};
+use super::backend::Backend;
+use super::fake_streams::{FakeReader, FakeWriter};
 use crate::body::{Algorithm, Hasher};
-use crate::response::ByteStream;
-
-/// The number of bytes that a reader returns per call.
-const FRAGMENT_SIZE: usize = 1000;
 
 #[derive(Clone, Default)]
 pub(crate) struct FakeBackend {
@@ -35,7 +30,7 @@ pub(crate) struct FakeBackend {
 pub(crate) struct State {
     pub buckets: BTreeMap<String, Bucket>,
     /// Blocks that are written but not yet committed, with their replication.
-    blocks: HashMap<u64, (String, Bytes)>,
+    pub blocks: HashMap<u64, (String, Bytes)>,
     /// The origin of each key commit, in order.
     pub origins: Vec<om::KeyOrigin>,
     /// Whether the latest commit continued an inline value.
@@ -133,7 +128,7 @@ impl State {
         }
     }
 
-    fn next_sequence(&mut self) -> u64 {
+    pub fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
@@ -320,6 +315,10 @@ impl Backend for FakeBackend {
 
     async fn delete_path(&self, _: &CallContext, _: om::DeletePath) -> Result<om::PathDeleted, Error> {
         Err(Error::new(ErrorCode::NotSupported, "no bucket has directories"))
+    }
+
+    async fn check_access_log(&self, _: &CallContext, _: om::CheckAccessLog) -> Result<om::Empty, Error> {
+        self.state.lock().fail_authorize.clone().map_or(Ok(om::Empty {}), Err)
     }
 
     async fn report_access_log(&self, _: &CallContext, request: om::ReportAccessLog) -> Result<om::Empty, Error> {
@@ -823,81 +822,4 @@ fn object_checksum(kind: &om::Checksum, parts: &[om::PartInfo], bytes: &[u8]) ->
         hasher.update(&part.checksum.as_ref().expect("every part should have a checksum").value);
     }
     om::Checksum { composite: true, parts: parts.len() as u32, ..hasher.finish().to_om() }
-}
-
-pub(crate) struct FakeWriter {
-    backend: FakeBackend,
-    bytes: BytesMut,
-    replication: String,
-    inline_max: usize,
-}
-
-impl Sink for FakeWriter {
-    async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.bytes.extend_from_slice(&bytes);
-        Ok(())
-    }
-
-    async fn set_narrow(&mut self, _: bool) -> Result<(), Error> {
-        Ok(())
-    }
-}
-
-impl ObjectWriter for FakeWriter {
-    async fn finish(self, ctx: &CallContext) -> Result<Written, Error> {
-        assert!(tokio::time::Instant::now() < ctx.deadline, "a slow body must not use up the write's timeout");
-        let gate = self.backend.state.lock().write_gate.clone();
-        if let Some(gate) = gate {
-            gate.cancelled().await;
-        }
-        let bytes = self.bytes.freeze();
-        let mut written = Written { length: bytes.len() as u64, crc32c: crc32c(&bytes), ..Written::default() };
-        if bytes.is_empty() {
-            return Ok(written);
-        }
-        if bytes.len() <= self.inline_max {
-            written.inline = Some(bytes);
-            return Ok(written);
-        }
-        let mut state = self.backend.state.lock();
-        let id = state.next_sequence();
-        written.blocks.push(common::Block { id, epoch: 1, length: written.length, crc32c: written.crc32c });
-        state.blocks.insert(id, (self.replication, bytes));
-        Ok(written)
-    }
-}
-
-pub(crate) struct FakeReader {
-    bytes: Bytes,
-    position: u64,
-    fail_at: Option<u64>,
-}
-
-impl FakeReader {
-    fn next_fragment(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.fail_at.is_some_and(|offset| self.position >= offset) {
-            return Err(Error::new(ErrorCode::Corrupt, "no replica is readable"));
-        }
-        if self.bytes.is_empty() {
-            return Ok(None);
-        }
-        let fragment = self.bytes.split_to(self.bytes.len().min(FRAGMENT_SIZE));
-        self.position += fragment.len() as u64;
-        Ok(Some(fragment))
-    }
-}
-
-impl ObjectReader for FakeReader {
-    async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        self.next_fragment()
-    }
-}
-
-impl ByteStream for FakeReader {
-    fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
-        Poll::Ready(self.next_fragment())
-    }
-    fn remaining(&self) -> u64 {
-        self.bytes.len() as u64
-    }
 }

@@ -9,6 +9,7 @@ use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_client::upload::Sink;
+use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
 use ozone_md5::md5;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -157,21 +158,19 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Checks that `author` could write `log` herself. The call is a native one, so the OM applies her policies.
-    async fn authorize_log(&self, author: &om::Author, log: &ObjectRef) -> S3Result<()> {
-        if author.is_deleted {
-            return Err(S3Error::new(S3Code::AccessDenied, format!("user `{}` was deleted", author.user)));
+    /// Has the OM check that `author` may still see the lines of `batch` and write them.
+    async fn check_author(&self, batch: &Batch, author: &om::Author, is_owner: bool) -> S3Result<()> {
+        let request = om::CheckAccessLog {
+            volume: batch.volume.to_string(),
+            bucket: batch.bucket.clone(),
+            destination: Some(batch.destination.clone()),
+            author: Some(author.clone()),
+        };
+        match self.client.check_access_log(&CallContext::new("access-log", None, self.timeout()), request).await {
+            // The last lines of a bucket include its deletion.
+            Err(error) if error.code == ErrorCode::BucketNotFound && is_owner => Ok(()),
+            checked => Ok(checked.map(drop)?),
         }
-        let policy = Some(&*author.session_policy).filter(|policy| !policy.is_empty());
-        let mut ctx = CallContext::new("access-log", Some(author.user.as_str().into()), self.timeout())
-            .with_protocol(ozone_common::telemetry::Protocol::Native, true);
-        if policy.is_some() || !author.groups.is_empty() {
-            ctx = ctx.with_session(&author.groups, policy);
-        }
-        if let Ok(address) = author.address.parse() {
-            ctx = ctx.with_origin(address, self.request_ids.gateway_id());
-        }
-        Ok(self.client.authorize(&ctx, log.planned_commit("", None, Origin::Put)).await?)
     }
 
     async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
@@ -192,7 +191,7 @@ impl<B: Backend> Gateway<B> {
             return Err(S3Code::AccessDenied.into());
         }
         if let Some(author) = batch.author.as_ref().filter(|author| !author.is_admin) {
-            self.authorize_log(author, &object).await?;
+            self.check_author(batch, author, bucket.is_owned_by(user)).await?;
         }
         let text = bytes::Bytes::copy_from_slice(batch.text.as_bytes());
         let mut checksum = Hasher::new(Algorithm::Crc64Nvme);
@@ -301,12 +300,14 @@ mod tests {
         assert_eq!((&log.body[..], log.header("content-type")), (batch.text.as_bytes(), Some("text/plain")));
 
         fixture.backend.state.lock().native_acl_users = Some(vec!["alice"]);
-        let denial = ozone_common::Error::new(ozone_common::ErrorCode::PermissionDenied, "a policy denies it");
+        let denial = ozone_common::Error::new(ErrorCode::PermissionDenied, "a policy denies it");
+        let deleted = ozone_common::Error::new(ErrorCode::BucketNotFound, "the source is gone");
         let author = om::Author { user: "alice".into(), ..Default::default() };
         for (author, refusal, is_written) in [
             (om::Author { is_admin: true, ..author.clone() }, Some(denial.clone()), true),
             (author.clone(), Some(denial), false),
-            (om::Author { is_deleted: true, ..author.clone() }, None, false),
+            (author.clone(), Some(deleted.clone()), true),
+            (om::Author { user: "bob".into(), ..author.clone() }, Some(deleted), false),
             (author, None, true),
         ] {
             fixture.backend.state.lock().fail_authorize = refusal;
@@ -316,7 +317,7 @@ mod tests {
         }
 
         // The OM learns of each failure, and of the success that ends them.
-        let full = ozone_common::Error::new(ozone_common::ErrorCode::QuotaExceeded, "the quota is full");
+        let full = ozone_common::Error::new(ErrorCode::QuotaExceeded, "the quota is full");
         gateway.access_log.record(&line, &batch.destination);
         for failure in [Some(full), None] {
             fixture.backend.state.lock().fail_commit = failure;

@@ -36,6 +36,8 @@ mod encryption_test;
 mod error_details;
 #[cfg(test)]
 pub(crate) mod fake_backend;
+#[cfg(test)]
+mod fake_streams;
 mod get;
 #[cfg(test)]
 mod hostile_test;

@@ -188,7 +188,10 @@ index! {
         CancelUserTokens LookupToken PutPolicy ListPolicies ChangeIdentity ListIdentities ChangeTenantUser ListUsers
         GetUser ExplainAccess DescribeUser GetCaller ChangeUser CreateExpiringKey SetKeyExpiry
     }
-    work { StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork ReportAccessLog }
+    work {
+        StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork CheckAccessLog
+        ReportAccessLog
+    }
     site { PutRemote DeleteRemote ListRemotes ChangeSite GetSiteStatus LeaseSites PullSiteWork ReadMirror ApplyMirror }
     cluster {
         Status RollbackStatus GetCapacity GetSpace GetShardMap AddShard AcceptRollback ReleaseRestore PinBlocks

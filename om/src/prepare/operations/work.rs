@@ -34,6 +34,7 @@ declare! { |r|
     LookupWork = "LOOKUP_WORK", Probe, Gateway, Cluster, NO_LIST => rule_only
     ReportWork = "REPORT_WORK", Probe, Gateway, Cluster,
         (r.running.len().max(r.results.len()), REPORTED_MAX, "work items") => rule_only
+    CheckAccessLog = "CHECK_ACCESS_LOG", Probe, S3Gateway, Cluster, NO_LIST => rule_only
     ReportAccessLog = "REPORT_ACCESS_LOG", Probe, S3Gateway, Cluster, NO_LIST => rule_only
     RewriteWork(om::RewriteKey) = "REWRITE_WORK", Change, Gateway, key(&r.bucket, &r.key), NO_LIST => rule_only
 }
