@@ -47,7 +47,7 @@ actions! {
 }
 
 impl Action {
-    /// Returns the action that reads of any version what this one reads of the latest.
+    /// Returns this action's counterpart for specific versions.
     pub(crate) const fn on_versions(self) -> Option<Self> {
         match self {
             Self::ListBucket => Some(Self::ListBucketVersions),

@@ -30,7 +30,9 @@ impl BucketNames<'_> {
     /// Returns the keys for which a client that used any of the names has typed a path.
     fn keys_of<'p>(&self, typed: &'p [u8]) -> Vec<&'p [u8]> {
         let path = without_reserved(typed);
-        let in_links = self.links.iter().filter_map(|link| below(path, link));
+        // Hadoop's clients know the bucket `tmp/tmp` as `/tmp`.
+        let names = self.links.iter().flat_map(|link| [Some(link.as_str()), (link == "tmp/tmp").then_some("tmp")]);
+        let in_links = names.filter_map(|name| below(path, name?));
         [path].into_iter().chain(self.without_own(path)).chain(in_links).collect()
     }
 }
@@ -151,6 +153,12 @@ mod tests {
     #[test]
     fn limits_the_original_paths() {
         assert_eq!(without_suffixes("a12/".repeat(1000).as_bytes()).len(), ORIGINALS_MAX);
+    }
+
+    #[test]
+    fn a_link_at_tmp_has_a_short_name() {
+        let links = ["tmp/tmp".to_owned()];
+        assert!(BucketNames { links: &links, ..NAMES }.keys_of(b"tmp/hr/x").contains(&&b"hr/x"[..]));
     }
 
     #[test]

@@ -78,7 +78,8 @@ pub(crate) fn resolve<'a>(
     Ok(ResolvedPath { as_of: None, path: Cow::Borrowed(path), rest_length: path.len() })
 }
 
-/// Returns the row that an object has now, if a snapshot shows it as `row` at `path` and it still has that name.
+/// Returns the row that an object has now, if a snapshot shows it as `row` at `path` and it still has that name and
+/// content.
 pub(crate) fn present_row(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -89,7 +90,8 @@ pub(crate) fn present_row(
         |(_, name, rest): &(_, &[u8], &[u8])| bucket.last_snapshot != 0 && !name.is_empty() && !rest.is_empty();
     let Some((directory, _, rest)) = split_snapshot(path).filter(is_snapshot) else { return Ok(None) };
     let found = version::find(view, bucket, &[directory, rest].concat(), &VersionId::of(row))?;
-    Ok(found.and_then(|version| version.row).filter(|present| present.inode() == row.inode()))
+    let content = |row: &KeyRow| (row.inode(), row.client_generation());
+    Ok(found.and_then(|version| version.row).filter(|present| content(present) == content(row)))
 }
 
 /// Returns the path, with a trailing slash, that the directory of `scope` had at `sequence`.

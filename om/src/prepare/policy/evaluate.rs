@@ -180,7 +180,8 @@ impl<'a> Evaluator<'a> {
             Target::Listing(path, _) | Target::Key(path, _) | Target::Upload(path, _) | Target::MovedTree(_, path) => {
                 path
             }
-            Target::Prefix(path)
+            Target::Changes(path)
+            | Target::Prefix(path)
             | Target::Entry(path)
             | Target::Tree(path)
             | Target::Status(path)
@@ -228,6 +229,14 @@ impl<'a> Evaluator<'a> {
             }
             Target::Bucket => self.decide(action, Query::default()),
             Target::Listing(prefix, delimiter) => self.decide(action, Query::listing(prefix, delimiter)),
+            Target::Changes(prefix) => {
+                let listing = |action| self.decide(action, Query::listing(prefix, b""));
+                let scope = self.rules().scope;
+                match scope.has_versions && scope.has_level_two {
+                    true => listing(action).min(listing(Action::ListBucketVersions)),
+                    false => listing(action),
+                }
+            }
             Target::Key(name, version) => {
                 let row = match self.depends_on_object(action) {
                     true => self.find_version(bucket, name, version)?,

@@ -24,6 +24,8 @@ pub enum Target {
     Bucket,
     /// A listing with this prefix and delimiter.
     Listing(Bytes, Bytes),
+    /// The changes since a snapshot below this prefix.
+    Changes(Bytes),
     /// A key, and its version or an empty string.
     Key(Bytes, String),
     /// A file or a directory. The path may lack a directory's trailing slash, or add one to a file.
@@ -54,9 +56,12 @@ impl Target {
         match self {
             Self::Listing(one, other) | Self::MovedTree(one, other) => one.len().max(other.len()),
             Self::Key(path, id) | Self::Upload(path, id) => path.len().max(id.len()),
-            Self::Prefix(path) | Self::Entry(path) | Self::Tree(path) | Self::Status(path) | Self::Children(path) => {
-                path.len()
-            }
+            Self::Changes(path)
+            | Self::Prefix(path)
+            | Self::Entry(path)
+            | Self::Tree(path)
+            | Self::Status(path)
+            | Self::Children(path) => path.len(),
             Self::Bucket | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
         }
     }
@@ -204,7 +209,7 @@ pub fn diff(request: &om::DiffSnapshots) -> Result<Needs, Error> {
     let (directory, _, subdirectory) = crate::core::snapshots::diff::split_name(&request.from);
     let slash = if subdirectory.is_empty() || subdirectory.ends_with('/') { "" } else { "/" };
     let prefix = Bytes::from([directory, subdirectory, slash].concat());
-    Ok(bucket(&request.bucket)?.grant(Action::ListBucket, Target::Listing(prefix, Bytes::new())))
+    Ok(bucket(&request.bucket)?.grant(Action::ListBucket, Target::Changes(prefix)))
 }
 
 pub fn snapshot_directory(name: &str) -> Bytes {
@@ -328,7 +333,8 @@ pub(crate) fn job(Job { address, rules, .. }: &Job) -> Result<Vec<Needs>, Error>
         Rules::Logging(it) => {
             let target = om::BucketAddress { bucket: it.bucket.clone(), ..address.to_wire() };
             let write = bucket(&Some(target))?.grant(Action::PutObject, keys(&it.prefix));
-            vec![needs.grant(Action::ListBucket, names("")), write]
+            // ORDER: a gateway that learns that the source is gone relies on the check of the target.
+            vec![write, needs.grant(Action::ListBucket, names(""))]
         }
         Rules::Lifecycle(it) => {
             let mut expiry = request(Change::of_expiry());
