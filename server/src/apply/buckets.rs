@@ -271,7 +271,14 @@ impl Planner<'_> {
     ) -> Result<()> {
         let address = Some(bucket.address.clone());
         let request = om::GetBucketWork { bucket: address.clone() };
-        let work = self.target.client.get_bucket_work(&self.context(), request).await?;
+        let work = match self.target.client.get_bucket_work(&self.context(), request).await {
+            // A policy may keep even an admin from the bucket's data, and with it from the state of its work.
+            Err(error) if error.code == ErrorCode::PermissionDenied => {
+                tracing::warn!(%error, bucket = subject.1, "cannot tell who has set the {name}; leaving them as they are");
+                return Ok(());
+            }
+            work => work?,
+        };
         if let Some(author) = work.other_authors.get(&(kind as i32)) {
             let request = om::PutSetting { address, kind: kind as i32, document: Some(rules.into()) };
             self.update(subject, format!("take over the {name} from `{author}`"), Request::PutSetting(request));

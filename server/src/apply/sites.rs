@@ -100,8 +100,9 @@ impl Planner<'_> {
             Rules::Document(rules) => rules.clone(),
         });
         let document = rules.as_ref().map(Message::encode_to_vec);
+        let is_read_only = current.and_then(|info| info.site).is_some_and(|role| role.is_read_only());
         if document == if current.is_some() { self.setting(bucket, SettingKind::SiteRules).await? } else { None } {
-            let Some(rules) = document else { return Ok(()) };
+            let Some(rules) = document.filter(|_| !is_read_only) else { return Ok(()) };
             return self.take_over(subject, bucket, (SettingKind::SiteRules, "replication rules"), rules).await;
         }
         let mut detail = "stop site replication".to_owned();
@@ -118,7 +119,7 @@ impl Planner<'_> {
                 );
             } else if !is_mirror && !has_lock && versioning != Some(Versioning::Enabled) {
                 self.refuse(subject, "site replication needs `versioning = \"enabled\"`");
-            } else if current.and_then(|info| info.site).is_some_and(|role| role.is_read_only()) {
+            } else if is_read_only {
                 self.refuse(subject, "its rules cannot change while the other site is its primary");
             } else if let Err(error) = ozone_om::check_site_rules(&rules) {
                 self.refuse(subject, error.message);
