@@ -105,3 +105,11 @@ fn the_files_of_an_earlier_layout_are_found_after_the_finalization() {
     test.bucket.fixture.layout = LAYOUT;
     assert_eq!((test.drain(), test.drain()), (1, 0));
 }
+
+#[test]
+fn no_file_is_queued_before_the_finalization() {
+    let mut test = with_bucket(coded());
+    test.bucket.fixture.layout = Feature::Fragments.layout() - 1;
+    write(&mut test, coded(), OpenMode::Create, &[2 * MIB; 24]);
+    assert_eq!(test.drain(), 0);
+}

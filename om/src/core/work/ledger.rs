@@ -31,6 +31,8 @@ pub(crate) struct Ledger {
     rows: BTreeMap<Item, (Option<WorkRow>, Option<WorkRow>)>,
     sequence: u64,
     now_ms: u64,
+    /// Whether the layout version lets fragmented files have rows.
+    queues_fragments: bool,
 }
 
 /// Returns whether a pass with this cursor has visited an item.
@@ -125,7 +127,7 @@ impl Ledger {
             self.count(bucket, &new, Amount::plus);
             let is_due = new.row.has_fallback
                 || new.row.due_target().is_some()
-                || new.is_fragmented()
+                || self.queues_fragments && new.is_fragmented()
                 || new.is_converting(bucket, &self.state) && has_passed(self.state.queue_cursor.as_ref(), &new.item);
             let row = match queued.remove(&new.row.generation) {
                 Some((old, row)) if has_same_task(&old, &new.row) => row,
@@ -154,12 +156,20 @@ fn has_same_task(old: &KeyRow, new: &KeyRow) -> bool {
 impl Tx<'_> {
     /// Returns the work of a bucket for updating. The layout version must have the work table.
     pub fn ledger(&mut self, bucket: &BucketRow) -> Result<&mut Ledger, CoreError> {
+        let queues_fragments = self.has(Feature::Fragments);
         Ok(match self.ledgers.entry(BucketId(bucket.id)) {
             Entry::Occupied(ledger) => ledger.into_mut(),
             Entry::Vacant(slot) => {
                 let (state, sequence, now_ms) =
                     (work::state(self.view, bucket)?, self.stamp.sequence, self.stamp.now_ms);
-                slot.insert(Ledger { stored: state.clone(), state, rows: BTreeMap::new(), sequence, now_ms })
+                slot.insert(Ledger {
+                    stored: state.clone(),
+                    state,
+                    rows: BTreeMap::new(),
+                    sequence,
+                    now_ms,
+                    queues_fragments,
+                })
             }
         })
     }

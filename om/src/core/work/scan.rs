@@ -208,7 +208,7 @@ fn count(tx: &mut Tx<'_>, bucket: &BucketRow, step: &ScanStep) -> Result<(), Cor
         }
         let Some(object) = Object::decode(item, value)? else { continue };
         object.count(bucket, &mut tx.ledger(bucket)?.state, Amount::plus);
-        if object.is_fragmented() {
+        if tx.has(Feature::Fragments) && object.is_fragmented() {
             let view = tx.view;
             tx.ledger(bucket)?.enqueue(view, bucket, &object)?;
         }
