@@ -33,7 +33,8 @@ async fn settle_due(gateway: Arc<Gateway>, due: DueStream) -> StreamResult {
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let (mut running, mut results) = (JoinSet::new(), Vec::new());
     loop {
-        let limit = (RUNNING_MAX - running.len()) as u32;
+        // A gateway that stops would leave its attempts unfinished.
+        let limit = if gateway.drain.closing.is_cancelled() { 0 } else { (RUNNING_MAX - running.len()) as u32 };
         let (ctx, request) =
             (CallContext::new("streams", None, POLL_TIMEOUT), PollWriteStreams { results: results.clone(), limit });
         match gateway.fs.client().poll_write_streams(&ctx, request).await {

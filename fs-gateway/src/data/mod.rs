@@ -4,6 +4,7 @@
 //! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
 //! In a cluster with certificates, other gateways connect to the same port with mutual TLS (`peer.rs`).
 
+mod block_write;
 pub(crate) mod due_streams;
 mod fan_out;
 mod handshake;
@@ -13,6 +14,9 @@ mod peer;
 mod pending_acks;
 mod read;
 mod receive;
+mod settlement;
+#[cfg(test)]
+mod simulation;
 mod standby;
 pub(crate) mod unsynced;
 mod write;

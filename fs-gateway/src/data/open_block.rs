@@ -1,4 +1,5 @@
-//! An HDFS block that is being written: its file's writer, and the copies of the data that is not synced yet.
+//! An HDFS block that is being written. It performs the steps of its state machine (`block_write.rs`) on the file's
+//! writer, the standby and the OM.
 
 use std::io;
 use std::time::Duration;
@@ -8,73 +9,39 @@ use ozone_client::FileWriter;
 use ozone_client::flow::Flow;
 use ozone_client::memory::Memory;
 use ozone_client::proto::om::v1::WriteStreamFound;
-use ozone_client::write::{Unsynced, UnsyncedReader, with_replication};
+use ozone_client::write::{UnsyncedReader, with_replication};
 use ozone_common::replication::Replication;
 use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::rate_limit::Throttle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::standby::{STANDBY_BYTES_MAX, Standby};
+use super::block_write::{BlockWrite, Buffers, Layout, Step, Store};
+use super::pending_acks::BlockExtent;
+use super::standby::Standby;
 use super::unsynced;
 use crate::block_token::BlockClaims;
-use crate::state::group_commit::{ActiveStep, ClientGroups, SMALL_FILE_MAX, Step};
+use crate::state::group_commit::{self, ActiveStep, ClientGroups, SMALL_FILE_MAX};
 use crate::state::standby_buffers::Chunk;
 use crate::state::{Gateway, OpenFile, STREAM_MEMORY};
 
-/// Maximum number of unsynced bytes that a block may buffer without a memory reservation.
-const UNRESERVED_BYTES_MAX: u64 = 256 << 10;
 /// Time that a write waits to be admitted as a transfer. If it is not admitted, it continues with small buffers.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of bytes that Hadoop's client certainly sends ahead of the acknowledgements. Its window is 81 packets, or
-/// 4.98 MiB, of which the writer may buffer a part.
-const CLIENT_WINDOW: u64 = 4 << 20;
-/// The standby gets the start of a stripe in batches of this many bytes. Every stripe size is a multiple of it.
-const STANDBY_BATCH: u64 = 512 << 10;
-
-/// The place from which another gateway can get the data that this one acknowledges before it is synced.
-pub(super) enum Backup {
-    /// The members of the uncommitted block. The standby gets only the start of each stripe that exceeds the client's
-    /// window. It takes over if the datanodes cannot be the backup.
-    Datanodes(Option<Standby>),
-    Standby(Standby),
-    /// There is none, or the client would not ask for it.
-    None,
-}
-
-/// The state of the file's write stream at the OM (`unsynced.rs`).
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Record {
-    /// It is absent, or from an earlier HDFS block.
-    Missing,
-    /// It names this gateway and this block, if any.
-    Block(Option<u64>),
-    /// The upgrade is not finalized.
-    Unsupported,
-}
 
 pub(super) struct OpenBlock<'a> {
     gateway: &'a Gateway,
     claims: &'a BlockClaims,
     /// The file's replication, as in [`BlockClaims`]. A token for pipeline recovery lacks it.
     replication: u32,
-    is_encrypted: bool,
-    /// The stripe size in bytes, or 0 if the file is replicated.
-    stripe: u64,
+    pub machine: BlockWrite,
     pub writer: FileWriter,
-    /// Size in bytes at which the block is full.
-    pub size: u64,
-    /// Number of bytes received.
-    pub received: u64,
-    /// Number of bytes received since the last sync.
-    unsynced: u64,
-    /// The transfer memory. It is reserved once the client streams data, and released when the client flushes, because
-    /// a log that is synced after each record needs little memory.
-    pub flow: Option<Flow>,
-    pub backup: Backup,
+    /// The data that the machine has taken last, until it is written.
+    latest: Chunk,
+    /// See [`Buffers`].
+    flow: Option<Flow>,
+    pub standby: Option<Standby>,
     /// This gateway's data transfer address, as other gateways reach it.
     pub address: String,
-    record: Record,
     inherited: Option<Box<Inherited>>,
     /// The bandwidth limits. They are not part of `flow`, because a client that flushes often has no flow.
     pub throttle: Throttle,
@@ -129,121 +96,91 @@ impl<'a> OpenBlock<'a> {
         if let Some(holder) = holder {
             writer.set_holder(holder.to_owned());
         }
+        let layout = Layout {
+            extent: BlockExtent { start: claims.start, size: file.block_size },
+            stripe: scheme.map_or(0, |scheme| scheme.stripe_size() as u64),
+            is_encrypted: file.is_encrypted,
+            unsynced_max: gateway.config.unsynced_max.get(),
+        };
         Ok(Self {
             gateway,
             claims,
             replication: file.replication.map_or(0, Replication::number),
-            is_encrypted: file.is_encrypted,
-            stripe: scheme.map_or(0, |scheme| scheme.stripe_size() as u64),
+            machine: BlockWrite::new(layout, received),
             writer,
-            size: file.block_size,
-            received,
-            unsynced: 0,
+            latest: Chunk::default(),
             flow: None,
-            backup: Backup::None,
+            standby: None,
             address: String::new(),
-            record: Record::Missing,
             inherited: None,
             throttle: gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket),
             groups: gateway.group_commit.client(&claims.user, holder.unwrap_or_default()),
         })
     }
 
-    /// Returns the number of the block's bytes that are durable.
-    pub fn synced(&self) -> u64 {
-        self.received - self.unsynced
-    }
-
-    pub fn is_backed_by_datanodes(&self) -> bool {
-        matches!(self.backup, Backup::Datanodes(_))
-    }
-
-    fn standby(&mut self) -> Option<&mut Standby> {
-        match &mut self.backup {
-            Backup::Datanodes(standby) => standby.as_mut(),
-            Backup::Standby(standby) => Some(standby),
-            Backup::None => None,
+    pub fn buffers(&self) -> Buffers {
+        match &self.flow {
+            None => Buffers::Unreserved,
+            Some(flow) if flow.is_narrow() => Buffers::Narrow,
+            Some(_) => Buffers::Wide,
         }
     }
 
-    /// Gives up on the datanodes as the backup.
-    fn use_standby(&mut self) {
-        if let Backup::Datanodes(standby) = &mut self.backup {
-            self.backup = standby.take().map_or(Backup::None, Backup::Standby);
-        }
+    /// Keeps the data that the machine has just taken, for its [`Store::Write`].
+    pub fn set_latest(&mut self, offset: u64, bytes: Bytes) {
+        self.latest = (offset, bytes);
     }
 
-    /// Makes the standby the backup of an erasure-coded file, because its stripes do not arrive at the datanodes in
-    /// time.
-    pub async fn stop_waiting_for_stripes(&mut self) -> Result<(), Error> {
-        if self.stripe != 0 && self.is_backed_by_datanodes() {
-            // The standby lacks the data since the last sync.
-            Box::pin(self.sync()).await?;
-            self.use_standby();
+    /// Performs one step of the machine, and tells it the outcome.
+    pub async fn perform(&mut self, step: Store) -> Result<(), Error> {
+        match step {
+            Store::Write { offset, is_for_standby } => self.write(offset, is_for_standby).await?,
+            Store::Reserve => {
+                // ORDER: wait for datanodes before reserving memory, so that a waiting write holds none.
+                self.writer.await_placement().await?;
+                self.flow = open_flow(&self.gateway.memory).await;
+            }
+            Store::Sync => self.sync().await?,
+            Store::Inspect => self.machine.inspected(self.writer.unsynced()),
+            Store::Record(stored) => {
+                let (block, grant) = stored.unzip();
+                self.record_block(block, grant).await?;
+            }
+            Store::Replicate => self.copy_to_standby().await,
+            Store::Release => self.release_standby().await,
+            Store::Push => self.writer.push().await?,
         }
         Ok(())
     }
 
-    /// Returns the number of bytes at the start of a stripe that must be acknowledged for the client to send its end.
-    fn stripe_head(&self) -> u64 {
-        self.stripe.saturating_sub(CLIENT_WINDOW)
-    }
-
-    /// Returns whether the standby may need the next `count` bytes. Stripes start at the last sync.
-    fn is_for_standby(&self, count: u64) -> bool {
-        let (head, position) = (self.stripe_head(), self.unsynced.checked_rem(self.stripe).unwrap_or(0));
-        let is_in_head = head != 0 && (position < head || position + count > self.stripe);
-        is_in_head || self.record == Record::Missing || !self.is_backed_by_datanodes()
-    }
-
-    /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its
-    /// last partial checksum chunk. After pipeline recovery, it resends all unacknowledged packets.
-    pub async fn append(&mut self, offset: u64, bytes: Bytes) -> Result<(), Error> {
-        let overlap = self.received.checked_sub(offset).ok_or_else(|| {
-            Error::new(
-                ErrorCode::OutOfOrder,
-                format!("packet offset {offset} is beyond block length {}", self.received),
-            )
-        })?;
-        let new = bytes.slice(bytes.len().min(usize::try_from(overlap).unwrap_or(usize::MAX))..);
-        if new.is_empty() {
-            return Ok(());
+    /// Performs the steps that a call has queued which does not concern the client.
+    pub async fn perform_queued(&mut self) -> Result<(), Error> {
+        while let Some(step) = self.machine.next_queued(self.buffers(), Instant::now()) {
+            let Step::Store(step) = step else { return Err(Error::internal(format!("{step:?} needs a client"))) };
+            // Boxed, to keep this rare case out of every write's future.
+            Box::pin(self.perform(step)).await?;
         }
+        Ok(())
+    }
+
+    async fn write(&mut self, offset: u64, is_for_standby: bool) -> Result<(), Error> {
+        let (start, bytes) = std::mem::take(&mut self.latest);
+        let new = bytes.slice((offset - start) as usize..);
         // Copy the payload, so that a few new bytes do not keep a large packet in memory without a reservation.
         let new = if 2 * new.len() < bytes.len() { Bytes::copy_from_slice(&new) } else { new };
-        if self.is_encrypted {
-            self.use_standby();
-        } else if self.flow.as_ref().is_some_and(Flow::is_narrow) {
-            self.stop_waiting_for_stripes().await?;
-        }
-        let offset = self.received;
-        if self.is_for_standby(new.len() as u64)
-            && let Some(standby) = self.standby()
-        {
+        if let Some(standby) = self.standby.as_mut().filter(|_| is_for_standby) {
             standby.add(offset, new.clone());
         }
-        self.received += new.len() as u64;
-        self.unsynced += new.len() as u64;
         if let Some(flow) = &mut self.flow {
             flow.received(new.len());
         }
-        self.writer.write(new).await?;
-        if self.flow.is_none() && self.unsynced > UNRESERVED_BYTES_MAX {
-            // ORDER: wait for datanodes before reserving memory, so that a waiting write holds none.
-            self.writer.await_placement().await?;
-            self.flow = open_flow(&self.gateway.memory).await;
-        }
-        let unsynced_max = match (&self.flow, &self.backup) {
-            (None, _) => UNRESERVED_BYTES_MAX,
-            // Slow streams must not fill the standby's memory. Each sync adds a block, so long files sync less often.
-            (Some(flow), Backup::Standby(_)) if flow.is_narrow() => {
-                (self.writer.length() >> 10).clamp(UNRESERVED_BYTES_MAX, STANDBY_BYTES_MAX)
-            }
-            (Some(_), _) => u64::MAX,
-        };
-        let is_standby_full = self.standby().is_some_and(|standby| standby.length() > STANDBY_BYTES_MAX);
-        let unsynced_max = unsynced_max.min(self.gateway.config.unsynced_max.get());
-        if self.unsynced > unsynced_max || is_standby_full { self.sync().await } else { Ok(()) }
+        self.writer.write(new).await
+    }
+
+    /// Appends data of an earlier writer.
+    async fn append(&mut self, offset: u64, bytes: Bytes) -> Result<(), Error> {
+        let known = self.machine.inherit(offset..offset + bytes.len() as u64)?;
+        self.writer.write(bytes.slice(known as usize..)).await
     }
 
     /// Secures the data that this gateway has buffered as the standby of an earlier writer. Returns the length that the
@@ -251,7 +188,7 @@ impl<'a> OpenBlock<'a> {
     pub fn inherit_buffered(&mut self) -> u64 {
         let inherited = self.inherited.get_or_insert_default();
         inherited.buffered = self.gateway.standby_buffers.get(self.claims);
-        inherited.extend(self.received)
+        inherited.extend(self.machine.received())
     }
 
     /// Like [`Self::inherit_buffered`], for the data that the earlier writer has left on datanodes.
@@ -263,13 +200,15 @@ impl<'a> OpenBlock<'a> {
             let ctx = self.gateway.block_context(self.claims);
             inherited.stored = Some((offset, self.gateway.fs.client().read_unsynced(&ctx, block).await?));
         }
-        Ok(inherited.extend(self.received))
+        Ok(inherited.extend(self.machine.received()))
     }
 
     /// Copies the inherited data into the file, if there is any.
     pub async fn append_inherited(&mut self) -> Result<(), Error> {
         let Some(inherited) = self.inherited.as_mut().map(std::mem::take) else { return Ok(()) };
         if let Some((mut offset, mut reader)) = inherited.stored {
+            // The copy proceeds even without memory, because the datanodes keep its source only briefly.
+            Box::pin(self.perform(Store::Reserve)).await?;
             while reader.remaining() > 0 {
                 for bytes in Box::pin(reader.next()).await? {
                     let length = bytes.len() as u64;
@@ -278,17 +217,19 @@ impl<'a> OpenBlock<'a> {
                 }
             }
         }
+        let has_buffers = !inherited.buffered.is_empty();
         // The data after a gap was not acknowledged, so the client sends it again.
         for (offset, bytes) in inherited.buffered {
-            if offset <= self.received {
+            if offset <= self.machine.received() {
                 Box::pin(self.append(offset, bytes)).await?;
             }
         }
         self.inherited = None;
-        Box::pin(self.sync()).await?;
+        self.machine.sync();
+        self.perform_queued().await?;
         // ORDER: the buffers stay until their data is durable, because another recovery needs them if this one fails.
         // Only a pipeline recovery has fenced their writer, which could otherwise still add to them.
-        if self.claims.is_recovery() {
+        if has_buffers && self.claims.is_recovery() {
             self.gateway.standby_buffers.discard(self.claims);
         }
         Ok(())
@@ -307,94 +248,63 @@ impl<'a> OpenBlock<'a> {
         }
     }
 
-    /// Makes sure that the OM names this gateway as the file's writer.
-    pub async fn record_gateway(&mut self) -> Result<(), Error> {
-        if self.record == Record::Missing { self.record_block(None, None).await } else { Ok(()) }
-    }
-
     /// Records that this gateway writes the file, and that `block` has the data after the file's end. `grant`
     /// contains the block, or is `None` if the block is that of the stream that this gateway takes over.
     pub async fn record_block(&mut self, block: Option<u64>, grant: Option<u64>) -> Result<(), Error> {
-        let claims = BlockClaims { path: Bytes::new(), replication: self.replication, ..self.claims.clone() };
+        let standby = match self.claims.is_recovery() {
+            _ if !self.machine.layout.needs_standby() => String::new(),
+            // If this recovery fails, the next one needs the data that this gateway has held for the earlier writer.
+            true => self.address.clone(),
+            false => self.claims.standby.clone(),
+        };
+        let claims = BlockClaims { path: Bytes::new(), replication: self.replication, standby, ..self.claims.clone() };
         let offset = self.writer.length();
         // Boxed, to keep the rarely used state out of every write's future.
         match Box::pin(unsynced::record(self.gateway, &claims, &self.address, (block, grant), offset)).await {
-            Ok(()) => self.record = Record::Block(block),
-            Err(error) if error.code == ErrorCode::NotSupported => {
-                self.record = Record::Unsupported;
-                self.use_standby();
-            }
-            Err(error) => return Err(error),
-        }
-        if self.stripe_head() == 0
-            && let Backup::Datanodes(Some(standby)) = &mut self.backup
-        {
-            standby.release().await;
+            Err(error) if error.code != ErrorCode::NotSupported => return Err(error),
+            outcome => self.machine.recorded(block, outcome.is_ok()),
         }
         Ok(())
     }
 
-    /// If the datanodes are the backup, returns the number of the block's bytes that another gateway could recover, and
-    /// whether more are on their way to the datanodes.
-    pub async fn recoverable(&mut self) -> Result<Option<(u64, bool)>, Error> {
-        if !self.is_backed_by_datanodes() {
-            return Ok(None);
-        }
-        let (length, is_growing) = match self.writer.unsynced() {
-            Unsynced::Buffered => (0, false),
-            Unsynced::InBlock { block, grant, length, is_growing } => {
-                if self.record != Record::Block(Some(block)) {
-                    self.record_block(Some(block), Some(grant)).await?;
-                }
-                (length, is_growing)
-            }
-            _ => self.sync().await.map(|()| (0, false))?,
-        };
-        // The standby gets the head of the next stripe before that is acknowledged.
-        let stripe_start = length - length.checked_rem(self.stripe).unwrap_or(0);
-        let head = (self.unsynced - stripe_start).min(self.stripe_head()) / STANDBY_BATCH * STANDBY_BATCH;
-        let end = self.synced() + length.max(stripe_start + head);
-        Ok((self.record != Record::Unsupported).then_some((end, is_growing)))
-    }
-
-    /// Starts to send the buffered data of a replicated file to the datanodes. A part of a stripe would not help.
-    pub async fn push(&mut self) -> Result<(), Error> {
-        if self.stripe == 0 { self.writer.push().await } else { Ok(()) }
-    }
-
-    /// Copies the data to the standby that it needs. If the standby fails, the write continues without it, as an HDFS
-    /// pipeline does.
-    pub async fn copy_to_standby(&mut self) {
-        if let Some(standby) = self.standby()
+    async fn copy_to_standby(&mut self) {
+        if let Some(standby) = &mut self.standby
             && let Err(error) = standby.replicate().await
         {
             tracing::warn!(%error, "standby gateway failed; continuing the block write without it");
             metrics::counter!("ozone_fs_standbys_lost_total").increment(1);
-            self.backup = if self.is_backed_by_datanodes() { Backup::Datanodes(None) } else { Backup::None };
+            self.standby = None;
+            self.machine.lose_standby();
+        }
+    }
+
+    async fn release_standby(&mut self) {
+        if let Some(standby) = &mut self.standby {
+            standby.release().await;
         }
     }
 
     /// Waits for the client's other threads to reach `step`, if the file is small.
-    async fn join_group(&mut self, step: Step) -> Option<ActiveStep> {
-        if self.writer.length() + self.unsynced > SMALL_FILE_MAX {
+    async fn join_group(&mut self, step: group_commit::Step) -> Option<ActiveStep> {
+        if self.claims.start + self.machine.received() > SMALL_FILE_MAX {
             return None;
         }
         Some(self.groups.join(step).await)
     }
 
-    /// Syncs because the client waits for an acknowledgement. Only a file's first flush joins a group: a later one
-    /// belongs to a log, whose writer needs low latency.
+    /// Performs [`Step::Flush`] up to its acknowledgement. Only a file's first flush joins a group: a later one belongs
+    /// to a log, whose writer needs low latency.
     pub async fn flush(&mut self) -> Result<(), Error> {
-        let _active = if self.writer.length() == 0 { self.join_group(Step::Flush).await } else { None };
-        self.sync().await
+        let _active = if self.writer.length() == 0 { self.join_group(group_commit::Step::Flush).await } else { None };
+        self.sync().await?;
+        // A slow transfer keeps its flow, because the flow records that the transfer is slow.
+        self.flow.take_if(|flow| !flow.is_narrow());
+        Ok(())
     }
 
-    pub async fn sync(&mut self) -> Result<(), Error> {
+    async fn sync(&mut self) -> Result<(), Error> {
         self.writer.sync().await?;
-        self.unsynced = 0;
-        if let Some(standby) = self.standby() {
-            standby.release().await;
-        }
+        self.release_standby().await;
         Ok(())
     }
 
@@ -404,13 +314,13 @@ impl<'a> OpenBlock<'a> {
         let lease = self.writer.lease();
         // Only the gateway that opened the file closes it here. That gateway receives `complete`, and would not know
         // that another gateway had closed the file.
-        if file_continues || self.received >= self.size || self.gateway.open_files.get(&lease).is_none() {
+        if file_continues || self.machine.is_full() || self.gateway.open_files.get(&lease).is_none() {
             return self.sync().await;
         }
-        let _active = self.join_group(Step::Close).await;
+        let _active = self.join_group(group_commit::Step::Close).await;
         self.writer.close().await?;
         self.gateway.closed_leases.put(lease, ());
-        if let Backup::Datanodes(Some(standby)) | Backup::Standby(standby) = &mut self.backup {
+        if let Some(standby) = &mut self.standby {
             standby.release().await;
         }
         Ok(())

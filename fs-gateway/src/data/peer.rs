@@ -49,7 +49,8 @@ impl Link {
 /// Connects to the gateway at `address`, and starts `operation` on the block of a write token.
 pub(super) async fn connect(address: &str, link: &Link, operation: u8, block: &BaseHeader) -> io::Result<Connection> {
     let address = split_address(address).ok_or_else(|| io::Error::other(format!("`{address}` is not `host:port`")))?;
-    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    let unreachable = |_| io::Error::new(io::ErrorKind::HostUnreachable, "connection timeout");
+    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(unreachable)??;
     let mut connection = match link {
         Link::Tls(tls) => {
             ozone_rpc::socket::tune(&socket)?;

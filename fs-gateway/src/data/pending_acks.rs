@@ -270,6 +270,11 @@ impl PendingAcks {
         }
     }
 
+    /// Records a packet that must never be acknowledged as a success.
+    pub fn add_rejected(&mut self, seqno: i64) {
+        self.packets.push((seqno, self.acknowledged));
+    }
+
     /// Returns whether the client sent nothing until the last sync was acknowledged, and then continued at once.
     pub fn has_waited_for_sync(&self) -> bool {
         self.waits_after.is_some()

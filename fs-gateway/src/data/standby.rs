@@ -1,6 +1,6 @@
 //! The standby protocol. A second gateway buffers the data that the first gateway acknowledges before it is durable, so
 //! that a write survives the failure of either gateway. It is needed only for data that the datanodes cannot return:
-//! that of encrypted files, and the start of a stripe that is larger than the client's window (`open_block.rs`).
+//! that of encrypted files, and the start of a stripe that is larger than the client's window (`block_write.rs`).
 //!
 //! ```text
 //!   client ──packets──▶ gateway ──▶ datanodes, OM
@@ -24,8 +24,6 @@ use super::{Connection, STAND_BY, SUCCESS, WRITER_IDLE_TIMEOUT};
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
 use crate::state::standby_buffers::{BlockBuffer, Chunk};
 
-/// LIMIT: maximum number of bytes that a standby buffers for one file. At this size the writing gateway syncs the file.
-pub(super) const STANDBY_BYTES_MAX: u64 = 32 << 20;
 /// Time for which the standby keeps its data after the writing gateway fails. A client takes up to 70 s to notice the
 /// failure.
 pub(super) const RETENTION: Duration = Duration::from_secs(120);
@@ -36,25 +34,17 @@ pub(super) struct Standby {
     block: BaseHeader,
     link: Link,
     unsent: Vec<Chunk>,
-    /// Number of bytes that were added since the last release.
-    length: u64,
     /// The connection, which is open only while the standby has buffered data.
     connection: Option<Connection>,
 }
 
 impl Standby {
     pub fn new(address: String, block: BaseHeader, link: Link) -> Self {
-        Self { address, block, link, unsent: Vec::new(), length: 0, connection: None }
-    }
-
-    /// Returns the number of bytes that the standby holds or will get.
-    pub fn length(&self) -> u64 {
-        self.length
+        Self { address, block, link, unsent: Vec::new(), connection: None }
     }
 
     /// Queues received data for the next [`Self::replicate`].
     pub fn add(&mut self, offset: u64, bytes: Bytes) {
-        self.length += bytes.len() as u64;
         self.unsent.push((offset, bytes));
     }
 
@@ -81,7 +71,6 @@ impl Standby {
     /// Tells the standby to drop its data. Call once it is no longer needed.
     pub async fn release(&mut self) {
         self.unsent.clear();
-        self.length = 0;
         if let Some(mut connection) = self.connection.take() {
             let end = PacketHeader { last_packet_in_block: true, ..PacketHeader::default() };
             // If this packet is lost, the standby drops the data after its retention time.

@@ -2,19 +2,7 @@
 //!
 //! Before a gateway acknowledges such data, it records a *write stream* at the OM: its own address, and the block in
 //! which datanodes hold the data. A reader, a flush, a lease recovery or the OM (`due_streams.rs`) then has any gateway
-//! call [`settle`]:
-//!
-//! ```text
-//!   get the write stream ──▶ ask its gateway to sync ──▶ done
-//!                               │ that gateway has lost the stream
-//!                               ▼
-//!                            read the block back from the datanodes, and append it to the file
-//!                               │ the writer may never return
-//!                               ▼
-//!                            ask the standby to append what it holds
-//! ```
-//! The append uses the epoch of the lost stream, so the OM rejects it once the client has resumed the file elsewhere.
-//! The gateway that resumes the file records its own stream at once, and is then asked instead.
+//! call [`settle`], which takes the actions of `settlement.rs`.
 
 use std::io;
 use std::time::Duration;
@@ -27,44 +15,31 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::open_block::OpenBlock;
 use super::peer::{self, Link};
+pub(crate) use super::settlement::Need;
+use super::settlement::{Action, Outcome, Settlement, Stream};
 use super::{APPEND_STANDBY, Connection, ERROR, SUCCESS, SYNC_STREAM};
 use crate::block_token::{BlockClaims, TOKEN_TTL_MS};
 use crate::hadoop::{BaseHeader, PipelineAck};
 use crate::state::{Gateway, OpenFile};
 
-/// The pause before the next attempt to reach the gateway that writes a file.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which a write waits for the OM to record its stream. A sync waits as long.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 /// LIMIT: the time for which a reader or a lease recovery waits for the writing gateway.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// LIMIT: the time for which they wait until a gateway that has resumed the file records its own stream.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Why the data of an open file is needed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
-    Read,
-    /// The writer loses its lease, so its gateway must acknowledge nothing early from now on.
-    LeaseRecovery,
-    /// The OM has not heard from the writer's gateway.
-    DeadGateway,
-    /// The client has flushed this many bytes of its current block.
-    Flush(u64),
-}
-
-impl Need {
-    /// Returns whether nobody else may ever ask for the data. It is then taken even if its gateway may be alive.
-    const fn is_last_chance(self) -> bool {
-        matches!(self, Self::LeaseRecovery | Self::DeadGateway)
-    }
-}
 
 /// Follows the block's header in a `SYNC_STREAM` request.
 #[derive(Message)]
 struct SyncOptions {
     #[prost(bool, tag = "1")]
     is_flush: bool,
+}
+
+/// Follows the block's header in an `APPEND_STANDBY` request.
+#[derive(Message)]
+struct AppendOptions {
+    /// Whether the settlement has waited in vain for a gateway that has resumed the file.
+    #[prost(bool, tag = "1")]
+    is_abandoned: bool,
 }
 
 /// Records that this gateway writes the HDFS block of `claims`. `block` holds the file's data from `offset` on, or is
@@ -117,72 +92,56 @@ pub(crate) async fn settle(
     lease: u64,
     need: Need,
 ) -> Result<bool, Error> {
-    let current = async || find(gateway, &ctx.renewed(gateway.config.request_timeout.duration()), bucket, lease).await;
-    let Some(mut stream) = find(gateway, ctx, bucket, lease).await?.stream else { return Ok(false) };
-    let (is_flush, mut takeover_deadline) = (matches!(need, Need::Flush(_)), None::<Instant>);
-    let ends_early_acks = is_flush || need == Need::LeaseRecovery;
+    let mut found = find(gateway, ctx, bucket, lease).await?;
+    let Some((mut stream, mut writer)) = describe(&found)? else { return Ok(false) };
+    let is_flush = matches!(need, Need::Flush(_));
+    let mut settlement = Settlement::new(need, &stream, ctx.deadline);
+    let mut action = Action::Ask(Duration::ZERO);
     loop {
-        let writer = writer_of(&stream)?;
-        if is_flush && ctx.user.as_deref() != Some(&writer.user) {
-            return Ok(false);
-        }
-        let deadline = if is_flush { ctx.deadline } else { Instant::now() + SYNC_TIMEOUT };
-        let asked = timeout_at(deadline, ask_to_sync(gateway, &stream.gateway, &writer, ends_early_acks)).await;
-        let is_lost = match asked.map_err(io::Error::from).and_then(|outcome| outcome) {
-            Ok(true) => return Ok(true),
-            Ok(false) => true,
-            Err(error) => {
-                tracing::debug!(%error, gateway = stream.gateway, "failed to reach the gateway that writes a file");
-                error.kind() == io::ErrorKind::ConnectionRefused
-            }
-        };
-        // A stream that has ended in the meantime has synced its data.
-        let mut found = current().await?;
-        // A gateway that has resumed the file may have died before it recorded its own stream.
-        let is_late = takeover_deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        let may_copy = !stream.gateway.is_empty() || is_late && need.is_last_chance();
-        let is_same_writer = |found: &WriteStreamFound| {
-            may_copy && found.stream.as_ref().is_some_and(|now| now.gateway == stream.gateway)
-        };
-        if is_same_writer(&found) && found.block.is_some() && (is_lost || need.is_last_chance()) {
-            let copied = append_lost_data(gateway, &found).await;
-            // The copy also fails if another one, or the client's pipeline recovery, has come first.
-            found = current().await?;
-            if let (Err(error), true) = (copied, is_same_writer(&found) && found.block.is_some()) {
-                let is_gone =
-                    matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted | ErrorCode::Corrupt);
-                if need.is_last_chance() && !is_gone {
-                    return Err(error.context("failed to recover the data that the file's gateway has acknowledged"));
+        let outcome = match action {
+            Action::Ask(_) if is_flush && ctx.user.as_deref() != Some(&writer.user) => return Ok(false),
+            Action::Ask(pause) => {
+                if !pause.is_zero() {
+                    sleep(pause).await;
                 }
-                tracing::warn!(%error, lease, "failed to recover the unsynced data of another gateway");
+                let deadline = if is_flush { ctx.deadline } else { Instant::now() + SYNC_TIMEOUT };
+                let asked = ask_to_sync(gateway, &stream.gateway, &writer, need.ends_early_acks());
+                match timeout_at(deadline, asked).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => Outcome::Lost,
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Outcome::Lost,
+                    Err(error) => {
+                        tracing::debug!(%error, gateway = stream.gateway, "failed to reach the gateway that writes a file");
+                        Outcome::NoResponse
+                    }
+                }
             }
-        }
-        if is_same_writer(&found) && need.is_last_chance() && !ask_standby_to_append(gateway, &writer).await {
-            found = current().await?;
-            if is_same_writer(&found) {
-                let text = format!("the standby gateway {} failed to append the data that it holds", writer.standby);
-                return Err(Error::new(ErrorCode::Unavailable, text));
+            Action::Copy => Outcome::Copied(append_lost_data(gateway, &found).await.inspect_err(|error| {
+                tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
+            })),
+            Action::AskStandby => {
+                Outcome::StandbyAsked(ask_standby_to_append(gateway, &writer, stream.gateway.is_empty()).await)
             }
-        }
-        let is_same_writer = is_same_writer(&found);
-        let Some(latest) = found.stream else { return Ok(true) };
-        let now = Instant::now();
-        match need {
-            Need::Flush(flushed) if is_same_writer && found.length >= writer.start.saturating_add(flushed) => {
-                return Ok(true);
-            }
-            Need::Flush(_) if now + RETRY_INTERVAL >= ctx.deadline => {
-                let text =
-                    format!("cannot flush: the gateway {} that writes the file does not respond", stream.gateway);
-                return Err(Error::new(ErrorCode::Unavailable, text));
-            }
-            Need::Flush(_) => {}
-            _ if is_same_writer || is_late => return Ok(true),
-            _ => takeover_deadline = takeover_deadline.or(Some(now + TAKEOVER_TIMEOUT)),
-        }
-        sleep(RETRY_INTERVAL).await;
-        stream = latest;
+            Action::End(result) => return result.map(|()| true),
+        };
+        found = find(gateway, &ctx.renewed(gateway.config.request_timeout.duration()), bucket, lease).await?;
+        let latest = describe(&found)?;
+        action = settlement.next(outcome, latest.as_ref().map(|(stream, _)| stream), Instant::now());
+        (stream, writer) = latest.unwrap_or((stream, writer));
     }
+}
+
+/// Returns the stream in `found`, and the claims of its writer.
+fn describe(found: &WriteStreamFound) -> Result<Option<(Stream, BlockClaims)>, Error> {
+    let Some(recorded) = &found.stream else { return Ok(None) };
+    let writer = writer_of(recorded)?;
+    let stream = Stream {
+        gateway: recorded.gateway.clone(),
+        has_block: found.block.is_some(),
+        has_standby: !writer.standby.is_empty(),
+        synced: found.length.saturating_sub(writer.start),
+    };
+    Ok(Some((stream, writer)))
 }
 
 fn writer_of(stream: &WriteStream) -> Result<BlockClaims, Error> {
@@ -199,33 +158,41 @@ async fn connect_for(gateway: &Gateway, address: &str, operation: u8, writer: &B
 }
 
 /// Asks the standby of a lost stream to append the data that it holds. Returns `false` if it may still have some.
-async fn ask_standby_to_append(gateway: &Gateway, writer: &BlockClaims) -> bool {
-    if writer.standby.is_empty() {
-        return true;
-    }
-    let ask = async {
+async fn ask_standby_to_append(gateway: &Gateway, writer: &BlockClaims, is_abandoned: bool) -> bool {
+    let start = async {
         let mut connection = connect_for(gateway, &writer.standby, APPEND_STANDBY, writer).await?;
-        let response = timeout(SYNC_TIMEOUT, super::read_message::<PipelineAck>(&mut connection.read)).await;
-        // A standby that has not responded yet may still be appending.
-        response.map_or(Ok(false), |response| response.map(|response| response.reply != [ERROR]))
+        connection.send_message(&AppendOptions { is_abandoned }).await?;
+        let response = timeout(SYNC_TIMEOUT, super::read_message::<PipelineAck>(&mut connection.read)).await??;
+        if response.reply == [SUCCESS] { Ok(connection) } else { Err(io::Error::from(io::ErrorKind::Unsupported)) }
     };
-    ask.await.unwrap_or_else(|error| {
-        // A standby that is down has lost its memory, and one of release 0.2 does not know the request.
-        tracing::warn!(%error, standby = writer.standby, "failed to reach the standby of a lost write stream");
-        true
-    })
+    let mut connection = match start.await {
+        Ok(connection) => connection,
+        Err(error) => {
+            tracing::warn!(%error, standby = writer.standby, "failed to reach the standby of a lost write stream");
+            use io::ErrorKind::*;
+            let is_down = matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable);
+            // A gateway of release 0.2 refuses the request, or closes the connection.
+            return is_down || matches!(error.kind(), Unsupported | UnexpectedEof | ConnectionReset | BrokenPipe);
+        }
+    };
+    let response = timeout(SYNC_TIMEOUT, super::read_message::<PipelineAck>(&mut connection.read)).await;
+    matches!(response, Ok(Ok(response)) if response.reply == [SUCCESS])
 }
 
-/// Handles `APPEND_STANDBY`, with which any gateway asks for the data that this one holds for a lost stream.
+/// Handles `APPEND_STANDBY`, with which any gateway asks for the data that this one holds for a lost stream. The first
+/// acknowledgement accepts the request, and the second has its result.
 pub(super) async fn serve_append(mut connection: Connection, gateway: &Gateway) -> io::Result<()> {
     let claims = connection.receive_peer_claims(gateway).await?;
+    let AppendOptions { is_abandoned } = connection.receive().await?;
+    connection.acknowledge([0], SUCCESS).await?;
     let append = async {
         if gateway.standby_buffers.get(&claims).is_empty() {
             return Ok(());
         }
         let found = find(gateway, &gateway.block_context(&claims), &claims.address(), claims.lease).await?;
-        // The client may have resumed the block meanwhile. Only the lost stream's own epoch is fenced by that.
-        let Some(stream) = found.stream.as_ref().filter(|stream| !stream.gateway.is_empty()) else { return Ok(()) };
+        // If the client has resumed the block meanwhile, the settlement continues with that gateway.
+        let is_unchanged = |stream: &&WriteStream| stream.gateway.is_empty() == is_abandoned;
+        let Some(stream) = found.stream.as_ref().filter(is_unchanged) else { return Ok(()) };
         let writer = writer_of(stream)?;
         if (&writer.standby, writer.start) != (&claims.standby, claims.start) {
             return Ok(());
@@ -235,7 +202,7 @@ pub(super) async fn serve_append(mut connection: Connection, gateway: &Gateway) 
         block.append_inherited().await
     };
     let outcome = append.await.inspect_err(|error| tracing::warn!(%error, "failed to append the data of a standby"));
-    connection.acknowledge([0], if outcome.is_ok() { SUCCESS } else { ERROR }).await
+    connection.acknowledge([1], if outcome.is_ok() { SUCCESS } else { ERROR }).await
 }
 
 /// Asks the gateway at `address` to sync. Returns `false` if it does not have the write.
@@ -267,17 +234,18 @@ async fn open_lost_block<'a>(
     writer: &'a BlockClaims,
 ) -> Result<OpenBlock<'a>, Error> {
     let file = OpenFile { length: found.length, ..OpenFile::from(writer) };
-    OpenBlock::for_append(file, gateway, writer, None, &Default::default()).await
+    let mut block = OpenBlock::for_append(file, gateway, writer, None, &Default::default()).await?;
+    if found.stream.as_ref().is_some_and(|stream| stream.gateway.is_empty()) {
+        // The stream's epoch is stale. The OM still accepts only one of two syncs from the same offset.
+        block.writer.set_epoch(0);
+    }
+    Ok(block)
 }
 
 /// Appends the stored block of a lost stream to its file.
 async fn append_lost_data(gateway: &Gateway, found: &WriteStreamFound) -> Result<(), Error> {
     let Some(claims) = found.stream.as_ref().map(writer_of).transpose()? else { return Ok(()) };
     let mut block = open_lost_block(gateway, found, &claims).await?;
-    if found.stream.as_ref().is_some_and(|stream| stream.gateway.is_empty()) {
-        // The stream's epoch is stale, and no writer is left to fence.
-        block.writer.set_epoch(0);
-    }
     block.inherit_stored(found).await?;
     block.append_inherited().await
 }

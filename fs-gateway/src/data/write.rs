@@ -10,9 +10,9 @@ use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::{Instant, timeout};
 
-use super::open_block::{Backup, OpenBlock};
+use super::open_block::OpenBlock;
 use super::peer::Link;
-use super::pending_acks::{BlockExtent, ClientKind, PendingAcks};
+use super::pending_acks::ClientKind;
 use super::receive::{Receiver, keep_alive};
 use super::standby::Standby;
 use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, OOB_RESTART, SUCCESS, fan_out, packet, unsynced};
@@ -132,24 +132,18 @@ pub(super) async fn write_block(
     let chunk_size =
         if checksum.bytes_per_checksum as usize == BYTES_PER_CRC { 0 } else { checksum.bytes_per_checksum };
     block.writer.set_crc_format(CrcFormat { is_crc32: checksum.r#type == packet::CRC32, chunk_size });
-    let mut pending = PendingAcks::new(client, BlockExtent { start: claims.start, size: block.size });
-    if client.recovers_pipeline() {
-        let link = || Link::new(gateway, connection.protection);
-        let standby = || Standby::new(claims.standby.clone(), request.header.base_header.clone(), link());
-        block.backup = Backup::Datanodes((request.stage == NEW_BLOCK && !claims.standby.is_empty()).then(standby));
+    if client.recovers_pipeline() && request.stage == NEW_BLOCK && !claims.standby.is_empty() {
+        let link = Link::new(gateway, connection.protection);
+        block.standby = Some(Standby::new(claims.standby.clone(), request.header.base_header.clone(), link));
     }
+    block.machine.connect(client, block.standby.is_some());
     let (requests, kept_alive_at) = (&mut stream.receiver, Instant::now());
-    let mut receiver = Receiver {
-        connection,
-        gateway,
-        request: &request,
-        block: &mut block,
-        pending: &mut pending,
-        requests,
-        kept_alive_at,
-    };
-    let outcome = match receiver.run().await {
-        Ok(file_continues) => keep_alive(connection, client, block.finish(file_continues)).await,
+    let mut receiver = Receiver { connection, gateway, request: &request, block: &mut block, requests, kept_alive_at };
+    let received = receiver.run().await;
+    let mut kept_alive_at = receiver.kept_alive_at;
+    let pending = block.machine.take_pending(None);
+    let outcome = match received {
+        Ok(file_continues) => keep_alive(connection, client, &mut kept_alive_at, block.finish(file_continues)).await,
         Err(error) => {
             // Some of the received data may be acknowledged, and lease or pipeline recovery relies on that data.
             // ORDER: sync before the client learns of the failure and continues at another gateway.
@@ -160,7 +154,7 @@ pub(super) async fn write_block(
         }
     };
     drop(stream);
-    let mut acks = final_acks(pending.take(None), &outcome);
+    let mut acks = final_acks(pending, &outcome);
     if let Err(error) = &outcome {
         tracing::warn!(%error, "failed to write a block for an HDFS client");
         // ORDER: record the reason before the client learns of the failure.

@@ -164,11 +164,17 @@ impl Identity {
         self.protocol == Protocol::Console
     }
 
-    /// Returns whether an S3 gateway has the OM check its own work for a user, such as an access log or a table's purge.
+    /// Returns whether an S3 gateway has the OM check its own work for a user, such as a table's purge.
     pub fn is_delegated(&self) -> bool {
         let is_s3_gateway =
             self.peer == PeerKind::S3Gateway || self.peer == PeerKind::SecretHolder && !self.origin.gateway.is_empty();
         is_s3_gateway && self.protocol == Protocol::Native
+    }
+
+    /// Returns whether a filesystem gateway calls for its client. Without certificates, only the protocol shows that.
+    pub fn is_fs_gateway(&self) -> bool {
+        self.peer != PeerKind::Client && matches!(self.protocol, Protocol::Hdfs | Protocol::WebHdfs)
+            || self.peer == PeerKind::FsGateway
     }
 
     /// Returns whether an S3 gateway has evaluated the policies for this call. It forwards only calls that no policy

@@ -16,7 +16,6 @@ use crate::core::command::{
 use crate::core::files::{file, stream};
 use crate::log::Log;
 use crate::prepare::convert;
-use crate::prepare::identity::PeerKind;
 use crate::tables::open::StreamRow;
 
 /// LIMIT: maximum size of a write stream's gateway address and description of the writer.
@@ -191,7 +190,7 @@ impl<L: Log> Om<L> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
         let command = || Command::RecoverLease { address: address.clone(), path: path.clone() };
         // A filesystem gateway has just done itself what the OM would ask of it.
-        if context.identity.peer != PeerKind::FsGateway {
+        if !context.identity.is_fs_gateway() {
             self.prepare_lease_end(context, (&address, &path), command()).await?;
         }
         self.propose_change(context, command()).await

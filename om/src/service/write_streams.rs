@@ -25,7 +25,6 @@ use crate::core::command::{Address, Command};
 use crate::core::files::stream::{self, FileId};
 use crate::core::{CoreError, bucket_address};
 use crate::log::Log;
-use crate::prepare::identity::PeerKind;
 
 /// The time without a call after which a gateway counts as dead. Gateways poll every second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -42,8 +41,8 @@ struct Recovery {
     /// The attempt whose result counts, if a gateway has one.
     attempt: Option<u64>,
     next_attempt: Duration,
-    /// Until when failed attempts are repeated although nobody waits.
-    retried_until: Duration,
+    /// The silent process whose stream it is, and until when failed attempts are repeated although nobody waits.
+    orphaned: Option<(ClientId, Duration)>,
     /// The calls that wait in order to end the lease.
     waiters: Vec<oneshot::Sender<Result<(), Error>>>,
 }
@@ -52,6 +51,7 @@ struct Recovery {
 #[derive(Default)]
 pub(super) struct Streams {
     term: Option<u64>,
+    /// The time since which the polls of live gateways have arrived.
     began: Duration,
     last_poll: Option<Duration>,
     /// The time of the last call of each gateway's process.
@@ -67,9 +67,27 @@ impl Streams {
         self.processes.insert(process, now);
     }
 
+    #[cfg(test)]
+    pub fn recovery_count(&self) -> usize {
+        self.recoveries.len()
+    }
+
+    fn note_poll(&mut self, process: ClientId, now: Duration) {
+        self.note_writer(process, now);
+        // If no gateway has been heard, the cause may be this member.
+        if self.last_poll.replace(now).is_some_and(|last| now >= last + SILENCE_MAX / 2) {
+            self.began = now;
+        }
+    }
+
     /// Returns whether a gateway polls, or may not have found this leader yet.
     fn has_gateways(&self, now: Duration) -> bool {
         now < self.last_poll.unwrap_or(self.began) + SILENCE_MAX
+    }
+
+    /// Returns whether no gateway has polled in this term, although one would have by now.
+    fn has_no_poller(&self, now: Duration) -> bool {
+        self.last_poll.is_none() && !self.has_gateways(now)
     }
 
     /// Forgets the processes that are dead. Returns whether the streams must be searched for theirs.
@@ -99,7 +117,8 @@ impl Streams {
     fn expire(&mut self, now: Duration) {
         self.recoveries.retain(|_, recovery| {
             recovery.waiters.retain(|waiter| !waiter.is_closed());
-            !recovery.waiters.is_empty() || now < recovery.retried_until
+            let is_orphaned = |(process, until)| now < until && !self.processes.contains_key(&process);
+            !recovery.waiters.is_empty() || recovery.orphaned.is_some_and(is_orphaned)
         });
     }
 }
@@ -123,8 +142,7 @@ impl<L: Log> Om<L> {
         let now = self.env.clock.boot();
         let must_search = {
             let mut streams = self.streams();
-            streams.note_writer(context.identity.client, now);
-            streams.last_poll = Some(now);
+            streams.note_poll(context.identity.client, now);
             request.results.into_iter().for_each(|result| streams.record(result, now));
             streams.expire(now);
             streams.take_search(now)
@@ -152,7 +170,8 @@ impl<L: Log> Om<L> {
         let mut streams = self.streams();
         for (file, process) in found {
             if !streams.processes.contains_key(&process) {
-                streams.recoveries.entry(file).or_default().retried_until = now + self.config.grant_ttl.duration();
+                let until = now + self.config.grant_ttl.duration();
+                streams.recoveries.entry(file).or_default().orphaned = Some((process, until));
             }
         }
         Ok(())
@@ -176,7 +195,7 @@ impl<L: Log> Om<L> {
         // ORDER: only a caller who may end the lease disturbs its writer.
         self.check_commit(context, command).await?;
         // Gateways of release 0.2 do not poll, and recover the data before they call.
-        if context.identity.peer == PeerKind::FsGateway && self.streams().last_poll.is_none() {
+        if context.identity.is_fs_gateway() && self.streams().has_no_poller(self.env.clock.boot()) {
             return Ok(());
         }
         self.recover_stream(file).await.map_err(|error| error.context(format_args!("cannot end the lease of `{path}`")))

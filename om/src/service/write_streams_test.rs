@@ -132,3 +132,31 @@ async fn the_streams_of_a_dead_gateway_are_recovered_at_once() {
     assert_eq!(lake.pass_seconds(100, &[OTHER]).await, []);
     assert_eq!(lake.lease().await, lease, "the writer may still continue at another gateway");
 }
+
+#[tokio::test]
+async fn a_gateway_that_was_only_silent_keeps_its_streams() {
+    let (lake, _) = Lake::with_stream().await;
+    lake.pass_seconds(30, &[WRITING, OTHER]).await;
+    lake.pass_seconds(60, &[]).await;
+    assert_eq!(lake.pass_seconds(30, &[OTHER, WRITING]).await, [], "the OM itself has stalled");
+    assert_eq!(lake.pass_seconds(10, &[OTHER]).await.len(), 1);
+    assert_eq!(lake.pass_seconds(100, &[WRITING, OTHER]).await, [], "the attempt is not repeated");
+}
+
+#[tokio::test]
+async fn an_append_skips_the_recovery_only_if_no_gateway_polls() {
+    let (lake, lease) = Lake::with_stream().await;
+    lake.pass_seconds(121, &[WRITING]).await;
+    let append = || lake.send(gateway(OTHER), "alice", None, open("second", om::OpenMode::Append));
+    // A new leader has not seen a poll yet.
+    *lake.0.om.streams.lock() = Default::default();
+    let mut waiting = Box::pin(append());
+    while lake.0.om.streams().recovery_count() == 0 {
+        assert!((&mut waiting).now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    drop(waiting);
+    lake.pass_seconds(10, &[]).await;
+    append().await.unwrap();
+    assert_ne!(lake.lease().await, lease);
+}
