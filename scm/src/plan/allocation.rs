@@ -34,11 +34,13 @@ impl Capacity {
         (self.disks / self.replicas).clamp(1, STRIPE_MAX)
     }
 
-    /// Returns the fewest containers that give each of `datanodes` datanodes the same number of replicas. With fewer, a
-    /// datanode that has one replica more than the others would limit the cluster's rate with its link.
-    pub(crate) fn even_count(&self, datanodes: usize) -> usize {
-        let replicas = self.replicas.min(datanodes);
-        (1..STRIPE_MAX).find(|count| (count * replicas).is_multiple_of(datanodes)).unwrap_or(STRIPE_MAX)
+    /// Returns the fewest containers that give each of `datanodes` datanodes the same number of replicas, and of the
+    /// `data` shards that reads use. With fewer, a datanode that has one more than the others would limit the cluster's
+    /// rate with its link.
+    pub(crate) fn even_count(&self, datanodes: usize, data: usize) -> usize {
+        let is_even = |count: usize, each: usize| (count * each.min(datanodes)).is_multiple_of(datanodes);
+        let mut counts = (1..STRIPE_MAX).filter(|count| is_even(*count, self.replicas));
+        counts.clone().find(|count| is_even(*count, data)).or_else(|| counts.next()).unwrap_or(STRIPE_MAX)
     }
 
     /// Returns how many of the `requested` blocks are allocated if each reserves `block_bytes` on a replica.
@@ -59,6 +61,16 @@ mod tests {
         {
             let capacity = Capacity { disks, replicas, open_min: 2, container_size: 1000 };
             assert_eq!((capacity.open_target(), capacity.stripe()), (open_target, stripe), "{capacity:?}");
+        }
+    }
+
+    #[test]
+    fn each_datanode_gets_as_many_replicas_and_data_shards() {
+        for (datanodes, replicas, data, count) in
+            [(3, 3, 0, 1), (5, 3, 0, 5), (9, 9, 6, 3), (12, 9, 6, 4), (5, 5, 3, 5), (70, 5, 3, 14)]
+        {
+            let capacity = Capacity { disks: datanodes, replicas, open_min: 2, container_size: 1000 };
+            assert_eq!(capacity.even_count(datanodes, data), count, "{capacity:?}");
         }
     }
 

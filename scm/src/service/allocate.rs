@@ -66,7 +66,8 @@ pub(super) fn command(
     let large_blocks = replication.small_of().is_some() && is_large;
     // Large blocks are limited by links, and small ones by syncs. One writer's exclusions do not justify many
     // containers.
-    let even = if is_large && exclude.is_empty() { capacity.even_count(usable.len()) } else { 1 };
+    let data = replication.scheme().map_or(0, |scheme| scheme.code().data());
+    let even = if is_large && exclude.is_empty() { capacity.even_count(usable.len(), data) } else { 1 };
     let width = capacity.stripe().max(even);
     if even > capacity.stripe() && count as usize > even {
         count -= count % even as u32;
