@@ -114,7 +114,8 @@ async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, forc
         upload.write(&mut writer, bytes).await?;
     }
     writer.renew(&shell.context());
-    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
+    let written = writer.finish().await?;
+    let committed = shell.fs.finish(&shell.context(), to, create_options(force), written).await;
     upload.finish(committed.as_ref().err());
     Ok(committed?)
 }

@@ -94,7 +94,8 @@ pub async fn touch(shell: &FsShell, path: &str) -> Result<()> {
 /// Creates an empty file in an existing directory.
 pub async fn create_empty(shell: &FsShell, location: &ResolvedPath, overwrite: bool) -> Result<(), Error> {
     let writer = shell.fs.begin(&shell.context(), location, create_options(overwrite)).await?;
-    shell.fs.finish(&shell.context(), location, create_options(overwrite), writer.finish().await?).await
+    let written = writer.finish().await?;
+    shell.fs.finish(&shell.context(), location, create_options(overwrite), written).await
 }
 
 /// Uploads everything that `from` yields as one file.
@@ -106,7 +107,8 @@ async fn upload(shell: &FsShell, from: impl io::Read + Send + 'static, to: &Reso
         upload.write(&mut writer, chunk?).await?;
     }
     writer.renew(&shell.context());
-    let committed = shell.fs.finish(&shell.context(), to, create_options(force), writer.finish().await?).await;
+    let written = writer.finish().await?;
+    let committed = shell.fs.finish(&shell.context(), to, create_options(force), written).await;
     upload.finish(committed.as_ref().err());
     Ok(committed?)
 }

@@ -9,6 +9,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_rpc::data::{DataClient, DataOptions};
 use ozone_rpc::session::{self, SessionClient, SessionOptions};
 use ozone_rpc::tls::Tls;
+use parking_lot::Mutex;
 
 use crate::config::{Authentication, Config, Identity, Tuning};
 use crate::exclude::Excluded;
@@ -17,7 +18,7 @@ use crate::read::cache::Cache;
 use crate::read::latency::Latencies;
 use crate::read::lease::ReadLeases;
 use crate::scm::Scm;
-use crate::write::{Pauses, WriteBudgets};
+use crate::write::{Health, Pauses, WriteBudgets};
 
 /// A handle to a cluster, and the entry point of this crate.
 ///
@@ -39,8 +40,9 @@ pub(crate) struct Inner {
     pub read_leases: Arc<ReadLeases>,
     pub write_budgets: WriteBudgets,
     pub excluded: Excluded,
-    /// The datanodes that writers avoid only if the others can store all replicas.
-    pub slow: Excluded,
+    /// The datanodes that writers avoid only if the others can store all replicas, by `SizeClass`.
+    pub slow: [Excluded; 2],
+    pub health: Mutex<Health>,
     pub pauses: Pauses,
     /// See [`Client::set_host`].
     pub host: OnceLock<String>,
@@ -120,7 +122,8 @@ impl Client {
             om,
             scm,
             excluded: Excluded::new(tuning.exclude_for.duration()),
-            slow: Excluded::new(tuning.exclude_for.duration()),
+            slow: std::array::from_fn(|_| Excluded::new(tuning.exclude_for.duration())),
+            health: Mutex::default(),
             pauses: Pauses::default(),
             host: OnceLock::new(),
             leases: LeasePool::new(tuning.lease_blocks_max),

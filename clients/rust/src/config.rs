@@ -110,9 +110,9 @@ pub struct Tuning {
     pub hedge_min: TimeSpan,
     /// Maximum time that a reader waits for a datanode before it sends a hedged request to another replica.
     pub hedge_max: TimeSpan,
-    /// How far a replica may lag behind the others before a writer avoids its datanode. A replica that makes no progress
-    /// for this long while the others do counts as failed; in a large block, after five times as long. Both times grow
-    /// with the load.
+    /// How far a datanode may lag behind the others before a writer avoids it. A replica that makes no progress for this
+    /// long while the others do counts as failed; in a large block, after five times as long. Both times grow with the
+    /// load.
     #[serde(rename = "slow_replica_timeout", alias = "late_replica")]
     pub late_replica: TimeSpan,
     /// How long a shard, or a replica that makes a large block durable, may make no progress while the others do.
@@ -124,7 +124,8 @@ pub struct Tuning {
     pub exclude_for: TimeSpan,
     /// Maximum number of ids for small blocks that the client requests in advance.
     pub lease_blocks_max: u32,
-    /// Timeout for connecting to a datanode, an OM or an SCM.
+    /// Timeout for connecting to a datanode, an OM or an SCM. A datanode's handshake may take five times as long,
+    /// except in a check of whether it is down.
     pub connect_timeout: TimeSpan,
     /// Whether to bypass the network when reading from or writing to a datanode on the same host.
     pub local: bool,

@@ -80,7 +80,7 @@ pub(crate) enum SizeClass {
 }
 
 /// Block ids of the same class are interchangeable.
-type GrantClass = (Replication, SizeClass);
+pub(crate) type GrantClass = (Replication, SizeClass);
 
 struct Grant {
     id: u64,
@@ -266,7 +266,7 @@ impl LeasePool {
                 let (holder, now_ms) = (inner.om.client_id(), inner.env.clock.now_ms());
                 let mut classes = self.classes.lock();
                 let class = classes.entry((replication, size)).or_default();
-                let lease = class.take(holder, (&inner.excluded, &inner.slow), now_ms);
+                let lease = class.take(holder, (&inner.excluded, &inner.slow[size as usize]), now_ms);
                 if let Some(lease) = lease {
                     // Prefetch only ids for small blocks. A large block of up to 256 MiB can afford to wait for one
                     // call.
@@ -483,6 +483,20 @@ fn stored_length_max(replication: Replication, block_size: u64) -> u64 {
 }
 
 impl Client {
+    /// Takes a lease with at least `count` members, none of which is `unwanted`, if that is possible at once.
+    pub(crate) async fn alternative_lease(
+        &self,
+        ctx: &CallContext,
+        (replication, size): GrantClass,
+        count: usize,
+        unwanted: &[Bytes],
+    ) -> Option<BlockLease> {
+        let ctx = ctx.renewed(self.inner.tuning.late_replica.duration());
+        let taken = self.inner.leases.take(self, &ctx, replication, size).await;
+        let lease = taken.inspect_err(|error| tracing::debug!(%error, "found no other container")).ok()?;
+        (lease.members.len() >= count && !unwanted.iter().any(|node| lease.members.contains(node))).then_some(lease)
+    }
+
     async fn acquire_blocks(
         &self,
         replication: Replication,
@@ -491,7 +505,7 @@ impl Client {
     ) -> Result<(ActiveGrant, Vec<IdRange>), Error> {
         let inner = &self.inner;
         let ctx = CallContext::new("block-ids", None, ACQUIRE_TIMEOUT);
-        let avoid = inner.slow.now();
+        let avoid = inner.slow[size as usize].now();
         let request = om::AcquireGrant {
             replication: replication.to_string(),
             blocks,

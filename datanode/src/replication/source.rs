@@ -114,6 +114,7 @@ impl Source<'_> {
             shard: 0,
             decode: false,
             background: self.background,
+            keeps_cached: false,
         };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ReadBlock(read)) };
         let bytes = length as usize + 2 * BYTES_PER_CHECKSUM;

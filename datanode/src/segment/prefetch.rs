@@ -1,4 +1,4 @@
-//! Plans the read-ahead of a block on an HDD. Does no I/O.
+//! Plans the read-ahead of a block that is read through the page cache. Does no I/O.
 //!
 //! The kernel's read-ahead follows the file, so it would load the chunks of other blocks, which clients may read from
 //! other datanodes or not at all. This one follows the block, and ends with the request.

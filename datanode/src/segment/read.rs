@@ -4,9 +4,9 @@
 //! The exception is a truncated checksum window that has no stored checksum: this module verifies the full window
 //! before it computes the new checksum.
 //!
-//! Whole chunks of multi-chunk blocks are read with direct I/O, as they were written. Filling the page cache would cost
-//! more than the read itself, and would evict the data that small reads need. Partial chunks are read through the page
-//! cache, because clients read ranges such as file footers repeatedly.
+//! A scan reads whole chunks with direct I/O, as they were written. Filling the page cache would cost more than the read
+//! itself, and would evict the data that small reads need. Partial chunks, and the reads that a client marks as short, go
+//! through the page cache, because clients read file footers and small objects repeatedly.
 //!
 //! On an HDD, a disk read costs far more than filling the cache, so all reads of clients use it, with the read-ahead of
 //! [`super::prefetch`].
@@ -347,9 +347,9 @@ impl BlockReader {
         }))
     }
 
-    /// Keeps whole chunks out of the page cache on any disk.
-    pub(crate) fn bypass_cache(&mut self) {
-        self.caches_chunks = false;
+    /// Decides whether whole chunks are read through the page cache, on any disk.
+    pub(crate) fn set_cached(&mut self, is_cached: bool) {
+        self.caches_chunks = is_cached;
     }
 
     /// Returns the next fragment if it is in the page cache, and `None` otherwise.
@@ -384,7 +384,11 @@ impl BlockReader {
 
     /// Starts to load the next bytes of the read, so that the disk gets adjacent chunks as one request.
     fn prefetch(&mut self) -> Result<(), ReadError> {
-        let Some(range) = prefetch::block_range(self.offset..self.end) else { return Ok(()) };
+        let Some(mut range) = prefetch::block_range(self.offset..self.end) else { return Ok(()) };
+        if !self.volume.is_rotational {
+            // Loading beyond the read would save no seek.
+            range.end = range.end.min(self.end);
+        }
         let current = self.current.iter().map(|CurrentRecord { offset, header }| {
             (*offset, RecordLocation { segment: header.segment, position: header.position }, header.length)
         });

@@ -35,15 +35,18 @@ use crate::replication::DegradedReader;
 use crate::store::{self, Durability, NewReplica, Seal, Store, Writer};
 use crate::throttle::{BandwidthLimiter, ClientLoad, Direction, WaitKind};
 
-/// LIMIT: maximum number of reads per connection that hold a chunk in memory at a time.
-pub(super) const READS_PER_CONNECTION: usize = 8;
-
 /// LIMIT: maximum number of blocks, and of deleted ranges, in one page of a listing.
 const LIST_MAX: usize = 1024;
 /// Maximum encoded size of one listed block plus one deleted range.
 const LISTED_BYTES_MAX: usize = 25 + 14;
 
 const _: () = assert!(LIST_MAX * LISTED_BYTES_MAX + 1024 <= FRAME_HEADER_MAX);
+
+/// LIMIT: returns the maximum number of reads per connection that hold a chunk in memory at a time. One gateway must be
+/// able to keep all `disks` busy.
+pub(super) fn reads_per_connection(disks: usize) -> usize {
+    (2 * disks).clamp(8, 64)
+}
 
 /// The state shared by all requests.
 pub(crate) struct DataService {
@@ -56,6 +59,7 @@ pub(crate) struct DataService {
     /// Reads that run outside their connection's task. They keep the store open.
     pub(super) tasks: TaskTracker,
     windows: Arc<Windows>,
+    reads_max: usize,
     open_blocks_max: usize,
 }
 
@@ -101,6 +105,7 @@ impl DataService {
             metrics: Arc::new(ServiceMetrics::new(client_load)),
             limiter: Arc::new(limiter),
             windows: Windows::new(config.open_blocks_memory.as_usize()),
+            reads_max: reads_per_connection(config.volumes.len()),
             open_blocks_max: config.open_blocks_per_connection,
         }
     }
@@ -110,7 +115,7 @@ impl DataHandler for DataService {
     type Connection = Connection;
 
     fn open(&self, peer: PeerInfo) -> Connection {
-        let reads = Arc::new(Semaphore::new(READS_PER_CONNECTION));
+        let reads = Arc::new(Semaphore::new(self.reads_max));
         Connection { peer, session: WriteSession::new(self.open_blocks_max), reads }
     }
 

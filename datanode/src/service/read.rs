@@ -8,7 +8,7 @@
 //! If the client has provided shared memory, chunks are read into it and only their locations are sent.
 //!
 //! LIMIT: besides its send queue, a connection holds at most
-//! [`READS_PER_CONNECTION`](super::data::READS_PER_CONNECTION) chunks of 1 MiB.
+//! [`reads_per_connection`](super::data::reads_per_connection) chunks of 1 MiB.
 
 use std::sync::Arc;
 
@@ -54,18 +54,23 @@ impl DataService {
             let range = Read { block, epoch, block_length, offset, length, shard };
             Ok((range, self.store.read_cached(range)?))
         };
+        let cache_choice = if read.background { Some(false) } else { read.keeps_cached.then_some(true) };
+        let prepare = move |mut plan: ReadPlan| {
+            cache_choice.into_iter().for_each(|is_cached| plan.set_cached(is_cached));
+            plan
+        };
         let new_task = || {
             let (reads, metrics) = (connection.reads.clone(), self.metrics.clone());
             let limiter = read.background.then(|| self.limiter.clone());
             move |plan: ReadPlan, call: PendingCall| ReadTask { plan, call, reads, metrics, limiter }
         };
         let mut plan = match check() {
-            Ok((_, Some(plan))) => plan,
+            Ok((_, Some(plan))) => prepare(plan),
             Ok((range, None)) => {
                 let (lookup, task) = (self.store.clone().read_uncached(range), new_task());
                 self.tasks.spawn(async move {
                     match lookup.await {
-                        Ok(plan) => task(plan, call).run().await,
+                        Ok(plan) => task(prepare(plan), call).run().await,
                         Err(error) => call.fail(error),
                     }
                 });
@@ -114,9 +119,6 @@ impl DataService {
 
 impl ReadTask {
     async fn run(mut self) {
-        if self.limiter.is_some() {
-            self.plan.bypass_cache();
-        }
         loop {
             let client_is_ready = async {
                 let permit = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");

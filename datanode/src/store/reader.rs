@@ -46,9 +46,9 @@ impl ReadPlan {
         self.plan.volume().wait_for_failure().await
     }
 
-    /// Keeps the block out of the page cache, because it will not be read again soon.
-    pub(crate) fn bypass_cache(&mut self) {
-        self.plan.bypass_cache();
+    /// Keeps the data in the page cache or out of it, because it is known whether it will be read again soon.
+    pub(crate) fn set_cached(&mut self, is_cached: bool) {
+        self.plan.set_cached(is_cached);
     }
 
     /// Returns the next chunk like [`ReadPlan::next_cached`], but blocks on the disk if necessary.

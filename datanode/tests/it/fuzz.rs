@@ -93,6 +93,7 @@ fn requests(node: ozone_common::id::DatanodeId) -> impl Strategy<Value = (Reques
                     token: token(block, 1),
                     shard: 0,
                     background: false,
+                    keeps_cached: offset % 2 == 0,
                     decode: !is_well_formed,
                 })),
                 6 => Some(request::Op::ReportCorrupt(ReportCorrupt { block, offset, token: token(block, 1) })),

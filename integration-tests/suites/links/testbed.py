@@ -101,6 +101,7 @@ class LimitedLinks:
         """Requires that no datanode was ever dropped, and that every container has had three replicas throughout."""
         for host in self.cluster.hosts_with("datanode"):
             assert "a write to a datanode failed" not in host.log(), f"a gateway on {host.name} dropped a datanode"
+            assert "moving it to another container" not in host.log(), f"a gateway on {host.name} moved a block"
         metrics = self.cluster.first.status("scm", "/metrics").splitlines()
         for name in REDUNDANCY_LOSSES:
             assert f"ozone_scm_{name}_total 0" in metrics, [line for line in metrics if name in line]

@@ -31,6 +31,6 @@ mod send_queue;
 pub mod server;
 
 pub use client::{ConnectionClass, DataClient, DataOptions, Target};
-pub use connection::{Connection, PendingResponse, ResponseStream};
+pub use connection::{Connection, PendingResponse, ResponseStream, Usage};
 pub use payload::Payload;
 pub use server::{DataHandler, DataServerConfig, Origin, PeerInfo, Responder, serve};

@@ -67,7 +67,7 @@ pub(super) const CLIENT: &[Metric] = &[
     ),
     counter(
         "ozone_client_blocks_moved_total",
-        "Blocks that lost shards or too many replicas during the write, and were rewritten elsewhere.",
+        "Blocks that lost a shard or a replica during the write, and were rewritten elsewhere.",
     ),
     counter("ozone_client_slow_datanodes_total", "Times that writers began to avoid a datanode for being slow."),
 ];

@@ -74,6 +74,8 @@ pub(crate) struct BlockSource {
     pub missing_shards: Vec<usize>,
     /// Whether `block.crc32c` is known. If not, the block's writer may have died before it wrote the shards' trailers.
     pub has_checksum: bool,
+    /// Whether the datanodes should keep the data in their page cache.
+    pub keeps_cached: bool,
 }
 
 impl BlockSource {
@@ -89,6 +91,7 @@ impl BlockSource {
             scheme: (!located.scheme.is_empty()).then(|| located.scheme.parse()).transpose()?,
             missing_shards: Vec::new(),
             has_checksum: true,
+            keeps_cached: false,
         })
     }
 
@@ -103,6 +106,7 @@ impl BlockSource {
             scheme: None,
             missing_shards: Vec::new(),
             has_checksum: false,
+            keeps_cached: self.keeps_cached,
         }
     }
 
@@ -445,6 +449,7 @@ impl Fetch {
             shard: self.shard,
             decode: replica >= self.source.holder_count(),
             background: false,
+            keeps_cached: self.source.keeps_cached,
         };
         let request =
             Request { request_id: self.request_id.as_ref().to_owned(), op: Some(request::Op::ReadBlock(read)) };

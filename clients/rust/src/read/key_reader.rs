@@ -42,6 +42,8 @@ const MOVE_CHECK_AFTER: Duration = Duration::from_secs(3);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A request for up to this many bytes is answered whether or not the reader is polled, so it needs no read lease.
 const UNLEASED_MAX: u64 = 64 << 10;
+/// Datanodes keep a range of up to this many bytes in their page cache. A longer one is a scan, which would only evict.
+const CACHED_RANGE_MAX: u64 = 16 << 20;
 /// Maximum number of bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such
 /// slice.
 const SLICE_MAX: usize = 256 << 10;
@@ -695,7 +697,8 @@ impl KeyReader {
         }
         self.sources.clear();
         for located in blocks {
-            let source = BlockSource::new(located)?;
+            let keeps_cached = self.end - self.position <= CACHED_RANGE_MAX;
+            let source = BlockSource { keeps_cached, ..BlockSource::new(located)? };
             if source.offset != next || source.block.length == 0 {
                 return Err(Error::internal(format!("the key's blocks have a gap at offset {next}")));
             }

@@ -158,16 +158,9 @@ impl<'a> Attempts<'a> {
         if self.containers.len() >= IMMEDIATE_RETRIES_MAX {
             return false;
         }
-        let (inner, (replication, size)) = (&self.client.inner, self.grant_class);
-        let ctx = self.ctx.renewed(inner.tuning.late_replica.duration());
-        let is_better = |other: &BlockLease| {
-            other.members.len() >= lease.members.len()
-                && !slow.iter().any(|member| other.members.contains(&lease.members[*member]))
-        };
-        match inner.leases.take(self.client, &ctx, replication, size).await {
-            Ok(other) => self.alternative = Some(other).filter(is_better),
-            Err(error) => tracing::debug!(%error, "found no container without a slow datanode; waiting for it"),
-        }
+        let unwanted = Vec::from_iter(slow.iter().map(|member| lease.members[*member].clone()));
+        self.alternative =
+            self.client.alternative_lease(&self.ctx, self.grant_class, lease.members.len(), &unwanted).await;
         self.alternative.is_some()
     }
 

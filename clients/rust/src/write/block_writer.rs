@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   open on all ── chunk* ── finish on all ──▶ Block { epoch, length }
-//!                    │ a replica fails: stop sending chunks
-//!                    ▼
-//!   report to the OM (the SCM logs the smaller membership) ── seal the survivors under the new epoch ──▶ Block
-//!                    │ too few survive, or the SCM refuses
+//!                    │ a replica fails or is left behind: stop sending chunks
 //!                    ▼
 //!   finish on the survivors ──▶ the caller moves the block to another container
+//!                    │ no other container would have all its replicas, or the move fails
+//!                    ▼
+//!   report to the OM (the SCM logs the smaller membership) ── seal the survivors under the new epoch ──▶ Block
 //! ```
 
 use ozone_common::checksum::{combine_windows, crc32c_combine};
@@ -68,15 +68,15 @@ impl BlockWriter {
         ChunkOutcome::Accepted
     }
 
-    /// Finishes the block on all replicas, or seals it on the survivors.
-    pub async fn finish(mut self) -> Result<Ended, Error> {
+    /// Finishes the block on all replicas. After a failure, prepares its move, or seals it on the survivors.
+    pub async fn finish(&mut self) -> Result<Ended, Error> {
         self.pipeline.drain_briefly().await;
         match self.pipeline.failed.is_empty() {
             true => self.pipeline.finish().await,
             false => self.pipeline.drain().await,
         }
         let Pipeline { lease, client, failed, .. } = &self.pipeline;
-        let mut block = Block { id: lease.block.get(), epoch: lease.epoch, length: self.length, crc32c: self.crc32c };
+        let block = self.block(lease.epoch);
         // The lease is dropped with `self`, so give the caller its own hold for the commit.
         let hold = lease.hold.share();
         if failed.is_empty() {
@@ -84,12 +84,18 @@ impl BlockWriter {
         }
         client.handle_failures(lease, failed)?;
         client.inner.leases.discard_container(lease.block.container());
-        let cause = match self.seal_survivors().await {
-            Ok(epoch) => {
-                block.epoch = epoch;
-                return Ok(Ended::Stored(block, hold));
+        let cause = match self.pipeline.has_only_slow_failures() || self.pipeline.has_alternative(None).await {
+            true => {
+                let text =
+                    format!("block {} has lost a replica: {}", lease.block, self.pipeline.describe_failures(0).1);
+                check_min_replicas(&self.pipeline, self.pipeline.survivors().len())
+                    .err()
+                    .unwrap_or_else(|| Error::new(ErrorCode::Unavailable, text))
             }
-            Err(cause) => cause,
+            false => match self.seal_survivors().await {
+                Ok(sealed) => return Ok(Ended::Stored(sealed, hold)),
+                Err(cause) => cause,
+            },
         };
         if !self.pipeline.is_final {
             self.pipeline.finish().await;
@@ -109,18 +115,27 @@ impl BlockWriter {
             scheme: None,
             missing_shards: Vec::new(),
             has_checksum: true,
+            keeps_cached: false,
         };
         Ok(Ended::Readable { source, hold, cause })
     }
 
-    /// Makes the block committable after a replica has failed, and returns the block's epoch.
+    fn block(&self, epoch: u32) -> Block {
+        Block { id: self.pipeline.lease.block.get(), epoch, length: self.length, crc32c: self.crc32c }
+    }
+
+    /// Makes the block committable after a replica has failed, and returns it.
     ///
     /// The SCM first logs the smaller membership. The survivors are then sealed, after which they reject writes under
     /// an older epoch. Only then may the block be committed.
     ///
     /// If the survivors have already finished the block, it is immutable and may have been replicated since, so it
     /// keeps its epoch.
-    async fn seal_survivors(&mut self) -> Result<u32, Error> {
+    pub async fn seal_survivors(&mut self) -> Result<Block, Error> {
+        self.shrink_and_seal().await.map(|epoch| self.block(epoch))
+    }
+
+    async fn shrink_and_seal(&mut self) -> Result<u32, Error> {
         let pipeline = &mut self.pipeline;
         let (block, is_finished) = (pipeline.lease.block, pipeline.is_final);
         let (mut epoch, mut reported) = (pipeline.lease.epoch, 0);

@@ -26,6 +26,8 @@ const STRIPE_WAIT_MAX: Duration = Duration::from_secs(300);
 const LONG_TAILS_MAX: usize = 128;
 /// LIMIT: maximum number of files whose last blocks are read back and merged into a large block at once (`merge.rs`).
 const LARGE_MERGES_MAX: usize = 4;
+/// LIMIT: maximum number of blocks of narrow writers that move to another container at once.
+const NARROW_MOVES_MAX: usize = 8;
 
 type Budgets = Mutex<BTreeMap<Replication, Arc<Semaphore>>>;
 
@@ -36,6 +38,7 @@ pub(crate) struct WriteBudgets {
     admissions: Mutex<BTreeMap<Replication, Arc<Admission>>>,
     pub(super) long_tails: Arc<Semaphore>,
     pub(super) large_merges: Semaphore,
+    pub(super) narrow_moves: Semaphore,
 }
 
 impl Default for WriteBudgets {
@@ -48,6 +51,7 @@ impl Default for WriteBudgets {
             admissions: Mutex::default(),
             long_tails,
             large_merges,
+            narrow_moves: Semaphore::new(NARROW_MOVES_MAX),
         }
     }
 }

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use ozone_common::checksum::{crc32c, crc32c_combine, windows_of_fragments};
 use ozone_common::limits::{BYTES_PER_CHECKSUM, OBJECT_LENGTH_MAX, SMALL_BLOCK_MAX};
 use ozone_common::replication::Replication;
@@ -19,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::encrypt::{Cipher, Content};
-use super::large_block::{ChunkOutcome, FinishTask, LargeBlock};
+use super::large_block::{ChunkOutcome, FinishTask, Finished, LargeBlock};
 use super::staging::Staging;
 use super::{Unsynced, Written, small};
 use crate::client::Client;
@@ -67,6 +66,8 @@ pub struct KeyWriter {
     moves_left: u32,
     blocks: Vec<Block>,
     holds: Vec<GrantHold>,
+    /// See [`Finished::sources`].
+    sources: Vec<GrantHold>,
     failure: Option<Error>,
     /// Set while a write runs. If it is still set at the next call, that write was cancelled and has lost bytes.
     is_writing: bool,
@@ -155,6 +156,7 @@ impl Client {
             moves_left: MOVES_MAX,
             blocks: Vec::new(),
             holds: Vec::new(),
+            sources: Vec::new(),
             failure: None,
             is_writing: false,
         }
@@ -493,6 +495,9 @@ impl KeyWriter {
                         .await?
                 }
             };
+            if self.moves_left == 0 {
+                block.pipeline().search_at = None;
+            }
             if self.is_narrow {
                 // A slow upload loses little by waiting, and thousands of them may have a block on one datanode.
                 let limits = &mut block.pipeline().pace.limits;
@@ -515,21 +520,16 @@ impl KeyWriter {
         }
     }
 
-    /// Starts to finish a block in the background. It waits for the previous block first, so only one finishes at a
-    /// time.
-    async fn start_finishing(&mut self, mut block: LargeBlock) -> Result<(), Error> {
-        // A response that is processed late would make its datanode look slow, and so excuse a member that has stopped.
-        let follow = block.pipeline().drain().then(|()| std::future::pending());
-        tokio::select! {
-            biased;
-            finished = self.await_finishing() => finished?,
-            () = follow => {}
-        }
+    /// Starts to finish a block in the background, and waits for the previous one. That may be moving, and an open block
+    /// would not survive a long wait.
+    async fn start_finishing(&mut self, block: LargeBlock) -> Result<(), Error> {
         let mover = self.moves_left.checked_sub(1).map(|moves_left| {
             let writer = self.client.continuing_writer(&self.ctx, self.replication, self.durability);
             Box::new(Self { moves_left, allows_fallback: self.allows_fallback, ..writer })
         });
-        self.finishing = Some(block.finish(mover));
+        let finishing = block.finish(mover, self.is_narrow);
+        self.await_finishing().await?;
+        self.finishing = Some(finishing);
         Ok(())
     }
 
@@ -539,7 +539,8 @@ impl KeyWriter {
             let outcome = finishing
                 .await
                 .map_err(|error| Error::internal(format!("the task that finishes a block failed: {error}")))?;
-            let (blocks, holds) = outcome?;
+            let Finished { blocks, holds, sources } = outcome?;
+            self.sources.extend(sources);
             self.add_blocks(blocks, holds);
         }
         Ok(())
@@ -641,7 +642,7 @@ impl KeyWriter {
     fn complete_written(&mut self, mut written: Written) -> Written {
         written.blocks = std::mem::take(&mut self.blocks);
         written.grants = self.holds.iter().map(GrantHold::id).collect();
-        written.hold.grants = std::mem::take(&mut self.holds);
+        written.hold.grants = self.holds.drain(..).chain(self.sources.drain(..)).collect();
         written.crc32c =
             written.blocks.iter().fold(0, |combined, block| crc32c_combine(combined, block.crc32c, block.length));
         debug_assert_eq!(written.blocks.iter().map(|block| block.length).sum::<u64>(), written.length);

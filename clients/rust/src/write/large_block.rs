@@ -33,8 +33,29 @@ pub(super) enum Ended {
     Readable { source: BlockSource, hold: GrantHold, cause: Error },
 }
 
-/// The blocks that store the data of one [`LargeBlock`], and the holds on their grants.
-pub(super) type FinishTask = AbortOnDropHandle<Result<(Vec<Block>, Vec<GrantHold>), Error>>;
+/// The blocks that store the data of one [`LargeBlock`].
+pub(super) struct Finished {
+    pub blocks: Vec<Block>,
+    /// The holds on their grants.
+    pub holds: Vec<GrantHold>,
+    /// The holds on the blocks from which the data was moved. Another writer needs those if this one dies before its
+    /// commit (`unsynced.rs`).
+    pub sources: Vec<GrantHold>,
+}
+
+impl Finished {
+    fn in_place(block: Block, hold: GrantHold) -> Self {
+        Self { blocks: vec![block], holds: vec![hold], sources: Vec::new() }
+    }
+
+    fn moved(Written { blocks, grants, hold, .. }: Written, source: GrantHold) -> Self {
+        let (holds, mut sources): (Vec<_>, Vec<_>) = hold.grants.into_iter().partition(|it| grants.contains(&it.id()));
+        sources.push(source);
+        Self { blocks, holds, sources }
+    }
+}
+
+pub(super) type FinishTask = AbortOnDropHandle<Result<Finished, Error>>;
 
 pub(super) enum LargeBlock {
     Replicated(BlockWriter),
@@ -88,23 +109,30 @@ impl LargeBlock {
     }
 
     /// Finishes the block in a separate task, which makes progress while the writer waits for more data. If the block
-    /// cannot be committed, its data is written again with `mover`. Without one, the task fails.
-    pub fn finish(mut self, mover: Option<Box<KeyWriter>>) -> FinishTask {
+    /// cannot be committed, its data is written again with `mover`. Without one, the task fails. The moves of narrow
+    /// writers take turns, because they need far more memory than those writers have.
+    pub fn finish(mut self, mover: Option<Box<KeyWriter>>, is_narrow: bool) -> FinishTask {
         let (client, ctx) = (self.pipeline().client.clone(), self.pipeline().ctx.clone());
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let ended = match self {
+            let ended = match &mut self {
                 Self::Replicated(block) => block.finish().await?,
                 Self::ErasureCoded(block) => block.finish().await?,
             };
-            match (ended, mover) {
-                (Ended::Stored(block, hold), _) => Ok((vec![block], vec![hold])),
-                (Ended::Readable { cause, .. }, None) => Err(cause.context("the block was moved too often")),
-                (Ended::Readable { source, hold: _hold, cause }, Some(mover)) => {
-                    tracing::warn!(error = %cause, "a block cannot be completed; moving it to another container");
-                    metrics::counter!("ozone_client_blocks_moved_total").increment(1);
-                    let moved = Box::pin(move_block(&client, &ctx, source, *mover)).await;
-                    let written = moved.map_err(|error| error.context(format_args!("{cause}; failed to move it")))?;
-                    Ok((written.blocks, written.hold.grants))
+            let (source, hold, cause) = match ended {
+                Ended::Stored(block, hold) => return Ok(Finished::in_place(block, hold)),
+                Ended::Readable { source, hold, cause } => (source, hold, cause),
+            };
+            let Some(mover) = mover else { return Err(cause.context("the block was moved too often")) };
+            tracing::warn!(error = %cause, "a block cannot be completed; moving it to another container");
+            metrics::counter!("ozone_client_blocks_moved_total").increment(1);
+            let _permit = if is_narrow { client.inner.write_budgets.narrow_moves.acquire().await.ok() } else { None };
+            match Box::pin(move_block(&client, &ctx, source, *mover)).await {
+                Ok(written) => Ok(Finished::moved(written, hold)),
+                Err(error) => {
+                    let error = error.context(format_args!("{cause}; failed to move it"));
+                    let Self::Replicated(block) = &mut self else { return Err(error) };
+                    tracing::warn!(%error, "keeping the block on its surviving replicas, if they suffice");
+                    block.seal_survivors().await.map(|block| Finished::in_place(block, hold)).or(Err(error))
                 }
             }
         }))

@@ -14,7 +14,8 @@
 //!
 //! Guarantee: a writer returns a block only after every member datanode of its container, as of the block's epoch, has
 //! acknowledged the block with the bucket's durability. There are at least `min_replicas` such members. Load only slows a
-//! writer: it drops a member that fails, stalls or is far slower than the others, but not one that is as busy (`pace`).
+//! writer. If a member fails, stalls or is far slower than the others (`pace`), the block moves to another container. It
+//! has fewer members only if no full container can be opened, or if that move fails.
 
 mod admission;
 mod attempts;
@@ -22,6 +23,7 @@ mod block_writer;
 mod budget;
 mod encrypt;
 mod file_writer;
+mod health;
 mod key_writer;
 mod large_block;
 mod merge;
@@ -40,6 +42,7 @@ pub(crate) use budget::WriteBudgets;
 #[expect(deprecated, reason = "programs of release 0.1.0 use this path")]
 pub use file_writer::kept_as;
 pub use file_writer::{FileWriter, with_replication};
+pub(crate) use health::Health;
 pub use key_writer::KeyWriter;
 pub(crate) use pace::Pauses;
 pub use rewrite::stored_crc32c;

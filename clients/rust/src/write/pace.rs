@@ -1,12 +1,16 @@
 //! Tells a datanode that is slow or has stopped from one that is only as busy as the others.
 //!
-//! The verdicts compare a datanode with the other members of the same block, and never with a fixed rate:
+//! The verdicts compare a datanode with others, and never with a fixed rate:
 //!
 //! | Verdict | The datanode | The writer |
 //! | --- | --- | --- |
-//! | [`Verdict::Lagging`] | takes many times as long as the others | finishes its requests, and avoids it |
+//! | [`Verdict::Lagging`] | is far slower than the others | finishes its requests, and avoids it |
+//! | [`Verdict::Slow`] | has been so for long | moves the block, if a full container without it exists |
 //! | [`Verdict::Silent`] | makes no progress, which the load may explain | checks that its host is up |
-//! | [`Verdict::Stalled`] | makes no or hardly any progress while the others do | gives up on it |
+//! | [`Verdict::Stalled`] | makes no progress while the others do | gives up on it |
+//!
+//! For large blocks, the first two come from the datanode's [health](super::health). A small block is cheap to write
+//! again and its caller needs low latency, so it compares its one request with those to the other members.
 //!
 //! Progress is that of the connection, in bytes, so a full link never looks like a stall. Busy disks do cause pauses,
 //! so the limit for a stall grows with the pauses after which datanodes have recently recovered.
@@ -21,9 +25,9 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::config::{REQUEST_STEPS_MAX, Tuning};
+use crate::lease::SizeClass;
 
-/// A datanode lags if it takes this many times as long as its peers. A writer's whole window queues at the member that
-/// is slowest by a little, so the latencies differ four times as much as the rates.
+/// A datanode lags if it takes this many times as long for a small block as its peers.
 const LAG_FACTOR: u32 = 16;
 /// It also lags if the others have had nothing to do for this many times as long as their requests took.
 const TRAIL_FACTOR: u32 = 2;
@@ -33,10 +37,6 @@ const PAUSE_FACTOR: u32 = 8;
 const STALL_LAGS: u32 = 5;
 /// LIMIT: load extends the time without progress to at most this many steps.
 const IDLE_STEPS_MAX: u32 = 4;
-/// LIMIT: load extends the wait for a member that crawls to at most this many steps.
-const CRAWL_STEPS_MAX: u32 = 8;
-/// A shorter request may wait behind another block's chunk, so only a long wait says anything about the link.
-const CHUNK_LENGTH_MIN: usize = 256 << 10;
 /// How long a pause counts as recent.
 const PAUSE_TTL: Duration = Duration::from_secs(30);
 /// The members are checked this many times within the shortest limit.
@@ -82,6 +82,7 @@ impl Limits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Lagging,
+    Slow,
     Silent,
     Stalled,
 }
@@ -101,8 +102,6 @@ struct Wait {
     /// The time without progress, and its maximum so far.
     idle: Duration,
     idle_max: Duration,
-    /// The longest time in which the connection has completed no transfer.
-    transfer_max: Duration,
     /// The time in which no member has answered a request.
     quiet: Duration,
 }
@@ -110,14 +109,7 @@ struct Wait {
 impl Wait {
     fn new((since, length): (Instant, usize)) -> Self {
         let zero = Duration::ZERO;
-        Self {
-            since,
-            request: Sample { length, time: zero },
-            idle: zero,
-            idle_max: zero,
-            transfer_max: zero,
-            quiet: zero,
-        }
+        Self { since, request: Sample { length, time: zero }, idle: zero, idle_max: zero, quiet: zero }
     }
 }
 
@@ -145,41 +137,34 @@ fn median_time(peers: &[Member], length: usize) -> Option<Duration> {
     times.get(times.len() / 2).copied().filter(|_| times.len() > peers.len() / 2)
 }
 
-/// Judges one of `members`, of which the failed ones are `None`. `patience` is the stall that the load can explain,
-/// and `crawl_max` the longest wait for a member that crawls.
+/// Judges one of `members`, of which the failed ones are `None`. `patience` is the stall that the load can explain.
+/// `excess_delay` is that of the member's health, or `None` for a small block.
 fn judge(
     members: &[Option<Member>],
     index: usize,
     limits: Limits,
     patience: Duration,
-    crawl_max: Duration,
+    excess_delay: Option<Duration>,
 ) -> Option<Verdict> {
-    let Wait { request, idle, transfer_max, quiet, .. } = members[index]?.wait?;
+    let Wait { request, idle, quiet, .. } = members[index]?.wait?;
     let peers: Vec<Member> =
         members.iter().enumerate().filter(|(other, _)| *other != index).filter_map(|(_, peer)| *peer).collect();
     let moving: Vec<Member> =
         peers.iter().filter(|peer| peer.wait.is_none_or(|wait| wait.idle <= idle / 2)).copied().collect();
-    let (median, is_expendable) = (median_time(&peers, request.length), moving.len() >= limits.needed);
-    let stall_beside = |peer_time: Duration| limits.stall.max(patience) + peer_time * PAUSE_FACTOR;
-    let has_stopped = is_expendable && idle >= stall_beside(median_time(&moving, request.length).unwrap_or_default());
-    // A long queue is no reason to give up while it moves. It crawls if a single transfer has taken far longer than the
-    // others needed for a chunk and its queue. An occasional completion then does not restart the wait.
-    let margin = if request.length >= CHUNK_LENGTH_MIN { limits.stall } else { limits.timeout.max(limits.stall) };
-    let crawls_beside = |chunk_time: Duration| {
-        transfer_max >= margin.max(patience) + chunk_time && request.time >= stall_beside(chunk_time).min(crawl_max)
-    };
-    let chunk_time = median_time(&peers, request.length.max(CHUNK_LENGTH_MIN));
-    let is_crawling = peers.len() >= limits.needed && chunk_time.is_some_and(crawls_beside);
+    let is_expendable = moving.len() >= limits.needed;
+    let stall = limits.stall.max(patience);
+    let has_stopped =
+        is_expendable && idle >= stall + median_time(&moving, request.length).unwrap_or_default() * PAUSE_FACTOR;
     let is_last = peers.iter().all(|peer| peer.wait.is_none());
     let lags_behind = |peer_time: Duration| {
         request.time >= limits.lag + peer_time * LAG_FACTOR || is_last && quiet >= limits.lag + peer_time * TRAIL_FACTOR
     };
-    if has_stopped || is_crawling || idle >= limits.timeout.max(patience) {
-        Some(Verdict::Stalled)
-    } else if median.is_some_and(lags_behind) {
-        Some(Verdict::Lagging)
-    } else {
-        (is_expendable && idle >= limits.stall).then_some(Verdict::Silent)
+    match excess_delay {
+        _ if has_stopped || idle >= limits.timeout.max(patience) => Some(Verdict::Stalled),
+        Some(delay) if delay >= stall && is_expendable => Some(Verdict::Slow),
+        Some(delay) if delay >= limits.lag => Some(Verdict::Lagging),
+        None if median_time(&peers, request.length).is_some_and(lags_behind) => Some(Verdict::Lagging),
+        _ => (is_expendable && idle >= limits.stall).then_some(Verdict::Silent),
     }
 }
 
@@ -214,16 +199,12 @@ impl Pace {
     /// Records that the oldest request to `member` has succeeded. `next` is the start and length of the following one.
     pub fn succeed(&mut self, member: usize, next: Option<(Instant, usize)>) {
         if let Some(member) = &mut self.members[member]
-            && let Some(Wait { since, request, idle_max, transfer_max, .. }) =
+            && let Some(Wait { since, request, idle_max, .. }) =
                 std::mem::replace(&mut member.wait, next.map(Wait::new))
         {
             let now = Instant::now();
             let sample = Sample { time: now - since, ..request };
             member.last = Some((sample, now));
-            if let Some(next) = &mut member.wait {
-                // It has waited in the same queue.
-                next.transfer_max = transfer_max.min(now - next.since);
-            }
             if member.last_chunk.is_none_or(|chunk| request.length >= chunk.length / 2) {
                 member.last_chunk = Some(sample);
             }
@@ -240,6 +221,10 @@ impl Pace {
 
     fn wait(&self, member: usize) -> Option<Wait> {
         self.members[member]?.wait
+    }
+
+    fn size(&self) -> SizeClass {
+        if self.class == ConnectionClass::Streaming { SizeClass::Large } else { SizeClass::Small }
     }
 
     /// Returns when [`Pace::check`] is due.
@@ -262,24 +247,28 @@ impl Pace {
             let connection = inner.data.connected(target, self.class);
             wait.request.time = now - wait.since;
             wait.quiet = now - answered_at.map_or(since, |at| at.max(since));
-            wait.idle = connection.as_ref().map_or(now - since, |connection| connection.idle_time(since));
+            wait.idle = connection.map_or(now - since, |connection| connection.idle_time(since));
             wait.idle_max = wait.idle_max.max(wait.idle);
-            let completed_at = connection.map_or(since, |connection| connection.last_completion().max(since));
-            wait.transfer_max = wait.transfer_max.max(now.saturating_duration_since(completed_at));
         }
         let step = inner.tuning.step_timeout.duration();
         let mut patience = (inner.pauses.longest() * PAUSE_FACTOR).min(step * IDLE_STEPS_MAX);
-        if inner.slow.now().len() > 1 {
+        if inner.slow[self.size() as usize].now().len() > 1 {
             // If several datanodes fall behind, the cause is the load, so a small block waits as long as a large one.
             patience = patience.max(Limits::stall_of_large_block(&inner.tuning));
         }
         let has_spare = self.members.iter().flatten().count() > self.limits.needed;
+        let health = (self.size() == SizeClass::Large).then(|| {
+            let mut health = inner.health.lock();
+            health.update(now, || inner.data.usages(self.class));
+            health
+        });
+        let excess_delay = |index: usize| Some(health.as_ref()?.excess_delay(self.targets[index].datanode));
         let verdict = |index: usize| match self.wait(index) {
             Some(wait) if wait.request.time >= step * REQUEST_STEPS_MAX => Some(Verdict::Stalled),
-            _ => match judge(&self.members, index, self.limits, patience, step * CRAWL_STEPS_MAX) {
+            _ => match judge(&self.members, index, self.limits, patience, excess_delay(index)) {
                 // Another block has already waited in vain for this datanode.
                 Some(Verdict::Lagging) if has_spare && inner.excluded.contains(self.targets[index].datanode) => {
-                    Some(Verdict::Stalled)
+                    Some(if health.is_some() { Verdict::Slow } else { Verdict::Stalled })
                 }
                 verdict => verdict,
             },
@@ -287,17 +276,18 @@ impl Pace {
         (0..self.members.len()).filter_map(|index| Some((index, verdict(index)?))).collect()
     }
 
-    /// Makes the client's new blocks avoid `member`, as long as other datanodes can store all their replicas.
+    /// Makes the client's new blocks avoid `member`, as long as other datanodes can store all their replicas. One
+    /// late small block does not keep large blocks away.
     pub fn avoid(&self, member: usize) {
         let (inner, target) = (&self.client.inner, &self.targets[member]);
-        if !inner.slow.contains(target.datanode) {
+        if !inner.slow[self.size() as usize].contains(target.datanode) {
             metrics::counter!("ozone_client_slow_datanodes_total").increment(1);
             tracing::info!(
                 datanode = %target.datanode, host = &*target.host,
                 "a datanode is far slower than the others; preferring them for a while"
             );
         }
-        inner.slow.add(target.datanode);
+        inner.slow[..=self.size() as usize].iter().for_each(|slow| slow.add(target.datanode));
     }
 
     /// Gives up on a member that has stalled, and returns the error of its request.
@@ -317,7 +307,7 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Lagging, Silent, Stalled};
+    use super::Verdict::{Lagging, Silent, Slow, Stalled};
     use super::*;
 
     #[test]
@@ -326,36 +316,23 @@ mod tests {
         let (sample, now) = (|length, time| Sample { length, time: ms(time) }, Instant::now());
         let done_with = |length, time| Some(Member { last_chunk: Some(sample(length, time)), ..Member::default() });
         let done = |time| done_with(1 << 20, time);
-        let sending = |length, time, idle, transfer_max| {
-            let (request, idle, transfer_max) = (sample(length, time), ms(idle), ms(transfer_max));
-            Some(Member {
-                wait: Some(Wait { request, idle, transfer_max, ..Wait::new((now, 0)) }),
-                ..Member::default()
-            })
+        let waiting = |time, idle| {
+            let wait = Wait { request: sample(1 << 20, time), idle: ms(idle), ..Wait::new((now, 0)) };
+            Some(Member { wait: Some(wait), ..Member::default() })
         };
-        let crawling = |time, idle, transfer_max| sending(1 << 20, time, idle, transfer_max);
         let trailing = |quiet| {
             let wait = Wait { request: sample(0, 60_000), quiet: ms(quiet), ..Wait::new((now, 0)) };
             Some(Member { wait: Some(wait), ..Member::default() })
         };
-        let waiting = |time, idle| crawling(time, idle, idle);
         let limits = Limits { lag: ms(1000), stall: ms(5000), needed: 2, timeout: ms(30_000) };
         for (case, members, patience, expected) in [
             ("all links are full", [waiting(90_000, 200), waiting(20_000, 100), done(9000)], 0, None),
             ("only the local replica is fast", [waiting(9000, 200), waiting(8000, 100), done(1)], 0, None),
             ("the busiest datanode", [waiting(4000, 200), done(300), done(1)], 0, None),
             ("the queue forms at one datanode", [waiting(60_000, 200), done(300), done(1)], 0, Some(Lagging)),
-            ("a far slower link", [crawling(10_000, 200, 10_000), done(300), done(1)], 0, Some(Stalled)),
-            ("a small share of a full link", [crawling(60_000, 200, 60_000), done(9000), done(1)], 0, None),
-            ("a queue that hardly moves", [crawling(77_000, 200, 14_000), done(9000), done(1)], 0, Some(Stalled)),
-            ("a queue that moves slowly", [crawling(77_000, 200, 13_000), done(9000), done(1)], 0, None),
-            ("the queue of a busy disk", [crawling(99_000, 200, 20_000), done(9000), done(1)], 24_000, None),
-            ("the others had less to store", [crawling(60_000, 200, 60_000), done_with(9, 1), done(1)], 0, None),
-            ("behind another block's chunk", [sending(0, 9000, 200, 9000), done(50), done(1)], 0, Some(Lagging)),
-            ("behind chunks that crawl", [sending(0, 31_000, 200, 31_000), done(50), done(1)], 0, Some(Stalled)),
-            ("no chunk to compare with", [sending(0, 99_000, 200, 99_000), done_with(9, 9000), done(1)], 0, None),
-            ("a crawl under load", [crawling(240_000, 200, 55_000), done(50_000), done(1)], 0, Some(Stalled)),
-            ("all are as slow", [crawling(500_000, 200, 500_000); 3], 0, None),
+            ("a small share of a full link", [waiting(60_000, 200), done(9000), done(1)], 0, None),
+            ("the others had less to store", [waiting(60_000, 200), done_with(9, 1), done(1)], 0, None),
+            ("all are as slow", [waiting(500_000, 200); 3], 0, None),
             ("the last of a busy round", [trailing(18_000), done(9000), done(1)], 0, None),
             ("the others have long finished", [trailing(19_000), done(9000), done(1)], 0, Some(Lagging)),
             ("a short pause", [waiting(900, 900), done(1), done(1)], 0, None),
@@ -370,7 +347,21 @@ mod tests {
             ("all are very busy", [waiting(30_000, 30_000); 3], 80_000, None),
             ("no request", [done(90_000), done(1), done(1)], 0, None),
         ] {
-            assert_eq!(judge(&members, 0, limits, ms(patience), ms(240_000)), expected, "{case}");
+            assert_eq!(judge(&members, 0, limits, ms(patience), None), expected, "{case}");
+        }
+
+        // In a large block, only its health counts against a member that makes progress.
+        let moving = [waiting(500_000, 200), done(1), done(1)];
+        for (members, patience, delay, expected) in [
+            (moving, 0, 999, None),
+            (moving, 0, 1000, Some(Lagging)),
+            (moving, 0, 5000, Some(Slow)),
+            (moving, 0, 500_000, Some(Slow)),
+            (moving, 24_000, 20_000, Some(Lagging)),
+            ([moving[0], done(1), None], 0, 500_000, Some(Lagging)),
+            ([waiting(5008, 5008), done(1), done(1)], 0, 0, Some(Stalled)),
+        ] {
+            assert_eq!(judge(&members, 0, limits, ms(patience), Some(ms(delay))), expected, "{delay}");
         }
     }
 

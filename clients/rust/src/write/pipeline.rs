@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Durability, Media};
 use ozone_proto::datanode::v1::{AbandonBlock, FinishBlock, OpenBlock, Request, WriteChunk, request, response};
 use ozone_rpc::data::{Connection, ConnectionClass, Payload, PendingResponse};
@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attempts::Attempts;
 use super::pace::{Limits, Pace, Verdict};
+use super::{FailureCause, failure_cause};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{BlockLease, SizeClass};
@@ -47,14 +48,19 @@ pub(super) struct Pipeline {
     pub client: Client,
     pub ctx: CallContext,
     pub lease: BlockLease,
+    replication: Replication,
     /// The members that have failed, by their position in the container.
     pub failed: Vec<(usize, Error)>,
+    /// Those of them that were only slow. The SCM must keep them, or the container's other blocks would lose a replica.
+    pub left_behind: Vec<usize>,
     pub pace: Pace,
     members: Vec<Member>,
     /// Maximum number of unacknowledged bytes per member.
     window: u64,
     /// Whether a member has lagged for which the OM may have an alternative.
     has_lagged: bool,
+    /// The earliest time at which to look for a container without a slow member, or `None` if the block cannot move.
+    pub search_at: Option<Instant>,
     /// Whether the surviving members have finished or sealed the block.
     pub is_final: bool,
     /// Whether another writer may need the data. A drop then finishes the block, so that no datanode discards it.
@@ -121,7 +127,7 @@ impl Pipeline {
             match attempts.gather(&lease, 0, opening.collect()).await {
                 Ok(opened) => {
                     guard.connections.lock().clear();
-                    return Ok(Self::new(client, ctx, lease, opened));
+                    return Ok(Self::new(client, ctx, replication, lease, opened));
                 }
                 Err(failed) => {
                     drop(guard);
@@ -131,7 +137,13 @@ impl Pipeline {
         }
     }
 
-    fn new(client: &Client, ctx: &CallContext, lease: BlockLease, opened: Vec<(Arc<Connection>, u32)>) -> Self {
+    fn new(
+        client: &Client,
+        ctx: &CallContext,
+        replication: Replication,
+        lease: BlockLease,
+        opened: Vec<(Arc<Connection>, u32)>,
+    ) -> Self {
         let tuning = &client.inner.tuning;
         let limits = Limits {
             lag: tuning.late_replica.duration(),
@@ -145,10 +157,13 @@ impl Pipeline {
             client: client.clone(),
             ctx: ctx.clone(),
             failed: Vec::new(),
+            left_behind: Vec::new(),
             pace: Pace::new(client, &lease.replicas, CLASS, limits),
             window: opened.iter().map(|(_, window)| u64::from(*window)).min().unwrap_or(0),
             members: opened.into_iter().map(member).collect(),
             has_lagged: false,
+            search_at: Some(Instant::now()),
+            replication,
             is_final: false,
             is_kept: false,
             lease,
@@ -218,13 +233,42 @@ impl Pipeline {
                 self.fail(member, error);
                 continue;
             }
-            if verdict == Verdict::Lagging {
+            if verdict != Verdict::Silent {
                 self.pace.avoid(member);
                 self.has_lagged |= !self.lease.tolerated.contains(&self.lease.replicas[member].datanode);
             }
             // Boxed, to keep the rarely used state out of every write's future.
             Box::pin(self.probe(member)).await;
+            if verdict == Verdict::Slow {
+                Box::pin(self.leave_if_possible(member)).await;
+            }
         }
+    }
+
+    /// Returns whether the block could move to a container that has all members, but neither `slow` nor a datanode
+    /// that has failed here. cancel-safe.
+    pub async fn has_alternative(&self, slow: Option<usize>) -> bool {
+        let faulty = self.failed.iter().filter(|(_, error)| failure_cause(error) != FailureCause::Container);
+        let members = faulty.map(|(member, _)| *member).chain(slow);
+        let unwanted = Vec::from_iter(members.map(|member| self.lease.members[member].clone()));
+        let (class, count) = ((self.replication, SizeClass::Large), self.replication.replicas());
+        self.search_at.is_some() && self.client.alternative_lease(&self.ctx, class, count, &unwanted).await.is_some()
+    }
+
+    /// Stops waiting for a slow member, if the block can move to a container without it. cancel-safe.
+    async fn leave_if_possible(&mut self, member: usize) {
+        let Some(search_at) = self.search_at.as_mut().filter(|at| **at <= Instant::now()) else { return };
+        *search_at = Instant::now() + self.client.inner.tuning.late_finish.duration();
+        if self.has_alternative(Some(member)).await && self.members[member].connection.is_some() {
+            let text = format!("{}: it is far slower than the other datanodes", self.lease.replicas[member]);
+            self.fail(member, Error::new(ErrorCode::Overloaded, text));
+            self.left_behind.push(member);
+        }
+    }
+
+    /// Returns whether no member has failed except by being left behind.
+    pub fn has_only_slow_failures(&self) -> bool {
+        self.failed.len() == self.left_behind.len()
     }
 
     /// Drops a member whose connection has long been silent, if its host is down.
@@ -305,6 +349,9 @@ impl Pipeline {
     }
 
     fn fail(&mut self, member: usize, error: Error) {
+        if failure_cause(&error) == FailureCause::Overload {
+            self.pace.avoid(member);
+        }
         self.abandon(member);
         self.failed.push((member, error));
     }

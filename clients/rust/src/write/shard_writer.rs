@@ -179,7 +179,7 @@ impl ShardWriter {
     }
 
     /// Finishes all surviving shards, which makes them readable.
-    pub async fn finish(mut self) -> Result<Ended, Error> {
+    pub async fn finish(&mut self) -> Result<Ended, Error> {
         if !self.is_replicated {
             self.send_trailers().await;
         }
@@ -190,7 +190,7 @@ impl ShardWriter {
         if failed.is_empty() {
             return Ok(Ended::Stored(block, lease.hold.share()));
         }
-        let ((failed_ids, reason), survivors) = (self.pipeline.describe_failures(0), self.pipeline.survivors());
+        let ((mut failed_ids, reason), survivors) = (self.pipeline.describe_failures(0), self.pipeline.survivors());
         let text = format!(
             "failed to write block {}: {} of {} shards are left, and {} are required to move it; last error: {reason}",
             lease.block,
@@ -205,9 +205,12 @@ impl ShardWriter {
         client.handle_failures(lease, failed)?;
         let container = lease.block.container();
         client.inner.leases.discard_container(container);
+        failed_ids.retain(|id| self.pipeline.left_behind.iter().all(|member| lease.members[*member] != *id));
         let (grant, epoch) = (lease.hold.id(), lease.epoch);
         let report = ReportFailedWrite { grant, container: container.get(), epoch, failed: failed_ids, reason };
-        if let Err(error) = client.report_failed_write(&self.pipeline.step_context(), report).await {
+        if !self.pipeline.has_only_slow_failures()
+            && let Err(error) = client.report_failed_write(&self.pipeline.step_context(), report).await
+        {
             // The SCM closes the container anyway once the datanode misses its heartbeats.
             tracing::debug!(%container, %error, "failed to report a lost shard to the OM");
         }
@@ -250,6 +253,7 @@ impl ShardWriter {
             scheme: (!self.is_replicated).then_some(self.scheme),
             decoders: 0,
             has_checksum: true,
+            keeps_cached: false,
             missing_shards: shards.filter(|shard| !self.is_replicated && !survivors.contains(shard)).collect(),
         }
     }

@@ -111,12 +111,12 @@ async fn grant_that_the_om_has_lost_fails_only_one_commit() {
 }
 
 /// Makes one of four datanodes fail, and asserts that writes succeed without it.
-async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl Fn(&Cluster), expects_report: bool) {
+async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl Fn(&Cluster)) {
     let cluster = Cluster::start(4, tuning).await;
     inject_failure(&cluster);
     let written = promptly(4, cluster.write(data, 100_000)).await.unwrap();
-    assert_eq!(!cluster.om.state.lock().reports.is_empty(), expects_report);
-    assert!(!written.blocks.is_empty());
+    assert!(cluster.om.state.lock().reports.is_empty(), "no container has lost a member");
+    assert!(!written.blocks.is_empty() && written.blocks.iter().all(|block| cluster.om.members(block.id).len() == 3));
     let next = cluster.write(data, 100_000).await.unwrap();
     let first = &cluster.nodes[0].address.datanode;
     for block in next.blocks {
@@ -129,38 +129,68 @@ async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl
 async fn retries_small_block_in_another_container() {
     let data = pattern(5000);
     for fault in [Fault::Reject(ErrorCode::DiskFull), Fault::Reject(ErrorCode::VolumeFailed), Fault::Hang] {
-        assert_write_survives(
-            &data,
-            tuning_for(fault),
-            |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault),
-            false,
-        )
+        assert_write_survives(&data, tuning_for(fault), |cluster| {
+            cluster.nodes[0].inject_fault(On::PutSmall, 0, fault)
+        })
         .await;
     }
-    assert_write_survives(&data, tuning(), |cluster| cluster.nodes[0].kill(), false).await;
+    assert_write_survives(&data, tuning(), |cluster| cluster.nodes[0].kill()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_block_continues_on_surviving_replicas() {
+async fn large_block_moves_instead_of_losing_a_replica() {
     let data = pattern(3 * MIB + 77);
     let full = Fault::Reject(ErrorCode::DiskFull);
-    for (on, after, fault, expects_report) in [
-        (On::Open, 0, full, false),
-        (On::Open, 0, Fault::Hang, false),
-        (On::Chunk, 0, full, true),
-        (On::Chunk, 3, full, true),
-        (On::Chunk, 3, Fault::Hang, true),
-        (On::Finish, 0, full, true),
-        (On::Finish, 0, Fault::Hang, true),
+    for (on, after, fault) in [
+        (On::Open, 0, full),
+        (On::Open, 0, Fault::Hang),
+        (On::Chunk, 0, full),
+        (On::Chunk, 3, full),
+        (On::Chunk, 3, Fault::Reject(ErrorCode::Overloaded)),
+        (On::Chunk, 3, Fault::Hang),
+        (On::Finish, 0, full),
+        (On::Finish, 0, Fault::Hang),
     ] {
-        assert_write_survives(
-            &data,
-            tuning_for(fault),
-            |cluster| cluster.nodes[0].inject_fault(on, after, fault),
-            expects_report,
-        )
-        .await;
+        assert_write_survives(&data, tuning_for(fault), |cluster| cluster.nodes[0].inject_fault(on, after, fault))
+            .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_block_is_sealed_on_the_survivors_if_it_cannot_move() {
+    let data = pattern(3 * MIB + 77);
+    let full = Fault::Reject(ErrorCode::DiskFull);
+    for (on, after, fault) in [(On::Chunk, 0, full), (On::Chunk, 3, Fault::Hang), (On::Finish, 0, full)] {
+        let cluster = Cluster::start(3, tuning_for(fault)).await;
+        cluster.nodes[0].inject_fault(on, after, fault);
+        let written = promptly(4, cluster.write(&data, 100_000)).await.unwrap();
+        assert!(!cluster.om.state.lock().reports.is_empty(), "{on:?} {fault:?}");
+        assert_eq!(cluster.om.members(written.blocks[0].id).len(), 2);
+        cluster.assert_no_open_blocks().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_block_stays_on_the_survivors_if_its_move_fails() {
+    let cluster = Cluster::start(4, tuning()).await;
+    cluster.nodes[0].inject_fault(On::Finish, 0, Fault::Reject(ErrorCode::DiskFull));
+    cluster.nodes[3].inject_fault(On::Open, 0, Fault::Reject(ErrorCode::InvalidArgument));
+    let written = cluster.write(&pattern(2 * MIB), 100_000).await.unwrap();
+    assert_eq!(cluster.om.members(written.blocks[0].id).len(), 2);
+}
+
+/// Another writer reads the first block if this one dies before its commit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moved_block_is_kept_until_its_copy_is_committed() {
+    let cluster = Cluster::start(4, tuning()).await;
+    cluster.om.state.lock().grant_ttl_ms = 8_000;
+    cluster.nodes[0].inject_fault(On::Chunk, 3, Fault::Reject(ErrorCode::DiskFull));
+    let (_, hold) = cluster.write(&pattern(2 * MIB), 100_000).await.unwrap().into_commit(CommitKey::default());
+    wait_until("the grants are renewed", || cluster.om.state.lock().renewed >= 2).await;
+    let first = |state: &crate::fake_om::OmState| state.released.contains(&1);
+    assert!(!first(&cluster.om.state.lock()));
+    drop(hold);
+    wait_until("the first grant is released", || first(&cluster.om.state.lock())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,13 +236,13 @@ async fn write_survives_datanode_crash() {
     }
     let written = writer.finish().await.unwrap();
     cluster.check(&data, &written);
-    assert!(!cluster.om.state.lock().reports.is_empty());
+    assert!(written.blocks.iter().all(|block| cluster.om.members(block.id).len() == 3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn block_is_moved_if_too_few_replicas_survive() {
     // The first three datanodes store the block. One fails a chunk, and another fails too, which leaves too few.
-    for on in [On::Chunk, On::Seal] {
+    for on in [On::Chunk, On::Finish] {
         let cluster = Cluster::start(5, tuning()).await;
         cluster.nodes[0].inject_fault(On::Chunk, 2, Fault::Reject(ErrorCode::DiskFull));
         cluster.nodes[1].inject_fault(on, if on == On::Chunk { 2 } else { 0 }, Fault::Reject(ErrorCode::VolumeFailed));
@@ -220,6 +250,17 @@ async fn block_is_moved_if_too_few_replicas_survive() {
         assert!(written.blocks.iter().all(|block| cluster.om.members(block.id).len() == 3), "{on:?}");
         cluster.assert_no_open_blocks().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn block_is_not_committed_if_its_seal_leaves_too_few_replicas() {
+    let cluster = Cluster::start(3, tuning()).await;
+    cluster.nodes[0].inject_fault(On::Chunk, 2, Fault::Reject(ErrorCode::DiskFull));
+    cluster.nodes[1].inject_fault(On::Seal, 0, Fault::Reject(ErrorCode::VolumeFailed));
+    let written = cluster.write(&pattern(MIB + 1), 100_000).await;
+    let blocks = written.map(|written| written.blocks).unwrap_or_default();
+    assert!(blocks.iter().all(|block| block.epoch == 1 && cluster.om.members(block.id).len() >= 2), "{blocks:?}");
+    assert!(!cluster.om.state.lock().reports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -116,10 +116,13 @@ fn a_block_whose_held_chunk_was_not_written_cannot_be_finished() {
 }
 
 #[test]
-fn only_clients_of_an_hdd_read_whole_chunks_through_the_page_cache() {
-    for (media, is_replication, is_cached) in
-        [(Media::Hdd, false, true), (Media::Hdd, true, false), (Media::Ssd, false, false)]
-    {
+fn whole_chunks_are_read_through_the_page_cache_on_an_hdd_or_on_request() {
+    for (media, choice, is_cached) in [
+        (Media::Hdd, None, true),
+        (Media::Hdd, Some(false), false),
+        (Media::Ssd, None, false),
+        (Media::Ssd, Some(true), true),
+    ] {
         let mut fixture = fixture_on(media);
         let (block, length) = (block(1, 1), MIB as u64);
         let mut writer = fixture.open_block(block, 1).unwrap();
@@ -128,9 +131,9 @@ fn only_clients_of_an_hdd_read_whole_chunks_through_the_page_cache() {
         assert!(fixture.read(block, 1, MIB).unwrap() == content(block, MIB));
         let read = Read { block, epoch: 1, block_length: length, offset: 0, length, shard: 0 };
         let mut plan = fixture.store().read(read).unwrap();
-        if is_replication {
-            plan.bypass_cache();
+        if let Some(choice) = choice {
+            plan.set_cached(choice);
         }
-        assert_eq!(plan.next_cached(None).unwrap().is_some(), is_cached, "{media} {is_replication}");
+        assert_eq!(plan.next_cached(None).unwrap().is_some(), is_cached, "{media} {choice:?}");
     }
 }

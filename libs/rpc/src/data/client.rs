@@ -21,13 +21,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::Connection;
+use super::connection::{Connection, Usage};
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local_stream::LocalStream;
 use super::payload::Payload;
 use super::{liveness, local};
 use crate::frame::{Frame, Kind, encode_head};
 use crate::tls::{Stream, Tls};
+
+/// Once its host has accepted the connection, a datanode has this many connect timeouts for the handshakes. They take
+/// several round trips, which a full link makes long.
+const HANDSHAKE_TIMEOUTS: u32 = 5;
 
 /// A datanode's ID and address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -60,7 +64,7 @@ pub enum ConnectionClass {
 /// Options of the block transport's client. The defaults suit most uses.
 #[derive(Clone, Debug)]
 pub struct DataOptions {
-    /// The timeout for establishing the TCP connection and completing the handshake.
+    /// The timeout for establishing the TCP connection. The handshakes may take five times as long.
     pub connect_timeout: Duration,
     /// The maximum number of request bytes and expected response bytes in flight on one connection. Further calls wait.
     pub credit_bytes: usize,
@@ -141,6 +145,15 @@ impl DataClient {
         }
     }
 
+    /// Returns the usage of each open connection of `class`.
+    pub fn usages(&self, class: ConnectionClass) -> Vec<(DatanodeId, Usage)> {
+        let usage = |((target, its_class), slot): (&(Target, ConnectionClass), &Slot)| match slot {
+            Slot::Connected(it) if *its_class == class && !it.is_closed() => Some((target.datanode, it.usage())),
+            _ => None,
+        };
+        self.inner.slots.lock().iter().filter_map(usage).collect()
+    }
+
     /// Sends one request on the pooled connection and waits for its response. See [`Connection::call`].
     ///
     /// # Errors
@@ -183,7 +196,8 @@ impl DataClient {
     }
 
     async fn reconnect(&self, connection: &Connection) -> Result<(), Error> {
-        open_in_time(&self.inner, connection.target(), ConnectionClass::Small).await.map(|probe| probe.close())
+        let timeout = self.inner.options.connect_timeout;
+        open_in_time(&self.inner, connection.target(), ConnectionClass::Small, timeout).await.map(|probe| probe.close())
     }
 
     /// Closes all connections and fails their calls.
@@ -217,7 +231,8 @@ fn spawn_connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Con
 
 /// Connects to `target` and records the outcome in the pool.
 async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
-    let outcome = open_in_time(&pool, &target, class).await;
+    let timeout = pool.options.connect_timeout.saturating_mul(1 + HANDSHAKE_TIMEOUTS);
+    let outcome = open_in_time(&pool, &target, class, timeout).await;
     let mut slots = pool.slots.lock();
     if let Entry::Occupied(mut slot) = slots.entry((target, class)) {
         match &outcome {
@@ -232,11 +247,16 @@ async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Res
     outcome
 }
 
-async fn open_in_time(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
+async fn open_in_time(
+    pool: &Pool,
+    target: &Target,
+    class: ConnectionClass,
+    timeout: Duration,
+) -> Result<Arc<Connection>, Error> {
     let unreachable = |reason: String| {
         Error::new(ErrorCode::Unavailable, format!("{target}: {reason}")).with_retry(RetryClass::OtherReplica)
     };
-    match tokio::time::timeout(pool.options.connect_timeout, open(pool, target, class)).await {
+    match tokio::time::timeout(timeout, open(pool, target, class)).await {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(unreachable(error.to_string())),
         Err(_) => Err(unreachable("connection timeout".to_owned())),
@@ -244,7 +264,10 @@ async fn open_in_time(pool: &Pool, target: &Target, class: ConnectionClass) -> R
 }
 
 async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, IoError> {
-    let socket = TcpStream::connect((&*target.host, target.port)).await?;
+    let connected =
+        tokio::time::timeout(pool.options.connect_timeout, TcpStream::connect((&*target.host, target.port)));
+    let timed_out = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "connection timeout");
+    let socket = connected.await.map_err(timed_out)??;
     crate::socket::tune(&socket)?;
     crate::socket::keep_alive(&socket)?;
     let stream = match &pool.options.tls {

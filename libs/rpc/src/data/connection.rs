@@ -55,9 +55,23 @@ const UNRESPONSIVE_MIN: Duration = Duration::from_millis(500);
 struct Progress {
     /// When bytes last arrived, or the datanode last accepted a part of a backlog.
     bytes_at: Instant,
-    /// When a call that transfers data was last completed, and the latest start of such a completed call.
-    completed_at: Instant,
+    /// The latest start of a completed call that has transferred data.
     newest_completed: Instant,
+}
+
+/// The work of a connection so far, from which its rate follows.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    /// When the connection was made.
+    pub connected_at: Instant,
+    /// The last time at which it had an open call.
+    pub active_at: Instant,
+    /// Whether it has one now.
+    pub is_busy: bool,
+    /// The total time in which it had one.
+    pub busy: Duration,
+    /// The payload bytes of its completed calls.
+    pub bytes: u64,
 }
 
 /// A call that has not received its last response.
@@ -75,6 +89,21 @@ struct Calls {
     /// caller has stopped waiting.
     lent: HashMap<u64, Vec<Slot>>,
     failure: Option<Error>,
+    usage: Usage,
+}
+
+impl Calls {
+    /// Brings `usage` up to date. Call this after each change of `open`.
+    fn account(&mut self, now: Instant) {
+        let usage = &mut self.usage;
+        if usage.is_busy {
+            usage.busy += now.saturating_duration_since(usage.active_at);
+        }
+        if usage.is_busy || !self.open.is_empty() {
+            usage.active_at = usage.active_at.max(now);
+        }
+        usage.is_busy = !self.open.is_empty();
+    }
 }
 
 /// A connection to a datanode.
@@ -99,8 +128,11 @@ struct CallGuard {
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        let open = self.connection.calls.lock().open.remove(&self.call);
-        self.connection.credit.add_permits(open.map_or(0, |open| open.cost));
+        let mut calls = self.connection.calls.lock();
+        let Some(open) = calls.open.remove(&self.call) else { return };
+        calls.account(Instant::now());
+        drop(calls);
+        self.connection.credit.add_permits(open.cost);
     }
 }
 
@@ -114,13 +146,14 @@ impl Connection {
         memory: Option<Arc<SharedMemory>>,
     ) -> Arc<Self> {
         let (outbox, now) = (Arc::new(Outbox::new(usize::MAX)), Instant::now());
+        let usage = Usage { connected_at: now, active_at: now, is_busy: false, busy: Duration::ZERO, bytes: 0 };
         let connection = Arc::new(Self {
             target: target.clone(),
             outbox: outbox.clone(),
-            calls: Mutex::new(Calls { next_id: 1, open: HashMap::new(), lent: HashMap::new(), failure: None }),
+            calls: Mutex::new(Calls { next_id: 1, open: HashMap::new(), lent: HashMap::new(), failure: None, usage }),
             credit: Semaphore::new(credit_bytes),
             credit_total: credit_bytes,
-            progress: Mutex::new(Progress { bytes_at: now, completed_at: now, newest_completed: now }),
+            progress: Mutex::new(Progress { bytes_at: now, newest_completed: now }),
             last_probe: LastProbe::default(),
             memory,
         });
@@ -139,15 +172,16 @@ impl Connection {
         self.progress.lock().bytes_at
     }
 
-    /// Returns when a call that transfers data was last completed.
-    pub fn last_completion(&self) -> Instant {
-        self.progress.lock().completed_at
+    pub(super) fn usage(&self) -> Usage {
+        let mut calls = self.calls.lock();
+        calls.account(Instant::now());
+        calls.usage
     }
 
     /// Returns how long a call that has waited `since` then has made no progress. The connection's progress counts for
     /// it, unless much later calls have overtaken it: it then waits for its disk, and not for the link.
     pub fn idle_time(&self, since: Instant) -> Duration {
-        let (Progress { bytes_at, newest_completed, .. }, waited) = (*self.progress.lock(), since.elapsed());
+        let (Progress { bytes_at, newest_completed }, waited) = (*self.progress.lock(), since.elapsed());
         if newest_completed > since + waited / 2 { waited } else { waited.min(bytes_at.elapsed()) }
     }
 
@@ -261,6 +295,7 @@ impl Connection {
             },
         };
         permit.forget();
+        let sent_at = Instant::now();
         let call = {
             let mut calls = self.calls.lock();
             if let Some(failure) = &calls.failure {
@@ -270,9 +305,10 @@ impl Connection {
             let call = calls.next_id;
             calls.next_id += 1;
             calls.open.insert(call, OpenCall { waiter, cost: permits as usize, started_at });
+            calls.account(sent_at);
             call
         };
-        let guard = CallGuard { connection: self.clone(), call, started_at: Instant::now() };
+        let guard = CallGuard { connection: self.clone(), call, started_at: sent_at };
         let slots = if payload.is_empty() { self.take_slots(response_bytes) } else { Vec::new() };
         let uses_shared_memory = !slots.is_empty();
         let payload =
@@ -334,7 +370,9 @@ impl Connection {
         let open = {
             let mut calls = self.calls.lock();
             calls.failure.get_or_insert_with(|| error.clone());
-            std::mem::take(&mut calls.open)
+            let open = std::mem::take(&mut calls.open);
+            calls.account(Instant::now());
+            open
         };
         self.outbox.close();
         self.credit.close();
@@ -377,9 +415,10 @@ impl Connection {
                     }
                     _ => {
                         let OpenCall { waiter, cost, started_at } = open.remove();
+                        calls.account(Instant::now());
                         if cost > CALL_COST {
+                            calls.usage.bytes += (cost - CALL_COST) as u64;
                             let mut progress = self.progress.lock();
-                            progress.completed_at = Instant::now();
                             progress.newest_completed = progress.newest_completed.max(started_at);
                         }
                         self.credit.add_permits(cost);

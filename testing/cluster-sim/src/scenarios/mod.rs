@@ -70,6 +70,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("busy-disks", overload::plan, idle_cost::no_workload, overload::busy_disks),
     scenario!("bad-datanode", overload::plan, idle_cost::no_workload, overload::bad_datanode),
     scenario!("bad-datanode-under-load", overload::plan, idle_cost::no_workload, overload::bad_datanode_under_load),
+    scenario!("bad-one-of-three", overload::plan_three, idle_cost::no_workload, overload::bad_one_of_three),
     scenario!("repair-under-load", overload::plan_repair, idle_cost::no_workload, overload::repair_under_load),
     scenario!("hard-disk-seeks", hard_disk::plan, idle_cost::no_workload, hard_disk::seeks),
     scenario!("kill-leaders", basic, crashes::kill_leaders),

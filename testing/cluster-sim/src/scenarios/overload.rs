@@ -85,6 +85,12 @@ pub fn plan_repair(run: &mut Plan) {
     run.set("scm.dead_after", "20s");
 }
 
+/// Like [`plan`], with three datanodes.
+pub fn plan_three(run: &mut Plan) {
+    plan(run);
+    run.datanodes = 3;
+}
+
 fn disks(node: &Node) -> Vec<Device> {
     node.volumes().iter().map(|volume| node.disk().device(volume)).collect()
 }
@@ -270,6 +276,31 @@ pub async fn bad_datanode_under_load(context: &Context) -> Result<()> {
     ensure!(tiny <= AVOIDANCE, "while {fault}, a write of {TINY} bytes took {tiny:?}");
     ensure!(large <= limit, "while {fault}, a large write took {large:?}, which is more than {limit:?}");
     verify_and_delete(context, &buckets, &Vec::from_iter(gateways.into_iter().flat_map(|(_, objects)| objects))).await
+}
+
+/// One of three datanodes dies or becomes slow during a write, which cannot move. Only a death costs a replica.
+pub async fn bad_one_of_three(context: &Context) -> Result<()> {
+    let (cluster, rates) = (&context.cluster, Rates::SLOW_LINKS);
+    let buckets = Buckets::create(cluster).await?;
+    let victim = holder(cluster, &buckets).await?;
+    let object = buckets.objects(&[2 * STRIPE]).remove(0);
+    let (host, written) = (new_client_host(cluster), object.clone());
+    cluster.nodes().iter().for_each(|node| rates.apply(node));
+    let write = on_host(cluster, host, async move |client| {
+        request(&client, Verb::Write, &written).await?;
+        client.shutdown().await;
+        Ok(())
+    });
+    let (outcome, fault) = tokio::join!(write, async {
+        wait(context.random.range(2..=8)).await;
+        // A disk shows no progress until it has written a whole batch, so a far slower one would count as stalled.
+        impair(context, &victim, rates, if cluster.plan().seed % 3 == 2 { 2 } else { 20 })
+    });
+    outcome.with_context(|| format!("while {fault}"))?;
+    let (reported, has_died) =
+        (report::counted("ozone_scm_replicas_failed_total"), cluster.plan().seed.is_multiple_of(3));
+    ensure!((reported != 0) == has_died, "while {fault}, writers reported {reported} failed replicas");
+    verify_and_delete(context, &buckets, &[object]).await
 }
 
 /// A datanode is lost while users keep the links full. Its replicas and shards are rebuilt, and no request fails.
