@@ -146,6 +146,13 @@ pub async fn full_disks(context: &Context) -> Result<()> {
     devices.iter().for_each(Device::heal);
     stopped.start();
     context.await_recovery().await?;
+    // The SCM refuses writes until the next heartbeats tell it of the space.
+    within(WORK, "report the free space", async || {
+        let nodes = cluster.admin().scm()?.list_nodes(&call(), scm::ListNodes::default()).await?.nodes;
+        ensure!(nodes.iter().flat_map(|node| &node.volumes).all(|volume| volume.available > 9 * MIB), "a disk is full");
+        Ok(())
+    })
+    .await?;
     filler.delete(cluster).await?;
     packed.bucket.delete(cluster).await
 }
