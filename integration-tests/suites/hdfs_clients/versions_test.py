@@ -16,7 +16,8 @@ BLOCK = 32 << 20
 
 @pytest.mark.parametrize("version", ["2.10.2", "3.1.4", "3.3.6", "3.4.2", "3.5.0"])
 def test_a_file_of_three_blocks_is_not_fragmented(directory, version):
-    libraries = class_path("hadoop-versions", f"hadoop.version={version}")
+    (directory / "core-site.xml").write_text("<configuration/>")
+    libraries = f"{directory}:{class_path('hadoop-versions', f'hadoop.version={version}')}"
     source, copy = directory / "source", directory / "copy"
     source.write_bytes(os.urandom(3 * BLOCK - 1000))
     with dev_cluster(directory) as cluster:
