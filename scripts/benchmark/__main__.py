@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from . import counts, links, machine, network, programs, valgrind
+from . import counts, large_files, links, machine, network, programs, valgrind
 from .catalog import GIB, link_systems, product
 from .errors import BenchmarkError
 from .loads import console, disks, keys
@@ -94,6 +94,11 @@ def _run(options: Namespace) -> int:
     return _measure(options, installation, work)
 
 
+def _require_hosts() -> None:
+    if obstacle := network.isolate():
+        raise BenchmarkError(f"failed to create test hosts: {obstacle}")
+
+
 def _links(options: Namespace) -> int:
     turns = {hosts: [s for s in link_systems(hosts) if s in options.systems] for hosts in options.hosts}
     products = {product(system) for systems in turns.values() for system in systems}
@@ -101,11 +106,23 @@ def _links(options: Namespace) -> int:
         raise BenchmarkError("the systems in --systems use erasure coding, which needs more hosts than --hosts has")
     machine.check_space(options.data, links.DATA_BYTES_PER_HOST * max(options.hosts) * options.scale + RESERVE_BYTES)
     installation = _install(options, products, needs_hadoop=products != {"minio"})
-    if obstacle := network.isolate():
-        raise BenchmarkError(f"failed to create test hosts: {obstacle}")
+    _require_hosts()
 
     def work(testbed: Testbed, results: Results, file: Path) -> None:
-        links.run(testbed, results, turns, options.mbit, file)
+        links.run(testbed, results, turns, options.mbit, options.rounds, file)
+
+    return _measure(options, installation, work)
+
+
+def _files(options: Namespace) -> int:
+    machine.check_space(options.data, large_files.DATA_BYTES * options.scale + RESERVE_BYTES)
+    installation = _install(options, set(map(product, options.systems)), needs_hadoop=True)
+    installation.require("hdfs")
+    older_classpath = programs.hadoop_classpath(large_files.OLDER_HADOOP)
+    _require_hosts()
+
+    def work(testbed: Testbed, results: Results, _: Path) -> None:
+        large_files.run(testbed, results, options.systems, options.rounds, older_classpath)
 
     return _measure(options, installation, work)
 
@@ -113,14 +130,14 @@ def _links(options: Namespace) -> int:
 def _tpcds(options: Namespace) -> int:
     machine.check_space(options.data, DATA_BYTES * options.scale + RESERVE_BYTES)
     installation = _install(options, {"o3", "hdfs"}, needs_hadoop=True)
-    network.isolate()  # Without the privilege, the servers use the machine's loopback.
+    _require_hosts()
     # Only this subcommand's environment has Spark and DuckDB, whose import starts threads.
     from .loads import tpcds
 
     def work(testbed: Testbed, results: Results, _: Path) -> None:
         start = time.monotonic()
         results.notes.append(f"Spark {importlib.metadata.version('pyspark')} ran {len(options.queries)} queries.")
-        tpcds.run(testbed, Recorder(results, 1, testbed.directory), options.queries)
+        tpcds.run(testbed, Recorder(results, 1, testbed.directory), options.queries, options.mbit)
         results.seconds = round(time.monotonic() - start)
 
     return _measure(options, installation, work)
@@ -176,6 +193,7 @@ COMMANDS = {
     "render": _render,
     "counts": _counts,
     "links": _links,
+    "files": _files,
     "tpcds": _tpcds,
     "keys": _keys,
 }

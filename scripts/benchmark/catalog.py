@@ -15,6 +15,7 @@ SYSTEMS = {
     "o3-remote": "O3, remote datanodes",
     "baseline-remote": "Baseline, remote datanodes",
     "o3-ec": "O3, erasure coding",
+    "hdfs-ec": "HDFS, erasure coding",
     "minio-ec": "MinIO",
     "o3-tcp": "O3, insecure",
     "o3-secure": "O3, secure",
@@ -59,6 +60,10 @@ WORKLOADS = {
     "terasort": Workload("TeraSort", "job"),
     "s3-write": Workload("PUT", "byte"),
     "s3-read": Workload("GET", "byte"),
+    "large-write": Workload("Write, Hadoop 3.5", "byte"),
+    "large-write-older": Workload("Write, Hadoop 3.4", "byte"),
+    "large-scan": Workload("Scan", "byte"),
+    "parquet-columns": Workload("10 of 100 Parquet columns", "byte"),
     "idle": Workload("Idle memory", "job"),
     "om-stat": Workload("Random stat among many keys", "request"),
     "tpcds-load": Workload("TPC-DS load", "job"),
@@ -74,6 +79,9 @@ SECURE = ("s3-put", "s3-get", "s3-head", *S3_LARGE)
 FILESYSTEM = ("fs-create", "fs-stat", "fs-open", "fs-list", "fs-hflush", "fs-delete")
 JOBS = ("dfsio-write", "dfsio-read", "teragen", "terasort")
 TPCDS = ("tpcds-load", "tpcds-queries")
+# The subcommand `files` runs these.
+LARGE_FILES = ("large-write", "large-write-older", "large-scan", "parquet-columns")
+LARGE_FILE_SYSTEMS = ("o3", "hdfs", "o3-ec", "hdfs-ec")
 
 
 def one_client(workload: str) -> str:
@@ -88,9 +96,10 @@ LINK_WORKLOADS = {
     "o3": (*JOBS, *S3_TRANSFERS),
     "o3-ec": (*DFSIO, *S3_TRANSFERS),
     "hdfs": JOBS,
+    "hdfs-ec": DFSIO,
     "minio": S3_TRANSFERS,
 }
-# O3 and MinIO store each of these shards on another host.
+# Every system stores each of these shards on another host.
 DATA_SHARDS, PARITY_SHARDS = 3, 2
 
 

@@ -20,10 +20,10 @@ from .machine import busy_seconds, scratch
 from .processes import cpu_seconds, wait_for
 from .recorder import Recorder
 from .results import Results, Sample
-from .systems import hdfs, o3
+from .rounds import turn_order
+from .systems import o3
 from .systems.cluster import Cluster
-from .systems.s3_peers import start_minio_on_hosts
-from .testbed import Installation, Testbed
+from .testbed import Testbed
 
 # Placement is random, so each host needs several files and several transfers at a time to keep its link busy.
 TASKS_PER_HOST, FILES_PER_HOST = 4, 8
@@ -116,23 +116,12 @@ class Turn:
         yield self._measure("s3-read", partial(self._send, program, gets))
 
 
-def _start(
-    stack: ExitStack, directory: Path, installation: Installation, system: str, switch: network.Switch
-) -> Cluster:
-    installation.require(product(system))
-    if system == "hdfs":
-        return hdfs.start(stack, directory, installation.classpath, switch)
-    if system == "minio":
-        return start_minio_on_hosts(stack, directory, installation.programs["minio"], switch)
-    return o3.start_on_hosts(stack, directory, installation.programs["o3"], switch, is_coded=system == "o3-ec")
-
-
 def _run_turn(testbed: Testbed, recorder: Recorder, client: HadoopClient, system: str, hosts: int) -> None:
     installation, mbit = testbed.installation, recorder.results.link_mbit
     with ExitStack() as stack:
         directory = stack.enter_context(scratch(testbed.directory, system))
         switch = stack.enter_context(network.switch(directory, hosts, mbit))
-        turn = Turn(_start(stack, directory, installation, system, switch), switch, mbit, testbed.scale)
+        turn = Turn(testbed.start_on_hosts(stack, directory, system, switch), switch, mbit, testbed.scale)
         groups = {
             DFSIO: turn.dfsio(client),
             TERASORT: turn.terasort(client),
@@ -149,9 +138,9 @@ def _run_turn(testbed: Testbed, recorder: Recorder, client: HadoopClient, system
             recorder.results.notes.append(f"**Some blocks lacked replicas** ({SYSTEMS[system]}, {hosts} hosts).")
 
 
-def run(testbed: Testbed, results: Results, turns: dict[int, list[str]], mbit: int, file: Path) -> None:
+def run(testbed: Testbed, results: Results, turns: dict[int, list[str]], mbit: int, rounds: int, file: Path) -> None:
     """Runs the systems for each number of storage hosts in `turns`, and saves the results to `file` after each."""
-    start, recorder = time.monotonic(), Recorder(results, 1, testbed.directory)
+    start = time.monotonic()
     results.link_mbit = mbit
     results.notes.append(f"Each link carried at most {mbit} Mbit/s, or {mbit * 1e6 / 8 / MIB:.2f} MiB/s, each way.")
     for hosts, systems in turns.items():
@@ -162,8 +151,9 @@ def run(testbed: Testbed, results: Results, turns: dict[int, list[str]], mbit: i
             scratch(testbed.directory, "client") as directory,
             closing(HadoopClient(testbed.installation.classpath, directory, options, TIMEOUT_SECONDS)) as client,
         ):
-            for system in systems:
-                print(f"[{time.monotonic() - start:.0f} s] {system} on {hosts} storage hosts", file=sys.stderr)
+            for number, system in ((n, system) for n in range(1, rounds + 1) for system in turn_order(systems, n)):
+                recorder, elapsed = Recorder(results, number, testbed.directory), time.monotonic() - start
+                print(f"[{elapsed:.0f} s] round {number}: {system} on {hosts} storage hosts", file=sys.stderr)
                 with recorder.expecting([system], [on_hosts(workload, hosts) for workload in LINK_WORKLOADS[system]]):
                     _run_turn(testbed, recorder, client, system, hosts)
                 results.seconds = round(time.monotonic() - start)

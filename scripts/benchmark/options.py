@@ -6,7 +6,16 @@ import tempfile
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
-from .catalog import ALL_PARTS, LINK_WORKLOADS, OPTIONAL_PARTS, PARTS, STORAGE_HOSTS, SYSTEMS, product
+from .catalog import (
+    ALL_PARTS,
+    LARGE_FILE_SYSTEMS,
+    LINK_WORKLOADS,
+    OPTIONAL_PARTS,
+    PARTS,
+    STORAGE_HOSTS,
+    SYSTEMS,
+    product,
+)
 from .programs import DEFAULT_BASELINE
 from .report.cost import DEFAULT_PRICES
 
@@ -14,6 +23,7 @@ PRODUCTS = list(dict.fromkeys(map(product, SYSTEMS)))
 ROUNDS, FULL_ROUNDS_MIN = 3, 2
 TPCDS_QUERIES = range(1, 100)
 LINK_MBIT = 20  # Faster links would let two cores set the rate of 12 hosts.
+TPCDS_MBIT = 50  # On faster links, Spark's two cores would hide any difference between the stores.
 
 
 def _names(known: Collection[str]) -> Callable[[str], list[str]]:
@@ -49,10 +59,11 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
     counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
     links = commands.add_parser("links", help="Scale from 3 to 12 hosts on limited links; a full run updates the docs")
+    files = commands.add_parser("files", help="Count bytes for large files and Parquet; a full run updates the docs")
     tpcds = commands.add_parser("tpcds", help="Run TPC-DS with Spark on O3 and on HDFS; a full run updates the docs")
     keys = commands.add_parser("keys", help="Stat 100 million keys in limited memory")
 
-    for command in (run, counts, links, tpcds, keys):
+    for command in (run, counts, links, files, tpcds, keys):
         add = command.add_argument
         add("--program", type=Path, metavar="FILE", help="Use this build of the working tree instead of building it")
         add("--program-commit", metavar="COMMIT", help="Name the source of --program, if it is not the working tree")
@@ -61,23 +72,31 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         add = command.add_argument
         add("--baseline", default=DEFAULT_BASELINE, metavar="COMMIT", help="Compare with this commit [0.1.0]")
         add("--baseline-program", type=Path, metavar="FILE", help="Use this build of the baseline")
-    for command in (run, render, links, tpcds, keys):
+    for command in (run, render, links, files, tpcds, keys):
         command.set_defaults(prices=DEFAULT_PRICES)
     for command in (run, render):
         add = command.add_argument
         add("--prices", type=Path, default=DEFAULT_PRICES, metavar="FILE", help="Compute costs from this TOML file")
-    for command in (run, links, tpcds, keys):
+    for command in (run, links, files, tpcds, keys):
         add = command.add_argument
         add("--plain-build", action="store_true", help="Link the prebuilt RocksDB, which is quicker than a release")
         add("--program-note", metavar="TEXT", help="Say in the results how --program was built")
         add("--output", type=Path, metavar="FILE", help="Save the raw results here instead of in the cache")
         add("--scale", type=_positive(float), default=1.0, metavar="FACTOR", help="Multiply sizes and durations")
+    for command in (run, links, files):
+        add = command.add_argument
+        add("--rounds", type=_positive(int), default=ROUNDS, metavar="COUNT", help="Run this many rounds [%(default)s]")
+    for command, systems in ((links, list(LINK_WORKLOADS)), (files, list(LARGE_FILE_SYSTEMS))):
+        some = f"Run some of {','.join(systems)}"
+        command.add_argument("--systems", type=_names(systems), default=systems, metavar="NAMES", help=some)
+    for command, mbit in ((links, LINK_MBIT), (tpcds, TPCDS_MBIT)):
+        add = command.add_argument
+        add("--mbit", type=_positive(int), default=mbit, help="Limit each link to this many Mbit/s [%(default)s]")
 
     add = run.add_argument
     only = f"Run some of {','.join(PARTS)}, or of the optional {','.join(OPTIONAL_PARTS)}"
     add("--only", type=_names(ALL_PARTS), default=list(PARTS), metavar="PARTS", help=only)
     add("--systems", type=_names(PRODUCTS), default=PRODUCTS, metavar="NAMES", help=f"Run some of {','.join(PRODUCTS)}")
-    add("--rounds", type=_positive(int), default=ROUNDS, metavar="COUNT", help="Run this many rounds [%(default)s]")
     time_limit = "Leave out parts of later rounds that would end after this time [%(default)s]"
     add("--time-limit", type=_positive(float), default=19, metavar="MINUTES", help=time_limit)
     render.add_argument("results", type=Path, help="Read the results from this JSON file")
@@ -88,10 +107,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     keys.add_argument("--cgroup", type=Path, required=True, metavar="DIR", help="Run the servers in this memory cgroup")
     add = tpcds.add_argument
     add("--queries", type=_numbers(TPCDS_QUERIES), default=list(TPCDS_QUERIES), help="Run some queries, such as 3,7")
-    add, systems = links.add_argument, list(LINK_WORKLOADS)
+    add = links.add_argument
     add("--hosts", type=_numbers(STORAGE_HOSTS), default=list(STORAGE_HOSTS), help="Run some sizes, such as 3,6")
-    add("--systems", type=_names(systems), default=systems, metavar="NAMES", help=f"Run some of {','.join(systems)}")
-    add("--mbit", type=_positive(int), default=LINK_MBIT, help="Limit each link to this many Mbit/s [%(default)s]")
 
     if not arguments or arguments[0] not in (*commands.choices, "-h", "--help"):
         arguments = ["run", *arguments]
@@ -114,10 +131,12 @@ def plan(parts: Collection[str], products: Collection[str], has_hosts: bool) -> 
 def is_full(options: argparse.Namespace) -> bool:
     """Returns whether the options select everything that the documentation reports."""
     if options.command == "tpcds":
-        return bool(options.scale == 1 and options.queries == list(TPCDS_QUERIES))
+        return bool(options.scale == 1 and options.queries == list(TPCDS_QUERIES) and options.mbit == TPCDS_MBIT)
+    if options.command == "files":
+        return bool(set(options.systems) == set(LARGE_FILE_SYSTEMS) and options.scale == 1 and options.rounds >= ROUNDS)
     if options.command == "links":
         has_all = options.hosts == list(STORAGE_HOSTS) and set(options.systems) == set(LINK_WORKLOADS)
-        return bool(has_all and options.scale == 1 and options.mbit == LINK_MBIT)
+        return bool(has_all and options.scale == 1 and options.mbit == LINK_MBIT and options.rounds >= ROUNDS)
     if options.command == "keys":
         return False
     has_all = set(options.only) == set(PARTS) and {*options.systems, "baseline"} == set(PRODUCTS)

@@ -144,16 +144,20 @@ def _digest(*files: Path) -> str:
     return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
 
 
-def hadoop_classpath() -> str:
-    """Returns the class path of Hadoop's servers, client and jobs, and of the benchmark's Java client."""
-    jars = cache() / f"hadoop-{_digest(HADOOP_SOURCES / 'pom.xml')}"
+def hadoop_classpath(version: str = "") -> str:
+    """Returns the class path of Hadoop's servers, client and jobs, and of the benchmark's Java client.
+
+    `version` selects another release of Hadoop than that of pom.xml.
+    """
+    jars = cache() / f"hadoop{version}-{_digest(HADOOP_SOURCES / 'pom.xml')}"
     if not jars.exists():
         with scratch(cache(), "download") as work:
             goal = ["dependency:copy-dependencies", f"-DoutputDirectory={work}/jars"]
+            goal += [f"-Dhadoop.version={version}"] if version else []
             install("download Hadoop", ["mvn", "-q", "-B", "-f", HADOOP_SOURCES, *goal])
             (work / "jars").rename(jars)
     sources = sorted(HADOOP_SOURCES.glob("*.java"))
-    classes = cache() / f"classes-{_digest(HADOOP_SOURCES / 'pom.xml', *sources)}"
+    classes = cache() / f"classes{version}-{_digest(HADOOP_SOURCES / 'pom.xml', *sources)}"
     if not classes.exists():
         with scratch(cache(), "compile") as work:
             install("compile the Java client", ["javac", "-proc:none", "-cp", f"{jars}/*", "-d", work / "c", *sources])

@@ -25,9 +25,9 @@ class Sample:
     p50_ms: float = 0.0
     p99_ms: float = 0.0
     disk_bytes: int = 0
-    """The growth of the servers' disk space. Only TestDFSIO's write measures it."""
+    """The growth of the servers' disk space in TestDFSIO. In `files`, their bytes to or from the disk."""
     network_bytes: int = 0
-    """The bytes that all hosts sent. Only `links` measures this and the following fields."""
+    """The bytes that all hosts sent. Only runs on limited links measure this and the following fields."""
     busiest_link_bytes: int = 0
     """The bytes in the busiest direction of any limited link."""
     link_utilization: float = 0.0
@@ -97,7 +97,7 @@ class Results:
     """Everything that the tables and charts need."""
 
     command: str
-    """The subcommand that measured: `run`, `links`, `tpcds` or `keys`."""
+    """The subcommand that measured: `run`, `links`, `files`, `tpcds` or `keys`."""
     date: str
     machine: str
     versions: dict[str, str]

@@ -13,10 +13,11 @@ from .catalog import DATA_SHARDS, PARITY_SHARDS, product
 from .errors import BenchmarkError
 from .loads.hadoop import HadoopClient
 from .machine import file_sizes, scratch
+from .network import Switch
 from .processes import wait_for
 from .systems import hdfs, o3
 from .systems.cluster import Cluster
-from .systems.s3_peers import PEERS, start_minio_on_drives
+from .systems.s3_peers import PEERS, start_minio_on_drives, start_minio_on_hosts
 
 HDFS_WARM_UP_SECONDS = 60
 HDFS_EMPTY_BYTES_MAX = 128 << 20
@@ -103,6 +104,16 @@ class Testbed:
 
         wait_for("HDFS to delete its blocks", is_empty)
         cluster.settle()
+
+    def start_on_hosts(self, stack: ExitStack, directory: Path, system: str, switch: Switch) -> Cluster:
+        """Starts a cluster on the hosts of a switch. It runs until `stack` closes."""
+        self.installation.require(product(system))
+        is_coded = system.endswith("-ec")
+        if product(system) == "hdfs":
+            return hdfs.start(stack, directory, self.installation.classpath, switch, is_coded)
+        if system == "minio":
+            return start_minio_on_hosts(stack, directory, self.installation.programs["minio"], switch)
+        return o3.start_on_hosts(stack, directory, self.installation.programs["o3"], switch, is_coded)
 
     @contextlib.contextmanager
     def cluster(self, system: str, one_process: bool = False, for_hadoop: bool = False) -> Iterator[Cluster]:

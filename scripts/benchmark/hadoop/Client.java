@@ -62,6 +62,10 @@ public final class Client {
         FileSystem.closeAll(); // The cluster may stop now, so drop its connections and leases.
         yield "";
       }
+      case "write" -> "" + LargeFiles.write(fs, path, Long.parseLong(words[3]));
+      case "scan" -> "" + LargeFiles.scan(fs, path);
+      case "write-table" -> "" + LargeFiles.writeTable(conf, path, Long.parseLong(words[3]));
+      case "read-columns" -> "" + LargeFiles.readColumns(conf, path);
       case "datanodes" -> "" + ((DistributedFileSystem) fs).getDataNodeStats().length;
       case "dfsio-write", "dfsio-read", "teragen", "terasort", "teravalidate" ->
           Jobs.run(conf, words[1], path, Long.parseLong(words[3]));

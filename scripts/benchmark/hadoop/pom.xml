@@ -41,6 +41,12 @@
       <artifactId>junit-jupiter-api</artifactId>
       <version>5.13.3</version>
     </dependency>
+    <!-- The release that Spark 4.0 uses. -->
+    <dependency>
+      <groupId>org.apache.parquet</groupId>
+      <artifactId>parquet-hadoop</artifactId>
+      <version>1.15.2</version>
+    </dependency>
     <!-- TeraSort. It runs on the newer libraries above. -->
     <dependency>
       <groupId>org.apache.hadoop</groupId>

@@ -1,11 +1,14 @@
-"""Runs TPC-DS with Spark on O3 and on HDFS, and checks the answers against DuckDB's."""
+"""Runs TPC-DS with Spark on O3 and on HDFS, and checks the answers against DuckDB's.
+
+Both systems run on the same test hosts, which have limited links, and take turns with each query.
+"""
 
 import os
 import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -14,9 +17,11 @@ import duckdb  # type: ignore[import-not-found, unused-ignore]
 import duckdb_extensions  # type: ignore[import-not-found, import-untyped, unused-ignore]
 from pyspark.sql import SparkSession  # type: ignore[import-not-found, unused-ignore]
 
+from .. import network
 from ..answers import difference
 from ..catalog import TPCDS
 from ..errors import BenchmarkError
+from ..machine import scratch
 from ..processes import cpu_seconds
 from ..recorder import Recorder
 from ..results import Sample
@@ -25,7 +30,7 @@ from ..systems.cluster import Cluster
 from ..testbed import Testbed
 from .hadoop import ROOT
 
-SYSTEMS = ("hdfs", "o3")
+SYSTEMS, HOSTS = ("hdfs", "o3"), 3
 WARM_UP_QUERIES, WARM_UP_ROWS = 3, 200_000
 T = TypeVar("T")
 
@@ -75,21 +80,25 @@ def _start_spark(stack: ExitStack, directory: Path) -> Any:
 
 @dataclass
 class _Meter:
-    """Adds up the time and the servers' CPU time of several actions."""
+    """Adds up the time, the servers' CPU time and the network bytes of several actions."""
 
     cluster: Cluster
-    seconds: float = 0
+    switch: network.Switch
+    times: list[float] = field(default_factory=list)
     cpu_seconds: float = 0
+    network_bytes: int = 0
 
     def run(self, action: Callable[[], T]) -> T:
+        traffic = self.switch.traffic()
         start, cpu = time.monotonic(), cpu_seconds(self.cluster.pids)
         result = action()
-        self.seconds += time.monotonic() - start
+        self.times.append(time.monotonic() - start)
         self.cpu_seconds += cpu_seconds(self.cluster.pids) - cpu
+        self.network_bytes += self.switch.traffic().since(traffic)[0]
         return result
 
     def sample(self) -> Sample:
-        return Sample(self.seconds, server_cpu_seconds=self.cpu_seconds)
+        return Sample(sum(self.times), server_cpu_seconds=self.cpu_seconds, network_bytes=self.network_bytes)
 
 
 def _open(spark: Any, locations: dict[str, str]) -> Any:
@@ -100,10 +109,9 @@ def _open(spark: Any, locations: dict[str, str]) -> Any:
     return session
 
 
-def _load(spark: Any, files: dict[str, str], clusters: dict[str, Cluster], recorder: Recorder) -> dict[str, Any]:
+def _load(spark: Any, files: dict[str, str], meters: dict[str, _Meter], recorder: Recorder) -> dict[str, Any]:
     """Copies the tables to the systems. Returns a session for each system that succeeded."""
-    meters = {system: _Meter(cluster) for system, cluster in clusters.items()}
-    locations = {s: {name: f"{c.hdfs_uri}{ROOT}/{name}" for name in files} for s, c in clusters.items()}
+    locations = {s: {name: f"{m.cluster.hdfs_uri}{ROOT}/{name}" for name in files} for s, m in meters.items()}
     # Neither system should pay for compiling the Parquet writer.
     spark.read.parquet(files["store_sales"]).limit(WARM_UP_ROWS).write.parquet(f"{files['store_sales']}.copy")
     for number, (name, file) in enumerate(files.items(), 1):
@@ -136,7 +144,7 @@ def _check(query: Query, rows: Sequence[Any], local: Any, recorder: Recorder) ->
         recorder.results.notes.append(note)
 
 
-def run(testbed: Testbed, recorder: Recorder, numbers: Sequence[int]) -> None:
+def run(testbed: Testbed, recorder: Recorder, numbers: Sequence[int], mbit: int) -> None:
     """Records the load and the total of the queries for each system. A system's first error ends its turns."""
     with ExitStack() as stack:
         directory = testbed.directory / "tpcds"
@@ -144,13 +152,17 @@ def run(testbed: Testbed, recorder: Recorder, numbers: Sequence[int]) -> None:
         print("generating the tables and the expected answers", file=sys.stderr)
         queries = _generate(directory, testbed.scale, numbers)
         files = {path.stem: f"file://{path}" for path in sorted(directory.glob("*.parquet"))}
-        clusters = {}
+        switch, clusters = stack.enter_context(network.switch(directory, HOSTS, mbit)), {}
+        recorder.results.link_mbit = mbit
+        recorder.results.notes.append(f"The links of {HOSTS} storage hosts carried at most {mbit} Mbit/s each way.")
         for system in SYSTEMS:
             with recorder.expecting([system], TPCDS):
-                clusters[system] = stack.enter_context(testbed.cluster(system, for_hadoop=True))
+                data = stack.enter_context(scratch(directory, system))
+                clusters[system] = testbed.start_on_hosts(stack, data, system, switch)
         spark = _start_spark(stack, directory)
-        sessions, local = _load(spark, files, clusters, recorder), _open(spark, files)
-        meters = {system: _Meter(clusters[system]) for system in sessions}
+        meters = {system: _Meter(cluster, switch) for system, cluster in clusters.items()}
+        sessions, local = _load(spark, files, meters, recorder), _open(spark, files)
+        meters = {system: _Meter(clusters[system], switch) for system in sessions}
         for query in queries[:WARM_UP_QUERIES]:
             _collect(local, query)
         for turn, query in enumerate(queries, 1):
@@ -159,7 +171,10 @@ def run(testbed: Testbed, recorder: Recorder, numbers: Sequence[int]) -> None:
                 with recorder.expecting([system], TPCDS):
                     _check(query, meter.run(partial(_collect, sessions[system], query)), local, recorder)
                     meters[system] = meter
-            totals = ", ".join(f"{system} {meter.seconds:.1f} s" for system, meter in sorted(meters.items()))
+            totals = ", ".join(f"{system} {sum(meter.times):.1f} s" for system, meter in sorted(meters.items()))
             print(f"  after query {query.number}: {totals}", file=sys.stderr)
         for system, meter in meters.items():
             recorder.add(system, [("tpcds-queries", meter.sample())])
+        if set(meters) == set(SYSTEMS):
+            wins = sum(own < other for own, other in zip(meters["o3"].times, meters["hdfs"].times, strict=True))
+            recorder.results.notes.append(f"O3 was faster in {wins} of the queries.")

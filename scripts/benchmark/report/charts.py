@@ -72,7 +72,7 @@ def _scaling_chart(results: Results) -> Chart:
     def line(workload: str, system: str) -> Line:
         values = {hosts: links.rate(results, workload, system, hosts) for hosts in STORAGE_HOSTS}
         color = COLORS.get(product(system), PEER_COLOR)
-        return Line(system_name(results, system), values, color, is_dashed=system in ("o3-ec", "minio"))
+        return Line(system_name(results, system), values, color, is_dashed=system in ("o3-ec", "hdfs-ec", "minio"))
 
     def plot(workload: str) -> Plot:
         systems = [system for system, workloads in LINK_WORKLOADS.items() if workload in workloads]

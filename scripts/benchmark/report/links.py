@@ -1,8 +1,8 @@
-"""The tables of the run on limited links."""
+"""The tables of the runs on limited links."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from ..catalog import LINK_WORKLOADS, STORAGE_HOSTS, on_hosts
+from ..catalog import LARGE_FILE_SYSTEMS, LARGE_FILES, LINK_WORKLOADS, MIB, STORAGE_HOSTS, TPCDS, on_hosts
 from ..results import Figure, Metric, Missing, Results, ratio, throughput
 from .figures import number, system_name, table, workload_name
 
@@ -42,6 +42,25 @@ def tables(results: Results) -> str:
     growth = f"{STORAGE_HOSTS[-1]} ÷ {STORAGE_HOSTS[-2]} hosts"
     header = ["Rate (MiB/s)", *(f"{hosts} hosts" for hosts in STORAGE_HOSTS), growth]
     return f"{table(header, rates)}\n\n{table(['Traffic', 'Hosts', *COLUMNS], traffic)}"
+
+
+def _by_system(results: Results, title: str, workloads: Sequence[str], systems: Sequence[str], metric: Metric) -> str:
+    rows = [[workload_name(w), *(number(results.median(w, system, metric)) for system in systems)] for w in workloads]
+    return table([title, *(system_name(results, system) for system in systems)], rows)
+
+
+def large_files(results: Results) -> str:
+    """Returns the network and disk bytes for each byte that the client wanted."""
+    metrics: dict[str, Metric] = {
+        "Network bytes per byte": lambda sample: sample.network_bytes / sample.bytes,
+        "Disk bytes per byte": lambda sample: sample.disk_bytes / sample.bytes,
+    }
+    return "\n\n".join(_by_system(results, name, LARGE_FILES, LARGE_FILE_SYSTEMS, it) for name, it in metrics.items())
+
+
+def tpcds(results: Results) -> str:
+    """Returns the bytes that all hosts sent during TPC-DS."""
+    return _by_system(results, "Network (MiB)", TPCDS, ("o3", "hdfs"), lambda sample: sample.network_bytes / MIB)
 
 
 def caption(results: Results) -> str:

@@ -12,6 +12,7 @@ from .tables import optional_loads, regions
 SAVED_RESULTS = {
     "run": "docs/benchmarks.json",
     "links": "docs/benchmarks-links.json",
+    "files": "docs/benchmarks-files.json",
     "tpcds": "docs/benchmarks-tpcds.json",
 }
 README_REGIONS = ("headlines", "scaling")

@@ -154,7 +154,10 @@ def _headlines(results: Results) -> str:
 def regions(results: Results, prices: Prices) -> dict[str, str]:
     """Returns the contents of each region that the results fill, by the region's name."""
     if results.command == "tpcds":
-        return {"tpcds": f"{_run(results)}\n\n{_speed_and_cpu(results, TPCDS, ('o3', 'hdfs'))}"}
+        traffic = [links.tpcds(results)] if results.link_mbit else []
+        return {"tpcds": "\n\n".join([_run(results), _speed_and_cpu(results, TPCDS, ("o3", "hdfs")), *traffic])}
+    if results.command == "files":
+        return {"files": f"{_run(results)}\n\n{links.large_files(results)}"}
     if results.command == "links":
         return {"links": f"{_run(results)}\n\n{links.tables(results)}", "scaling": _wrap(links.caption(results))}
     if results.command == "keys":

@@ -4,6 +4,7 @@ import json
 from contextlib import ExitStack
 from pathlib import Path
 
+from ..catalog import DATA_SHARDS, PARITY_SHARDS
 from ..network import Host, Switch
 from ..processes import Server, free_ports, run, wait_for
 from .cluster import Cluster, fetch
@@ -11,6 +12,8 @@ from .cluster import Cluster, fetch
 DATANODES = 3
 NAMENODE = "org.apache.hadoop.hdfs.server.namenode.NameNode"
 DATANODE = "org.apache.hadoop.hdfs.server.datanode.DataNode"
+EC_ADMIN = "org.apache.hadoop.hdfs.tools.ECAdmin"
+ERASURE_CODE = f"RS-{DATA_SHARDS}-{PARITY_SHARDS}-1024k"
 
 
 def java(classpath: str, directory: Path, *options: str) -> list[str]:
@@ -24,8 +27,10 @@ def version(classpath: str) -> str:
     return run(["java", "-cp", classpath, "org.apache.hadoop.util.VersionInfo"]).split()[1]
 
 
-def start(stack: ExitStack, directory: Path, classpath: str, switch: Switch | None = None) -> Cluster:
-    """Starts a cluster that has three replicas on disk when a file is closed, on loopback or on a switch's hosts."""
+def start(
+    stack: ExitStack, directory: Path, classpath: str, switch: Switch | None = None, is_coded: bool = False
+) -> Cluster:
+    """Starts a cluster that has all replicas on disk when a file is closed, on loopback or on a switch's hosts."""
     loopback = Host("127.0.0.1", [], "lo")
     manager, storage = (switch.manager, switch.storage) if switch else (loopback, [loopback] * DATANODES)
     rpc_port, http_port = free_ports(2)
@@ -47,6 +52,9 @@ def start(stack: ExitStack, directory: Path, classpath: str, switch: Switch | No
         "dfs.heartbeat.interval": 1,
         "dfs.namenode.redundancy.interval.seconds": 1,
         "dfs.block.invalidate.limit": 100_000,
+        "dfs.namenode.ec.system.default.policy": ERASURE_CODE,
+        # Otherwise a block lacks the shards of the DataNodes that are busy.
+        "dfs.namenode.redundancy.considerLoad": str(not is_coded).lower(),
     }
     properties = "".join(f"<property><name>{k}</name><value>{v}</value></property>" for k, v in settings.items())
     (directory / "conf").mkdir()
@@ -70,4 +78,6 @@ def start(stack: ExitStack, directory: Path, classpath: str, switch: Switch | No
         return any(bean["NumLiveDataNodes"] == len(storage) and bean["FSState"] == "Operational" for bean in beans)
 
     wait_for("HDFS to start", is_ready, servers, timeout=40 * len(storage))
+    if is_coded:
+        run([*jvm(manager), EC_ADMIN, "-fs", uri, "-setPolicy", "-path", "/", "-policy", ERASURE_CODE])
     return Cluster(directory, [server.pid for server in servers], {"OZONE_HDFS_URI": uri})

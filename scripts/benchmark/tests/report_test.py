@@ -121,6 +121,14 @@ class RenderingTest(unittest.TestCase):
         self.assertIn("| S3 GET: MinIO | not measured | not measured | failed | failed |", page)
         self.assertLessEqual({"TestDFSIO write", "MinIO (failed with 12)"}, chart)
 
+    def test_large_files_show_the_bytes_per_byte(self) -> None:
+        sample = Sample(1, bytes=100, network_bytes=316, disk_bytes=301)
+        records = [Record("large-write-older", "o3", 1, sample), failure("large-write-older", "hdfs-ec")]
+        results = replace(results_of(*records), command="files")
+        page = pages.updated_pages(results, Prices(), ROOT)[ROOT / "docs/benchmarks.md"]
+        for figure in ("3.16", "3.01"):
+            self.assertIn(f"| Write, Hadoop 3.4 | {figure} | not measured | not measured | failed |", page)
+
     def test_only_a_partial_run_names_commits(self) -> None:
         builds, releases = {"o3": "plain build", "baseline": "plain build"}, {"o3": "0.2.0", "baseline": "0.1.0"}
         results = replace(complete_results(), builds=builds, releases=releases)

@@ -25,12 +25,14 @@ from ..rounds import OPTIONAL_LOADS, turn_order
 
 class SelectionTest(unittest.TestCase):
     def test_only_a_run_of_everything_is_full(self) -> None:
-        for words in ("", "--program x --rounds 2", "tpcds", "links", "links --hosts 12,6,3"):
+        for words in ("", "--program x --rounds 2", "tpcds", "files", "links", "links --hosts 12,6,3"):
             self.assertTrue(is_full(parse(words.split())), words)
         for words in ("--only s3", "--systems o3", "--rounds 1", "--scale 0.5", "tpcds --queries 3", "tpcds --scale 2"):
             self.assertFalse(is_full(parse(words.split())), words)
-        for words in ("--hosts 3,6", "--systems o3,hdfs", "--mbit 200", "--scale 0.5"):
+        for words in ("--hosts 3,6", "--systems o3,hdfs", "--mbit 200", "--scale 0.5", "--rounds 2"):
             self.assertFalse(is_full(parse(["links", *words.split()])), words)
+        for words in ("files --rounds 2", "files --systems o3,hdfs", "files --scale 0.5", "tpcds --mbit 1000"):
+            self.assertFalse(is_full(parse(words.split())), words)
         self.assertFalse(is_full(parse(["keys", "--cgroup=x"])))
 
     def test_the_baseline_runs_by_default_but_a_full_run_does_not_need_it(self) -> None:
@@ -67,7 +69,7 @@ class SelectionTest(unittest.TestCase):
 
     def test_erasure_coding_needs_a_host_for_each_shard(self) -> None:
         self.assertEqual(link_systems(4), ["o3", "hdfs"])
-        self.assertEqual(link_systems(5), ["o3", "o3-ec", "hdfs", "minio"])
+        self.assertEqual(link_systems(5), ["o3", "o3-ec", "hdfs", "hdfs-ec", "minio"])
 
     def test_each_round_starts_with_another_system(self) -> None:
         self.assertEqual(["".join(turn_order("abc", n)) for n in (1, 2, 3, 4)], ["abc", "bca", "cab", "abc"])
