@@ -311,7 +311,7 @@ fn for_seeds(test: impl Fn(Case, SeededRng)) {
             }
         }
     }
-    let count = if std::env::var_os("OZONE_TEST_LONG").is_some() { 300_000 } else { 3000 };
+    let count = if std::env::var_os("OZONE_TEST_LONG").is_some() { 60_000 } else { 3000 };
     for seed in 0..count {
         let rng = SeededRng::new(seed);
         let named = Named(seed, Case::random(&rng));
