@@ -221,6 +221,10 @@ fn a_promoted_mirror_has_the_tree_of_one_moment_and_the_old_primary_keeps_its_ow
                 mirror.take_over();
                 assert_eq!(mirror.tree(""), consistent, "seed {seed}");
                 source.change_randomly();
+                // The next promotion may return to this tree.
+                if source.tree("").keys().all(|path| path.is_empty()) {
+                    source.put("never-empty").unwrap();
+                }
                 source.hear_from(&mirror);
                 let is_reported = source.status().kept_snapshots.iter().any(|kept| kept.name == ".");
                 assert!(is_reported || source.tree("") == consistent, "seed {seed}");
