@@ -69,7 +69,7 @@ impl Log for Group<Core> {
         Group::read_barrier(self).await
     }
     fn view(&self) -> View {
-        View::new(Group::store(self))
+        Group::view(self)
     }
     #[cfg(test)]
     fn store(&self) -> std::sync::Arc<dyn ozone_kvstore::Store> {

@@ -63,7 +63,7 @@ impl ReplicatedLog for Group<ScmExecutor> {
         Box::pin(Group::read_barrier(self))
     }
     fn view(&self) -> View {
-        View::new(Group::store(self))
+        Group::view(self)
     }
     #[cfg(test)]
     fn store(&self) -> Arc<dyn ozone_kvstore::Store> {

@@ -24,7 +24,7 @@ pub use batch::{Batch, Op};
 pub use engine::replace_engine;
 pub use engine::{Engine, engine};
 pub use table::{Table, TableOptions};
-pub use view::View;
+pub use view::{SharedViews, View};
 
 use std::ops::Bound;
 use std::path::Path;
@@ -134,6 +134,11 @@ pub trait Store: Read + 'static {
 
     /// Returns a consistent view of all tables that later writes do not affect.
     fn snapshot(&self) -> Box<dyn Read + '_>;
+
+    /// Returns a number that grows whenever a write becomes visible, if the engine has one.
+    fn sequence(&self) -> Option<u64> {
+        None
+    }
 
     /// Flushes the store and writes a copy to the directory `path`, which must not exist.
     ///

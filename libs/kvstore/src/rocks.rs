@@ -289,6 +289,10 @@ impl Store for RocksStore {
         Box::new(Snapshot { store: self, snapshot: self.db.snapshot(), resident_version })
     }
 
+    fn sequence(&self) -> Option<u64> {
+        Some(self.db.latest_sequence_number())
+    }
+
     fn checkpoint(&self, path: &Path) -> Result<()> {
         self.flush()?;
         let attempted = format!("create checkpoint `{}` of the tables", path.display());

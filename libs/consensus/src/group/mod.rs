@@ -45,7 +45,7 @@ use bytes::Bytes;
 use ozone_common::env::{Clock, is_unreadable};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_kvstore::rocks::RocksOptions;
-use ozone_kvstore::{Store, Table, TableOptions};
+use ozone_kvstore::{SharedViews, Store, Table, TableOptions, View};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -349,6 +349,7 @@ pub struct Group<E: Executor> {
     inbox: Arc<Inbox<E::Command>>,
     shared: Arc<SharedState>,
     store: Arc<RwLock<Arc<dyn Store>>>,
+    views: Arc<SharedViews>,
     snapshots: GroupDirs,
     exports: Arc<export::Exports>,
     clock: Arc<dyn Clock>,
@@ -363,6 +364,7 @@ impl<E: Executor> Clone for Group<E> {
             inbox: self.inbox.clone(),
             shared: self.shared.clone(),
             store: self.store.clone(),
+            views: self.views.clone(),
             snapshots: self.snapshots.clone(),
             exports: self.exports.clone(),
             clock: self.clock.clone(),
@@ -433,6 +435,11 @@ impl<E: Executor> Group<E> {
     /// replaces the store, as does recovering from a flush that ran out of space.
     pub fn store(&self) -> Arc<dyn Store> {
         self.store.read().clone()
+    }
+
+    /// Returns a snapshot of the applied rows.
+    pub fn view(&self) -> View {
+        self.views.view(self.store())
     }
 
     /// Returns a summary of this member's Raft state.
@@ -709,6 +716,7 @@ impl<E: Executor> Group<E> {
             inbox,
             shared,
             store,
+            views: Arc::default(),
             exports: Arc::new(export::Exports::new(env, snapshots.clone(), cluster)),
             snapshots,
             clock: env.clock.clone(),
