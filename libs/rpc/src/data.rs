@@ -26,11 +26,13 @@ mod local_stream;
 #[cfg(test)]
 mod local_test;
 mod memory;
+mod meter;
 mod payload;
 mod send_queue;
 pub mod server;
 
-pub use client::{ConnectionClass, DataClient, DataOptions, Target};
-pub use connection::{Connection, PendingResponse, ResponseStream, Usage};
+pub use client::{ConnectionClass, DataClient, DataOptions, Lane, Target};
+pub use connection::{Connection, PendingResponse, ResponseStream};
+pub use meter::Usage;
 pub use payload::Payload;
 pub use server::{DataHandler, DataServerConfig, Origin, PeerInfo, Responder, serve};

@@ -44,12 +44,12 @@ pub(super) fn block_name(block: &Block) -> String {
 }
 
 impl Client {
-    /// Returns whether a large read that has waited for `target` `since` then has made progress within the last `time`.
-    pub(super) fn is_transferring(&self, target: &Target, since: Instant, time: Duration) -> bool {
-        self.inner
-            .data
-            .connected(target, ConnectionClass::Bulk)
-            .is_some_and(|connection| connection.idle_time(since) < time)
+    /// Returns whether a large read of `block` that has waited for `target` `since` then has made progress within the
+    /// last `time`.
+    pub(super) fn is_transferring(&self, target: &Target, block: &Block, since: Instant, time: Duration) -> bool {
+        let data = &self.inner.data;
+        let connection = data.connected(target, data.lane(ConnectionClass::Bulk, block.id));
+        connection.is_some_and(|connection| connection.idle_time(since) < time)
     }
 }
 
@@ -374,7 +374,8 @@ impl Fetch {
 
     /// Returns whether the connection of `read` has made progress within the last `time`.
     fn is_moving(&self, read: &ReplicaRead, time: Duration) -> bool {
-        read.is_bulk && self.client.is_transferring(&self.source.replicas[read.replica], read.since, time)
+        let target = &self.source.replicas[read.replica];
+        read.is_bulk && self.client.is_transferring(target, &self.source.block, read.since, time)
     }
 
     fn time_out(&mut self) {
@@ -464,8 +465,9 @@ impl Fetch {
             self.step_timer.as_mut().reset(now + step);
         }
         let data = self.client.inner.data.clone();
+        let lane = data.lane(class, self.source.block.id);
         let opening = async move {
-            let connection = data.connection(&target, class, deadline).await?;
+            let connection = data.connection(&target, lane, deadline).await?;
             let stream = connection.stream(&request, Bytes::new(), response_bytes, deadline).await?;
             Ok((connection, stream))
         };

@@ -329,10 +329,10 @@ impl KeyReader {
             if let Ok(outcome) = timeout_at(deadline, std::future::poll_fn(|cx| self.poll_next(cx))).await {
                 return outcome;
             }
-            let mut replicas = self.fetches.front().into_iter().flat_map(|read| &read.source().replicas);
-            if !is_bulk(self.end - self.position)
-                || !replicas.any(|target| self.client.is_transferring(target, started, time))
-            {
+            let is_transferring = self.fetches.front().map(|read| read.source()).is_some_and(|source| {
+                source.replicas.iter().any(|target| self.client.is_transferring(target, &source.block, started, time))
+            });
+            if !is_bulk(self.end - self.position) || !is_transferring {
                 return Err(Error::new(ErrorCode::DeadlineExceeded, "timed out waiting for the first byte of the key"));
             }
             deadline = Instant::now() + time;

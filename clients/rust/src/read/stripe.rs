@@ -189,7 +189,8 @@ impl StripeReader<'_> {
     fn allows_hedge(&self, delay: Duration, started: Instant) -> bool {
         let (targets, latencies) = (&self.source.replicas, &self.client.inner.latencies);
         let length = self.requested.values().map(|range| range.end - range.start).max().unwrap_or(0);
-        let is_transferring = |shard: &usize| self.client.is_transferring(&targets[*shard], started, delay);
+        let is_transferring =
+            |shard: &usize| self.client.is_transferring(&targets[*shard], &self.source.block, started, delay);
         let is_moving = is_bulk(length) && self.requested.keys().all(is_transferring);
         if delay < latencies.hedge_max() {
             // Without credit, the whole cluster seems slow.

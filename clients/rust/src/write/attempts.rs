@@ -8,7 +8,7 @@ use ozone_common::backoff::Backoff;
 use ozone_common::id::ContainerId;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
-use ozone_rpc::data::ConnectionClass;
+use ozone_rpc::data::{ConnectionClass, Lane};
 use tokio::time::{Instant, timeout_at};
 
 use super::pace::{Limits, Pace, Verdict};
@@ -72,6 +72,11 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Returns the lane for the requests of `lease`.
+    pub(super) fn lane(&self, lease: &BlockLease) -> Lane {
+        self.client.inner.data.lane(self.class, lease.block.get())
+    }
+
     /// Waits for `calls`, one of `length` bytes to each member of `lease`, and returns their results in order.
     ///
     /// cancel-safe: dropping the future drops the calls.
@@ -94,7 +99,8 @@ impl<'a> Attempts<'a> {
             SizeClass::Small => lag,
             SizeClass::Large => Limits::stall_of_large_block(&self.client.inner.tuning),
         };
-        let mut pace = Pace::new(self.client, &lease.replicas, self.class, Limits { lag, stall, needed: 1, timeout });
+        let limits = Limits { lag, stall, needed: 1, timeout };
+        let mut pace = Pace::new(self.client, &lease.replicas, self.lane(lease), limits);
         (0..calls.len()).for_each(|member| pace.start(member, started, length));
         let mut waiting: FuturesUnordered<_> =
             calls.into_iter().enumerate().map(|(member, call)| async move { (member, call.await) }).collect();

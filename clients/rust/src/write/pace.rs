@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::{Error, ErrorCode};
-use ozone_rpc::data::{ConnectionClass, Target};
+use ozone_rpc::data::{ConnectionClass, Lane, Target};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -172,16 +172,16 @@ fn judge(
 pub(super) struct Pace {
     client: Client,
     targets: Arc<[Target]>,
-    class: ConnectionClass,
+    lane: Lane,
     pub limits: Limits,
     members: Vec<Option<Member>>,
     checked_at: Instant,
 }
 
 impl Pace {
-    pub fn new(client: &Client, targets: &Arc<[Target]>, class: ConnectionClass, limits: Limits) -> Self {
+    pub fn new(client: &Client, targets: &Arc<[Target]>, lane: Lane, limits: Limits) -> Self {
         let members = vec![Some(Member::default()); targets.len()];
-        Self { client: client.clone(), targets: targets.clone(), class, limits, members, checked_at: Instant::now() }
+        Self { client: client.clone(), targets: targets.clone(), lane, limits, members, checked_at: Instant::now() }
     }
 
     /// Returns a deadline for the block transport that the verdicts always precede.
@@ -224,7 +224,7 @@ impl Pace {
     }
 
     fn size(&self) -> SizeClass {
-        if self.class == ConnectionClass::Streaming { SizeClass::Large } else { SizeClass::Small }
+        if self.lane.class() == ConnectionClass::Streaming { SizeClass::Large } else { SizeClass::Small }
     }
 
     /// Returns when [`Pace::check`] is due.
@@ -244,7 +244,7 @@ impl Pace {
         for (member, target) in self.members.iter_mut().zip(self.targets.iter()) {
             let Some(Member { last, wait: Some(wait), .. }) = member else { continue };
             let since = last.map_or(wait.since, |(_, at)| at.max(wait.since));
-            let connection = inner.data.connected(target, self.class);
+            let connection = inner.data.connected(target, self.lane);
             wait.request.time = now - wait.since;
             wait.quiet = now - answered_at.map_or(since, |at| at.max(since));
             wait.idle = connection.map_or(now - since, |connection| connection.idle_time(since));
@@ -259,7 +259,7 @@ impl Pace {
         let has_spare = self.members.iter().flatten().count() > self.limits.needed;
         let health = (self.size() == SizeClass::Large).then(|| {
             let mut health = inner.health.lock();
-            health.update(now, || inner.data.usages(self.class));
+            health.update(now, || inner.data.usages(self.lane.class()));
             health
         });
         let excess_delay = |index: usize| Some(health.as_ref()?.excess_delay(self.targets[index].datanode));
@@ -296,7 +296,7 @@ impl Pace {
         self.remove(member);
         let (inner, target) = (&self.client.inner, &self.targets[member]);
         if idle >= inner.tuning.late_finish.duration().min(self.limits.timeout)
-            && let Some(connection) = inner.data.connected(target, self.class)
+            && let Some(connection) = inner.data.connected(target, self.lane)
         {
             connection.close_if_idle_since(self.checked_at - idle);
         }

@@ -114,8 +114,9 @@ impl Pipeline {
             let (request, deadline) =
                 (new_request(ctx, request::Op::OpenBlock(open)), Pace::transport_deadline(client));
             let guard = AbandonGuard { request: abandon_request(ctx, &lease), connections: Mutex::default() };
+            let lane = attempts.lane(&lease);
             let opening = lease.replicas.iter().map(async |target| {
-                let connection = inner.data.connection(target, CLASS, deadline).await?;
+                let connection = inner.data.connection(target, lane, deadline).await?;
                 guard.connections.lock().push(connection.clone());
                 let call = connection.call(&request, Bytes::new(), deadline);
                 let (response, _) = inner.data.unless_down(&connection, call).await?;
@@ -158,7 +159,7 @@ impl Pipeline {
             ctx: ctx.clone(),
             failed: Vec::new(),
             left_behind: Vec::new(),
-            pace: Pace::new(client, &lease.replicas, CLASS, limits),
+            pace: Pace::new(client, &lease.replicas, client.inner.data.lane(CLASS, lease.block.get()), limits),
             window: opened.iter().map(|(_, window)| u64::from(*window)).min().unwrap_or(0),
             members: opened.into_iter().map(member).collect(),
             has_lagged: false,

@@ -63,8 +63,9 @@ pub(super) async fn put_with_token(
             media: Media::from(replication.media) as i32,
         };
         let request = new_request(ctx, request::Op::PutSmall(put));
+        let lane = attempts.lane(&lease);
         let calls = lease.replicas.iter().map(async |target| {
-            let connection = inner.data.connection(target, class, deadline).await?;
+            let connection = inner.data.connection(target, lane, deadline).await?;
             inner.data.unless_down(&connection, connection.call(&request, payload.clone(), deadline)).await
         });
         if let Err(failed) = attempts.gather(&lease, payload.len(), calls.collect()).await {

@@ -26,7 +26,8 @@ async fn refetches_stale_shard_map() {
 /// Compares random ranges of keys of various sizes with the data that was written.
 #[test]
 fn random_ranges_match_written_data() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    // With this many threads, the blocks spread over several connections to each datanode.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(16).enable_all().build().unwrap();
     let cluster = runtime.block_on(Cluster::start(3, tuning()));
     let bytes: Vec<Vec<u8>> = [1, 16_384, 16_385, 700_000, 3 * MIB + 4321].map(pattern).into();
     for data in bytes {

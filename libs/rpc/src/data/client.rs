@@ -21,9 +21,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::{Connection, Usage};
+use super::connection::Connection;
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local_stream::LocalStream;
+use super::meter::{Meter, Usage};
 use super::payload::Payload;
 use super::{liveness, local};
 use crate::frame::{Frame, Kind, encode_head};
@@ -32,6 +33,10 @@ use crate::tls::{Stream, Tls};
 /// Once its host has accepted the connection, a datanode has this many connect timeouts for the handshakes. They take
 /// several round trips, which a full link makes long.
 const HANDSHAKE_TIMEOUTS: u32 = 5;
+/// LIMIT: maximum number of connections of one class to a datanode.
+const LANES_MAX: usize = 4;
+/// A pool has one connection of each large class to a datanode for this many of the runtime's threads.
+const THREADS_PER_LANE: usize = 4;
 
 /// A datanode's ID and address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -61,6 +66,27 @@ pub enum ConnectionClass {
     Streaming,
 }
 
+/// One connection of a class. One task serves a connection, so a single one cannot carry more than a core can encrypt
+/// and copy. A class converts to its first lane; see [`DataClient::lane`] for the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Lane {
+    class: ConnectionClass,
+    index: usize,
+}
+
+impl Lane {
+    /// Returns the class to which this lane belongs.
+    pub fn class(self) -> ConnectionClass {
+        self.class
+    }
+}
+
+impl From<ConnectionClass> for Lane {
+    fn from(class: ConnectionClass) -> Self {
+        Self { class, index: 0 }
+    }
+}
+
 /// Options of the block transport's client. The defaults suit most uses.
 #[derive(Clone, Debug)]
 pub struct DataOptions {
@@ -87,6 +113,27 @@ enum Slot {
     Connected(Arc<Connection>),
 }
 
+/// The connections of one class to one datanode.
+#[derive(Default)]
+struct Lanes {
+    slots: [Option<Slot>; LANES_MAX],
+    meter: Arc<Meter>,
+}
+
+impl Lanes {
+    fn is_open(&self) -> bool {
+        self.slots.iter().flatten().any(|slot| !matches!(slot, Slot::Connected(connection) if connection.is_closed()))
+    }
+
+    fn close(self) {
+        for slot in self.slots {
+            if let Some(Slot::Connected(connection)) = slot {
+                connection.close();
+            }
+        }
+    }
+}
+
 /// A pool of connections to datanodes. Clones share the pool.
 #[derive(Clone)]
 pub struct DataClient {
@@ -97,13 +144,22 @@ struct Pool {
     cluster: Option<ClusterId>,
     client: ClientId,
     options: DataOptions,
-    slots: Mutex<HashMap<(Target, ConnectionClass), Slot>>,
+    lane_count: usize,
+    lanes: Mutex<HashMap<(Target, ConnectionClass), Lanes>>,
 }
 
 impl DataClient {
     /// Creates an empty pool. Pass `None` for `cluster` if the cluster ID is unknown, in which case it is not verified.
     pub fn new(cluster: Option<ClusterId>, client: ClientId, options: DataOptions) -> Self {
-        Self { inner: Arc::new(Pool { cluster, client, options, slots: Mutex::default() }) }
+        let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        let lane_count = (threads / THREADS_PER_LANE).clamp(1, LANES_MAX);
+        Self { inner: Arc::new(Pool { cluster, client, options, lane_count, lanes: Mutex::default() }) }
+    }
+
+    /// Returns the lane for all requests of `class` that concern `block`, which therefore arrive in order.
+    pub fn lane(&self, class: ConnectionClass, block: u64) -> Lane {
+        let count = if class == ConnectionClass::Small { 1 } else { self.inner.lane_count };
+        Lane { class, index: (block % count as u64) as usize }
     }
 
     /// Returns the connection to `target`, connecting if necessary. Concurrent callers share one connection attempt.
@@ -114,18 +170,21 @@ impl DataClient {
     pub async fn connection(
         &self,
         target: &Target,
-        class: ConnectionClass,
+        lane: impl Into<Lane>,
         deadline: Instant,
     ) -> Result<Arc<Connection>, Error> {
         let connecting = {
-            let mut slots = self.inner.slots.lock();
-            let key = (target.clone(), class);
-            match slots.get(&key) {
+            let (lane, mut pool) = (lane.into(), self.inner.lanes.lock());
+            let lanes = pool.entry((target.clone(), lane.class)).or_default();
+            match &lanes.slots[lane.index] {
                 Some(Slot::Connected(connection)) if !connection.is_closed() => return Ok(connection.clone()),
                 Some(Slot::Connecting(connecting)) => connecting.clone(),
                 _ => {
-                    let connecting = spawn_connect(self.inner.clone(), target.clone(), class);
-                    slots.insert(key, Slot::Connecting(connecting.clone()));
+                    if !lanes.is_open() {
+                        *lanes = Lanes::default();
+                    }
+                    let connecting = spawn_connect(self.inner.clone(), target.clone(), lane, lanes.meter.clone());
+                    lanes.slots[lane.index] = Some(Slot::Connecting(connecting.clone()));
                     connecting
                 }
             }
@@ -138,20 +197,18 @@ impl DataClient {
     }
 
     /// Returns the connection to `target` if it is established.
-    pub fn connected(&self, target: &Target, class: ConnectionClass) -> Option<Arc<Connection>> {
-        match self.inner.slots.lock().get(&(target.clone(), class)) {
+    pub fn connected(&self, target: &Target, lane: Lane) -> Option<Arc<Connection>> {
+        match &self.inner.lanes.lock().get(&(target.clone(), lane.class))?.slots[lane.index] {
             Some(Slot::Connected(connection)) => Some(connection.clone()),
             _ => None,
         }
     }
 
-    /// Returns the usage of each open connection of `class`.
+    /// Returns the usage of each datanode that has open connections of `class`.
     pub fn usages(&self, class: ConnectionClass) -> Vec<(DatanodeId, Usage)> {
-        let usage = |((target, its_class), slot): (&(Target, ConnectionClass), &Slot)| match slot {
-            Slot::Connected(it) if *its_class == class && !it.is_closed() => Some((target.datanode, it.usage())),
-            _ => None,
-        };
-        self.inner.slots.lock().iter().filter_map(usage).collect()
+        let pool = self.inner.lanes.lock();
+        let open = pool.iter().filter(|((_, its_class), lanes)| *its_class == class && lanes.is_open());
+        open.map(|((target, _), lanes)| (target.datanode, lanes.meter.usage())).collect()
     }
 
     /// Sends one request on the pooled connection and waits for its response. See [`Connection::call`].
@@ -197,51 +254,39 @@ impl DataClient {
 
     async fn reconnect(&self, connection: &Connection) -> Result<(), Error> {
         let timeout = self.inner.options.connect_timeout;
-        open_in_time(&self.inner, connection.target(), ConnectionClass::Small, timeout).await.map(|probe| probe.close())
+        let probe = open_in_time(&self.inner, connection.target(), ConnectionClass::Small, Arc::default(), timeout);
+        probe.await.map(|probe| probe.close())
     }
 
     /// Closes all connections and fails their calls.
     pub fn close(&self) {
-        let slots = std::mem::take(&mut *self.inner.slots.lock());
-        for slot in slots.into_values() {
-            if let Slot::Connected(connection) = slot {
-                connection.close();
-            }
-        }
+        let pool = std::mem::take(&mut *self.inner.lanes.lock());
+        pool.into_values().for_each(Lanes::close);
     }
 }
 
 /// Closes the connections when the last handle is dropped, because their tasks would otherwise keep them open.
 impl Drop for Pool {
     fn drop(&mut self) {
-        for slot in std::mem::take(self.slots.get_mut()).into_values() {
-            if let Slot::Connected(connection) = slot {
-                connection.close();
-            }
-        }
+        std::mem::take(self.lanes.get_mut()).into_values().for_each(Lanes::close);
     }
 }
 
 /// Connects in a separate task, so that the attempt continues if the caller that started it is cancelled.
-fn spawn_connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Connecting {
-    let task = tokio::spawn(connect(pool, target.clone(), class));
+fn spawn_connect(pool: Arc<Pool>, target: Target, lane: Lane, meter: Arc<Meter>) -> Connecting {
+    let task = tokio::spawn(connect(pool, target.clone(), lane, meter));
     let failed = move |error| Err(Error::internal(format!("{target}: the connect task failed: {error}")));
     task.map(move |joined| joined.unwrap_or_else(failed)).boxed().shared()
 }
 
 /// Connects to `target` and records the outcome in the pool.
-async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
+async fn connect(pool: Arc<Pool>, target: Target, lane: Lane, meter: Arc<Meter>) -> Result<Arc<Connection>, Error> {
     let timeout = pool.options.connect_timeout.saturating_mul(1 + HANDSHAKE_TIMEOUTS);
-    let outcome = open_in_time(&pool, &target, class, timeout).await;
-    let mut slots = pool.slots.lock();
-    if let Entry::Occupied(mut slot) = slots.entry((target, class)) {
-        match &outcome {
-            Ok(connection) => {
-                slot.insert(Slot::Connected(connection.clone()));
-            }
-            Err(_) => {
-                slot.remove();
-            }
+    let outcome = open_in_time(&pool, &target, lane.class, meter, timeout).await;
+    if let Entry::Occupied(mut lanes) = pool.lanes.lock().entry((target, lane.class)) {
+        lanes.get_mut().slots[lane.index] = outcome.clone().ok().map(Slot::Connected);
+        if lanes.get().slots.iter().all(Option::is_none) {
+            lanes.remove();
         }
     }
     outcome
@@ -251,19 +296,25 @@ async fn open_in_time(
     pool: &Pool,
     target: &Target,
     class: ConnectionClass,
+    meter: Arc<Meter>,
     timeout: Duration,
 ) -> Result<Arc<Connection>, Error> {
     let unreachable = |reason: String| {
         Error::new(ErrorCode::Unavailable, format!("{target}: {reason}")).with_retry(RetryClass::OtherReplica)
     };
-    match tokio::time::timeout(timeout, open(pool, target, class)).await {
+    match tokio::time::timeout(timeout, open(pool, target, class, meter)).await {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(unreachable(error.to_string())),
         Err(_) => Err(unreachable("connection timeout".to_owned())),
     }
 }
 
-async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, IoError> {
+async fn open(
+    pool: &Pool,
+    target: &Target,
+    class: ConnectionClass,
+    meter: Arc<Meter>,
+) -> Result<Arc<Connection>, IoError> {
     let connected =
         tokio::time::timeout(pool.options.connect_timeout, TcpStream::connect((&*target.host, target.port)));
     let timed_out = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "connection timeout");
@@ -280,14 +331,14 @@ async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Ar
     let local = handshake(pool, target, &mut io).await?.local.filter(|_| pool.options.local);
     if let Some(local) = local {
         let timeout = pool.options.connect_timeout / 4;
-        let opened = tokio::time::timeout(timeout, open_local(pool, target, &local, class)).await;
+        let opened = tokio::time::timeout(timeout, open_local(pool, target, &local, class, meter.clone())).await;
         match opened.unwrap_or_else(|_| Err(IoError::Protocol("handshake timeout".to_owned()))) {
             Ok(connection) => return Ok(connection),
             // This happens, for example, if the client runs in a container with its own network namespace.
             Err(error) => tracing::debug!(%target, %error, "failed to connect to the Unix socket; using TCP"),
         }
     }
-    Ok(Connection::start(io, Stream::unacknowledged_bytes, target, pool.options.credit_bytes, None))
+    Ok(Connection::start(io, Stream::unacknowledged_bytes, target, pool.options.credit_bytes, meter, None))
 }
 
 async fn open_local(
@@ -295,12 +346,13 @@ async fn open_local(
     target: &Target,
     local: &LocalSocket,
     class: ConnectionClass,
+    meter: Arc<Meter>,
 ) -> Result<Arc<Connection>, IoError> {
     let (socket, memory) = local::connect(local, class == ConnectionClass::Bulk).await?;
     let mut io = FramedSocket::new(LocalStream::new(socket)?);
     handshake(pool, target, &mut io).await?;
     metrics::counter!("ozone_rpc_data_local_connections_total").increment(1);
-    Ok(Connection::start(io, |_| Ok(0), target, pool.options.credit_bytes, memory))
+    Ok(Connection::start(io, |_| Ok(0), target, pool.options.credit_bytes, meter, memory))
 }
 
 /// Performs the handshake and returns the datanode's `Hello`.

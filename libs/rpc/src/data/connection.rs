@@ -21,6 +21,7 @@ use super::client::Target;
 use super::io::{FramedSocket, IoError, Outbox};
 use super::liveness::LastProbe;
 use super::memory::{SLOT_BYTES, SharedMemory, Slot, decode_slot_ref};
+use super::meter::Meter;
 use super::payload::Payload;
 use super::send_queue::{SendQueue, Unacknowledged};
 use crate::batching::SendTurn;
@@ -59,21 +60,6 @@ struct Progress {
     newest_completed: Instant,
 }
 
-/// The work of a connection so far, from which its rate follows.
-#[derive(Clone, Copy, Debug)]
-pub struct Usage {
-    /// When the connection was made.
-    pub connected_at: Instant,
-    /// The last time at which it had an open call.
-    pub active_at: Instant,
-    /// Whether it has one now.
-    pub is_busy: bool,
-    /// The total time in which it had one.
-    pub busy: Duration,
-    /// The payload bytes of its completed calls.
-    pub bytes: u64,
-}
-
 /// A call that has not received its last response.
 struct OpenCall {
     waiter: Waiter,
@@ -89,21 +75,6 @@ struct Calls {
     /// caller has stopped waiting.
     lent: HashMap<u64, Vec<Slot>>,
     failure: Option<Error>,
-    usage: Usage,
-}
-
-impl Calls {
-    /// Brings `usage` up to date. Call this after each change of `open`.
-    fn account(&mut self, now: Instant) {
-        let usage = &mut self.usage;
-        if usage.is_busy {
-            usage.busy += now.saturating_duration_since(usage.active_at);
-        }
-        if usage.is_busy || !self.open.is_empty() {
-            usage.active_at = usage.active_at.max(now);
-        }
-        usage.is_busy = !self.open.is_empty();
-    }
 }
 
 /// A connection to a datanode.
@@ -114,6 +85,8 @@ pub struct Connection {
     credit: Semaphore,
     credit_total: usize,
     progress: Mutex<Progress>,
+    /// Updated under the lock of `calls`, so that no call ends before it has started.
+    meter: Arc<Meter>,
     pub(super) last_probe: LastProbe,
     /// The memory shared with the datanode, if it is on this host.
     memory: Option<Arc<SharedMemory>>,
@@ -130,7 +103,7 @@ impl Drop for CallGuard {
     fn drop(&mut self) {
         let mut calls = self.connection.calls.lock();
         let Some(open) = calls.open.remove(&self.call) else { return };
-        calls.account(Instant::now());
+        self.connection.meter.end(1, 0);
         drop(calls);
         self.connection.credit.add_permits(open.cost);
     }
@@ -143,17 +116,18 @@ impl Connection {
         unacknowledged: Unacknowledged<S>,
         target: &Target,
         credit_bytes: usize,
+        meter: Arc<Meter>,
         memory: Option<Arc<SharedMemory>>,
     ) -> Arc<Self> {
         let (outbox, now) = (Arc::new(Outbox::new(usize::MAX)), Instant::now());
-        let usage = Usage { connected_at: now, active_at: now, is_busy: false, busy: Duration::ZERO, bytes: 0 };
         let connection = Arc::new(Self {
             target: target.clone(),
             outbox: outbox.clone(),
-            calls: Mutex::new(Calls { next_id: 1, open: HashMap::new(), lent: HashMap::new(), failure: None, usage }),
+            calls: Mutex::new(Calls { next_id: 1, open: HashMap::new(), lent: HashMap::new(), failure: None }),
             credit: Semaphore::new(credit_bytes),
             credit_total: credit_bytes,
             progress: Mutex::new(Progress { bytes_at: now, newest_completed: now }),
+            meter,
             last_probe: LastProbe::default(),
             memory,
         });
@@ -170,12 +144,6 @@ impl Connection {
     /// tells a full link from a datanode that has stopped.
     pub fn last_progress(&self) -> Instant {
         self.progress.lock().bytes_at
-    }
-
-    pub(super) fn usage(&self) -> Usage {
-        let mut calls = self.calls.lock();
-        calls.account(Instant::now());
-        calls.usage
     }
 
     /// Returns how long a call that has waited `since` then has made no progress. The connection's progress counts for
@@ -305,7 +273,7 @@ impl Connection {
             let call = calls.next_id;
             calls.next_id += 1;
             calls.open.insert(call, OpenCall { waiter, cost: permits as usize, started_at });
-            calls.account(sent_at);
+            self.meter.start();
             call
         };
         let guard = CallGuard { connection: self.clone(), call, started_at: sent_at };
@@ -371,7 +339,7 @@ impl Connection {
             let mut calls = self.calls.lock();
             calls.failure.get_or_insert_with(|| error.clone());
             let open = std::mem::take(&mut calls.open);
-            calls.account(Instant::now());
+            self.meter.end(open.len(), 0);
             open
         };
         self.outbox.close();
@@ -415,9 +383,8 @@ impl Connection {
                     }
                     _ => {
                         let OpenCall { waiter, cost, started_at } = open.remove();
-                        calls.account(Instant::now());
+                        self.meter.end(1, cost.saturating_sub(CALL_COST));
                         if cost > CALL_COST {
-                            calls.usage.bytes += (cost - CALL_COST) as u64;
                             let mut progress = self.progress.lock();
                             progress.newest_completed = progress.newest_completed.max(started_at);
                         }

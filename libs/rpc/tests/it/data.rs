@@ -454,3 +454,22 @@ async fn reconnects_after_datanode_restart(transport: Transport) {
     // Data that was already read stays intact, regardless of what happened to the connection or the datanode.
     assert!(retained.iter().all(|(round, payload)| payload.iter().all(|byte| u64::from(*byte) == *round)));
 }
+
+#[test]
+fn large_transfers_use_more_connections_on_more_threads_and_count_as_one_datanode() {
+    for (threads, expected) in [(7, 1), (8, 2), (16, 4), (40, 4)] {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap();
+        runtime.block_on(async {
+            let (node, client) = (node(|_| {}).await, client(Transport::Tcp));
+            for (class, opened) in [(ConnectionClass::Small, 1), (ConnectionClass::Streaming, 1 + expected)] {
+                for block in 100..112 {
+                    let deadline = deadline_in(60_000);
+                    let connection = client.connection(&node.target, client.lane(class, block), deadline).await;
+                    connection.unwrap().call(&put(block), Bytes::from(vec![0; 1000]), deadline).await.unwrap();
+                }
+                assert_eq!(node.fake.opened.load(Ordering::SeqCst), opened, "{threads} threads");
+                assert_eq!(Vec::from_iter(client.usages(class).iter().map(|(_, usage)| usage.bytes)), [12_000]);
+            }
+        });
+    }
+}
