@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use ozone_common::id::DatanodeId;
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
@@ -212,11 +212,12 @@ impl Client {
         }
     }
 
-    /// Returns whether two connection classes reach the datanode. One is not enough, because a connection can still
-    /// look open after the datanode's host has gone down.
+    /// Returns whether all lanes of two connection classes reach the datanode. One is not enough, because a connection
+    /// can still look open after the datanode's host has gone down.
     async fn can_connect(&self, target: &Target) -> bool {
-        let deadline = Instant::now() + PROBE_TIMEOUT;
-        let connect = |class| self.inner.data.connection(target, class, deadline);
-        matches!(join(connect(ConnectionClass::Small), connect(ConnectionClass::Streaming)).await, (Ok(_), Ok(_)))
+        let (data, deadline) = (&self.inner.data, Instant::now() + PROBE_TIMEOUT);
+        let lanes = data.lanes(ConnectionClass::Small).chain(data.lanes(ConnectionClass::Streaming));
+        let connecting = Vec::from_iter(lanes.map(|lane| data.connection(target, lane, deadline)));
+        join_all(connecting).await.iter().all(Result::is_ok)
     }
 }

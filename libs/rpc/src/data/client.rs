@@ -156,10 +156,15 @@ impl DataClient {
         Self { inner: Arc::new(Pool { cluster, client, options, lane_count, lanes: Mutex::default() }) }
     }
 
+    /// Returns all lanes of `class`.
+    pub fn lanes(&self, class: ConnectionClass) -> impl ExactSizeIterator<Item = Lane> + use<> {
+        let count = if class == ConnectionClass::Small { 1 } else { self.inner.lane_count };
+        (0..count).map(move |index| Lane { class, index })
+    }
+
     /// Returns the lane for all requests of `class` that concern `block`, which therefore arrive in order.
     pub fn lane(&self, class: ConnectionClass, block: u64) -> Lane {
-        let count = if class == ConnectionClass::Small { 1 } else { self.inner.lane_count };
-        Lane { class, index: (block % count as u64) as usize }
+        Lane { class, index: (block % self.lanes(class).len() as u64) as usize }
     }
 
     /// Returns the connection to `target`, connecting if necessary. Concurrent callers share one connection attempt.
