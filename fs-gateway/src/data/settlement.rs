@@ -120,6 +120,11 @@ impl Settlement {
         match outcome {
             Outcome::Lost if stream.has_block => return Action::Copy,
             Outcome::NoResponse if stream.has_block && is_last_chance => return Action::Copy,
+            // The writer's own sync would fail alike, so the data cannot become part of the file.
+            Outcome::Copied(Err(error)) if is_refused(&error) => {
+                let is_needed = matches!(self.need, Need::Flush(flushed) if stream.synced < flushed);
+                return Action::End(if is_needed { Err(error) } else { Ok(()) });
+            }
             // A copy also fails if another one has come first. That one has committed the whole block at once.
             Outcome::Copied(Err(error)) if stream.has_block && is_last_chance && !is_gone(&error) => {
                 let context = "failed to recover the data that the file's gateway has acknowledged";
@@ -173,4 +178,29 @@ impl Settlement {
 /// Returns whether a copy has failed because the data no longer exists.
 const fn is_gone(error: &Error) -> bool {
     matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted | ErrorCode::Corrupt)
+}
+
+/// Returns whether a copy has failed because the OM does not let the writer add the data: a quota or another limit is
+/// reached, the writer has lost a permission, or the bucket now requires encryption.
+pub(super) const fn is_refused(error: &Error) -> bool {
+    use ErrorCode::{NotSupported, PermissionDenied, QuotaExceeded, TooLarge};
+    matches!(error.code, QuotaExceeded | TooLarge | PermissionDenied | NotSupported)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_copy_is_not_repeated_and_fails_only_a_flush_that_needs_it() {
+        let stream = Stream { gateway: "a:1".into(), has_block: true, has_standby: true, synced: 10 };
+        let (now, refusal) = (Instant::now(), Error::new(ErrorCode::QuotaExceeded, "full"));
+        for need in [Need::Read, Need::LeaseRecovery, Need::DeadGateway, Need::Flush(10), Need::Flush(11)] {
+            let mut settlement = Settlement::new(need, &stream, now + Duration::from_secs(30));
+            assert_eq!(settlement.next(Outcome::Lost, Some(&stream), now), Action::Copy);
+            let result = if need == Need::Flush(11) { Err(refusal.clone()) } else { Ok(()) };
+            let next = settlement.next(Outcome::Copied(Err(refusal.clone())), Some(&stream), now);
+            assert_eq!(next, Action::End(result), "{need:?}");
+        }
+    }
 }

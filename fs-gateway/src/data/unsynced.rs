@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::open_block::OpenBlock;
 use super::peer::{self, Link};
 pub(crate) use super::settlement::Need;
-use super::settlement::{Action, Outcome, Settlement, Stream};
+use super::settlement::{Action, Outcome, Settlement, Stream, is_refused};
 use super::{APPEND_STANDBY, Connection, ERROR, SUCCESS, SYNC_STREAM};
 use crate::block_token::{BlockClaims, TOKEN_TTL_MS};
 use crate::hadoop::{BaseHeader, PipelineAck};
@@ -84,7 +84,8 @@ pub(super) async fn find(
 ///
 /// # Errors
 /// The OM's error. A flush also fails if its data is not durable by the context's deadline, and the last chance if the
-/// data may still exist but cannot be copied. A reader gets the file as of its last sync instead.
+/// data may still exist but cannot be copied, unless the OM refuses it. A reader gets the file as of its last sync
+/// instead.
 pub(crate) async fn settle(
     gateway: &Gateway,
     ctx: &CallContext,
@@ -116,8 +117,14 @@ pub(crate) async fn settle(
                     }
                 }
             }
+            Action::Copy if need == Need::Read && gateway.refused_streams.get(&(lease, found.length)).is_some() => {
+                return Ok(false);
+            }
             Action::Copy => Outcome::Copied(append_lost_data(gateway, &found).await.inspect_err(|error| {
                 tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
+                if is_refused(error) {
+                    gateway.refused_streams.put((lease, found.length), ());
+                }
             })),
             Action::AskStandby => {
                 Outcome::StandbyAsked(ask_standby_to_append(gateway, &writer, stream.gateway.is_empty()).await)
@@ -202,7 +209,9 @@ pub(super) async fn serve_append(mut connection: Connection, gateway: &Gateway) 
         block.append_inherited().await
     };
     let outcome = append.await.inspect_err(|error| tracing::warn!(%error, "failed to append the data of a standby"));
-    connection.acknowledge([1], if outcome.is_ok() { SUCCESS } else { ERROR }).await
+    // The other refusals may come from the KMS, and pass. They delay the end of a lease until the buffers expire.
+    let may_have_more = outcome.is_err_and(|error| error.code != ErrorCode::QuotaExceeded);
+    connection.acknowledge([1], if may_have_more { ERROR } else { SUCCESS }).await
 }
 
 /// Asks the gateway at `address` to sync. Returns `false` if it does not have the write.

@@ -237,7 +237,10 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     if sync.concat_id != 0 && sync.concat_id == old_row.last_concat {
         return Err(Error::new(ErrorCode::PreconditionFailed, "this concat was already applied").into());
     }
-    tx.renew_leases(&open.holder)?;
+    // Another gateway that saves the data of a lost stream says nothing about the writer.
+    if open.stream.as_ref().is_none_or(|it| it.process.is_empty() || it.process == sync.holder.as_bytes()[..]) {
+        tx.renew_leases(&open.holder)?;
+    }
     // A backup may contain the write stream, which refers to a block of these grants before it is committed.
     let streamed_from = match (&open.stream, &sync.data) {
         (Some(_), Data::Blocks { grants, .. }) => grants.iter().map(|grant| grant.get()).min(),

@@ -616,6 +616,33 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
 }
 
 #[test]
+fn only_the_gateway_of_a_write_stream_renews_the_lease_with_a_sync() {
+    for (gateway, is_renewed) in [(client(0), true), (client(1), false)] {
+        let mut test = Test::new(0);
+        test.fixture.layout = Feature::StreamProcess.layout();
+        let (lease, address) = (open_a(&mut test, OpenMode::Create), test.address.clone());
+        let stream = StreamRow::default();
+        test.expect(
+            "set",
+            Command::SetWriteStream { address, lease, stream, holder: gateway, grant: GrantId(0) },
+            None,
+        );
+        let renewed_ms = |test: &mut Test| {
+            test.fixture.apply(0);
+            let (file, _) = super::stream::processes(&test.fixture.store).unwrap().remove(0);
+            super::stream::renewed_ms(&test.fixture.store, file).unwrap()
+        };
+        let opened_ms = renewed_ms(&mut test);
+        test.fixture.now_ms += 1000;
+        let (blocks, grants) = test.blocks();
+        let length = 7 * blocks.len() as u64;
+        let sync = test.sync_command(lease, 0, length, Data::Blocks { blocks, grants }, false, false);
+        test.expect("sync", sync, None);
+        assert_eq!(renewed_ms(&mut test) > opened_ms, is_renewed);
+    }
+}
+
+#[test]
 fn write_stream_needs_an_uncommitted_block_of_the_callers_grant() {
     let mut test = Test::new(0);
     test.fixture.layout = Feature::WriteStream.layout();
