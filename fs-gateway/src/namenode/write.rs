@@ -242,14 +242,12 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<Loca
     // Small files stay here, where their commits are grouped. So does a block whose client failed to reach a gateway.
     let is_small = start == 0 && call.gateway.group_commit.client(&call.user, &client_name).writes_small_files();
     if is_hadoop_client(&client_name) && !is_small && exclude_nodes.is_empty() {
-        call.gateway.topology.take_turns(&mut datanodes, call.addresses);
+        let is_replicated = file.replication.is_some_and(|replication| replication.scheme().is_none());
+        call.gateway.topology.take_turns(&mut datanodes, call.addresses, is_replicated);
     }
-    // The first gateway writes to the real datanodes. The second continues if the first fails, and is chosen by lease to
-    // spread files over the gateways.
-    if let [_, others @ ..] = &mut datanodes[..]
-        && let Some(index) = (lease as usize).checked_rem(others.len())
-    {
-        others.swap(0, index);
+    // The first gateway writes to the real datanodes. The second continues if the first fails.
+    if let [_, others @ ..] = &mut datanodes[..] {
+        call.gateway.topology.choose_standby(others, lease);
     }
     datanodes.truncate(2);
     if datanodes.is_empty() {

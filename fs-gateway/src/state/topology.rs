@@ -165,17 +165,19 @@ impl Topology {
     }
 
     /// Moves the gateway whose turn it is to the front of `gateways`, which come from [`Topology::all`], unless the first
-    /// one is on the client's host. A gateway on a host without a datanode takes no turn, unless all are.
-    pub fn take_turns(&self, gateways: &mut [DatanodeInfo], addresses: ConnectionAddresses) {
+    /// one is on the client's host. A gateway on a host without a datanode takes no turn, unless all are. It does not
+    /// write `is_replicated` data for its own host either, whose link would carry every replica.
+    pub fn take_turns(&self, gateways: &mut [DatanodeInfo], addresses: ConnectionAddresses, is_replicated: bool) {
         let count = gateways.len().saturating_sub(self.is_draining.load(Ordering::Relaxed).into());
         let is_local = |first: &DatanodeInfo| {
             addresses.is_same_host(&first.id.host_name) || self.resolves_to(&first.id.host_name, addresses.client)
         };
-        if count > 1 && !is_local(&gateways[0]) {
+        let storage_hosts = self.storage_hosts.read();
+        let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
+        let is_suitable = |first| !is_replicated || has_storage(first) || !gateways[..count].iter().any(has_storage);
+        if count > 1 && !(is_local(&gateways[0]) && is_suitable(&gateways[0])) {
             // Each gateway starts with itself and follows the same ring, so that their turns do not coincide.
             let own = gateways[0].id.datanode_uuid.clone();
-            let storage_hosts = self.storage_hosts.read();
-            let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
             gateways[..count].sort_by(|a, b| {
                 let place = |gateway: &DatanodeInfo| (!has_storage(gateway), gateway.id.datanode_uuid < own);
                 (place(a), &a.id.datanode_uuid).cmp(&(place(b), &b.id.datanode_uuid))
@@ -185,6 +187,18 @@ impl Topology {
                 with_storage => with_storage,
             };
             gateways.swap(0, self.turn.fetch_add(1, Ordering::Relaxed) % in_turn);
+        }
+    }
+
+    /// Moves a standby to the front of `gateways`, chosen by `lease` to spread the files. It is on a host with a
+    /// datanode if possible, because other hosts come and go.
+    pub fn choose_standby(&self, gateways: &mut [DatanodeInfo], lease: u64) {
+        let storage_hosts = self.storage_hosts.read();
+        let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
+        gateways.sort_by_key(|gateway| !has_storage(gateway));
+        let count = Some(gateways.partition_point(has_storage)).filter(|count| *count > 0).unwrap_or(gateways.len());
+        if let Some(index) = (lease as usize).checked_rem(count) {
+            gateways.swap(0, index);
         }
     }
 
@@ -394,14 +408,14 @@ mod tests {
         let from = |client| ConnectionAddresses { local: [192, 0, 2, 1].into(), client: [192, 0, 2, client].into() };
         let writer = |client| {
             let mut gateways = topology.all(from(client));
-            topology.take_turns(&mut gateways, from(client));
+            topology.take_turns(&mut gateways, from(client), true);
             gateways.swap_remove(0).id.host_name
         };
         assert_eq!([9; 5].map(writer), hosts);
         let at_fourth = ConnectionAddresses { local: [192, 0, 2, 4].into(), ..from(9) };
         let turns = [(); 5].map(|()| {
             let mut gateways = topology.all(at_fourth);
-            topology.take_turns(&mut gateways, at_fourth);
+            topology.take_turns(&mut gateways, at_fourth, true);
             gateways.swap_remove(0).id.host_name
         });
         assert_eq!(turns, [3, 4, 0, 1, 2].map(|index| hosts[index]));
@@ -411,6 +425,15 @@ mod tests {
         let mut turns = [9; 4].map(writer);
         turns.sort_unstable();
         assert_eq!(turns, [1, 1, 3, 3].map(|index| hosts[index]), "only the hosts that have a datanode");
+        let has_storage = |host: &str| [hosts[1], hosts[3]].contains(&host);
+        assert!(has_storage(&writer(3)), "replicas from a compute host");
+        let mut gateways = topology.all(from(3));
+        topology.take_turns(&mut gateways, from(3), false);
+        assert_eq!(gateways[0].id.host_name, hosts[2], "shards from a compute host");
+        for lease in 0..5 {
+            topology.choose_standby(&mut gateways[1..], lease);
+            assert!(has_storage(&gateways[1].id.host_name), "the standby");
+        }
 
         let bytes = [(hosts[0], 3), (hosts[1], 4), (hosts[2], 4), (hosts[3], 4)];
         let reader = |client, block| first(&topology, from(client), &bytes, block, None);
@@ -427,7 +450,7 @@ mod tests {
         let bytes = [("h1", 4), ("h2", 4), ("h3", 4)];
         for block in 0..10 {
             let mut gateways = topology.all(addresses);
-            topology.take_turns(&mut gateways, addresses);
+            topology.take_turns(&mut gateways, addresses, true);
             assert_eq!(gateways[0].id.host_name, "h1");
             assert_eq!(first(&topology, addresses, &bytes, block, Some(4)), "h1");
         }

@@ -59,7 +59,8 @@ impl WebRequest {
         let is_writable = self.call.gateway.check_writable(&self.operation, &self.path).is_ok();
         let topology = (is_writable && self.may_leave()).then_some(&self.call.gateway.topology)?;
         let mut gateways = topology.all(self.call.addresses);
-        topology.take_turns(&mut gateways, self.call.addresses);
+        // The file's replication is not known before it is opened.
+        topology.take_turns(&mut gateways, self.call.addresses, false);
         self.first_address(&gateways)
     }
 
