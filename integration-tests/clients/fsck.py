@@ -174,7 +174,7 @@ def inspect_stores() -> None:
     assert report(f"debug ldb --db {om} scan --cf key -s {first} -e {last}") == rows[1:4]
     assert report(f"debug ldb --db {om} scan --cf key --limit 2") == rows[:2]
     assert report(f"debug ldb --db {om} scan --cf key --count") == len(rows)
-    assert "it has bucket" in ozone(f"debug ldb --db {om} scan --cf none", 3)
+    assert "it has author, bucket" in ozone(f"debug ldb --db {om} scan --cf none", 3)
     assert "has no store" in ozone(f"debug ldb --db {DATA} ls", 1)
     for store in (om, scm):
         scans = [f"debug ldb --db {store} scan --cf {table}" for table in report(f"debug ldb --db {store} ls")]

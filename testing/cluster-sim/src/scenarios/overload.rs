@@ -292,7 +292,8 @@ pub async fn bad_one_of_three(context: &Context) -> Result<()> {
         Ok(())
     });
     let (outcome, fault) = tokio::join!(write, async {
-        wait(context.random.range(2..=8)).await;
+        // The write can end within 7 s.
+        wait(context.random.range(2..=4)).await;
         // A disk shows no progress until it has written a whole batch, so a far slower one would count as stalled.
         impair(context, &victim, rates, if cluster.plan().seed % 3 == 2 { 2 } else { 20 })
     });
