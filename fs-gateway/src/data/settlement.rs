@@ -120,10 +120,9 @@ impl Settlement {
         match outcome {
             Outcome::Lost if stream.has_block => return Action::Copy,
             Outcome::NoResponse if stream.has_block && is_last_chance => return Action::Copy,
-            // The writer's own sync would fail alike, so the data cannot become part of the file.
-            Outcome::Copied(Err(error)) if is_refused(&error) => {
-                let is_needed = matches!(self.need, Need::Flush(flushed) if stream.synced < flushed);
-                return Action::End(if is_needed { Err(error) } else { Ok(()) });
+            // Waiting would only repeat the copy.
+            Outcome::Copied(Err(error)) if is_refused(&error) && self.lacks_flush(stream) => {
+                return Action::End(Err(error));
             }
             // A copy also fails if another one has come first. That one has committed the whole block at once.
             Outcome::Copied(Err(error)) if stream.has_block && is_last_chance && !is_gone(&error) => {
@@ -138,10 +137,14 @@ impl Settlement {
             _ => {}
         }
         match self.need {
-            Need::Flush(flushed) if stream.synced < flushed => self.retry_flush(false, now),
+            _ if self.lacks_flush(stream) => self.retry_flush(false, now),
             _ if is_last_chance && stream.has_standby => Action::AskStandby,
             _ => Action::End(Ok(())),
         }
+    }
+
+    fn lacks_flush(&self, stream: &Stream) -> bool {
+        matches!(self.need, Need::Flush(flushed) if stream.synced < flushed)
     }
 
     /// Continues with the gateway at which the client has resumed the file, or waits until that is known.
@@ -192,15 +195,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_copy_is_not_repeated_and_fails_only_a_flush_that_needs_it() {
+    fn a_refused_copy_is_not_repeated_and_fails_whoever_needs_its_data() {
         let stream = Stream { gateway: "a:1".into(), has_block: true, has_standby: true, synced: 10 };
         let (now, refusal) = (Instant::now(), Error::new(ErrorCode::QuotaExceeded, "full"));
         for need in [Need::Read, Need::LeaseRecovery, Need::DeadGateway, Need::Flush(10), Need::Flush(11)] {
             let mut settlement = Settlement::new(need, &stream, now + Duration::from_secs(30));
             assert_eq!(settlement.next(Outcome::Lost, Some(&stream), now), Action::Copy);
-            let result = if need == Need::Flush(11) { Err(refusal.clone()) } else { Ok(()) };
-            let next = settlement.next(Outcome::Copied(Err(refusal.clone())), Some(&stream), now);
-            assert_eq!(next, Action::End(result), "{need:?}");
+            let Action::End(result) = settlement.next(Outcome::Copied(Err(refusal.clone())), Some(&stream), now) else {
+                panic!("{need:?} continues");
+            };
+            let expected = if matches!(need, Need::Read | Need::Flush(10)) { Ok(()) } else { Err(refusal.code) };
+            assert_eq!(result.map_err(|error| error.code), expected, "{need:?}");
         }
     }
 }

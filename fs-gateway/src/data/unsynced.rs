@@ -84,8 +84,7 @@ pub(super) async fn find(
 ///
 /// # Errors
 /// The OM's error. A flush also fails if its data is not durable by the context's deadline, and the last chance if the
-/// data may still exist but cannot be copied, unless the OM refuses it. A reader gets the file as of its last sync
-/// instead.
+/// data may still exist but cannot be copied. A reader gets the file as of its last sync instead.
 pub(crate) async fn settle(
     gateway: &Gateway,
     ctx: &CallContext,
@@ -117,15 +116,7 @@ pub(crate) async fn settle(
                     }
                 }
             }
-            Action::Copy if need == Need::Read && gateway.refused_streams.get(&(lease, found.length)).is_some() => {
-                return Ok(false);
-            }
-            Action::Copy => Outcome::Copied(append_lost_data(gateway, &found).await.inspect_err(|error| {
-                tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
-                if is_refused(error) {
-                    gateway.refused_streams.put((lease, found.length), ());
-                }
-            })),
+            Action::Copy => Outcome::Copied(copy_unless_refused(gateway, &found, lease, need).await),
             Action::AskStandby => {
                 Outcome::StandbyAsked(ask_standby_to_append(gateway, &writer, stream.gateway.is_empty()).await)
             }
@@ -209,9 +200,7 @@ pub(super) async fn serve_append(mut connection: Connection, gateway: &Gateway) 
         block.append_inherited().await
     };
     let outcome = append.await.inspect_err(|error| tracing::warn!(%error, "failed to append the data of a standby"));
-    // The other refusals may come from the KMS, and pass. They delay the end of a lease until the buffers expire.
-    let may_have_more = outcome.is_err_and(|error| error.code != ErrorCode::QuotaExceeded);
-    connection.acknowledge([1], if may_have_more { ERROR } else { SUCCESS }).await
+    connection.acknowledge([1], if outcome.is_ok() { SUCCESS } else { ERROR }).await
 }
 
 /// Asks the gateway at `address` to sync. Returns `false` if it does not have the write.
@@ -249,6 +238,24 @@ async fn open_lost_block<'a>(
         block.writer.set_epoch(0);
     }
     Ok(block)
+}
+
+/// Calls [`append_lost_data`]. After the OM has refused the data, only a caller who needs it makes this gateway write
+/// another copy, because each one takes disk space until its grant ends.
+async fn copy_unless_refused(gateway: &Gateway, found: &WriteStreamFound, lease: u64, need: Need) -> Result<(), Error> {
+    let stream = (lease, found.length);
+    if matches!(need, Need::Read | Need::DeadGateway)
+        && let Some(refusal) = gateway.refused_streams.get(&stream)
+    {
+        return Err(refusal);
+    }
+    let Err(mut error) = append_lost_data(gateway, found).await else { return Ok(()) };
+    tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
+    if is_refused(&error) {
+        error.message += "; remove this cause, delete the file, or wait until om.grant_ttl has freed the data";
+        gateway.refused_streams.put(stream, error.clone());
+    }
+    Err(error)
 }
 
 /// Appends the stored block of a lost stream to its file.

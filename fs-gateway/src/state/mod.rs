@@ -175,8 +175,8 @@ pub(crate) struct Gateway {
     pub closed_leases: FifoCache<u64, ()>,
     /// The writers that have lost their lease or exceeded a quota, by lease.
     pub stopped_writers: FifoCache<u64, StoppedWriter>,
-    /// The leases and lengths of the files whose unsynced data the OM has refused. Readers do not copy it again.
-    pub refused_streams: FifoCache<(u64, u64), ()>,
+    /// Why the OM has refused the unsynced data of files, by their leases and lengths.
+    pub refused_streams: FifoCache<(u64, u64), Error>,
     /// Cached block locations, so that the reads of an open stream need no OM call.
     location_cache: FifoCache<FileKey, Arc<KeyFound>>,
     /// Files that clients are reading sequentially.

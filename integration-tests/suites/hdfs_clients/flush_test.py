@@ -146,26 +146,17 @@ def test_the_data_of_a_dead_gateway_is_saved_although_nobody_asks_for_it(gateway
         assert not other.is_closed(stream.path)
 
 
-def test_data_that_exceeds_a_quota_is_copied_once_for_readers_and_does_not_keep_the_lease(gateways):
-    writing = gateways.start(0)
+def test_readers_do_not_repeat_a_copy_that_exceeds_a_quota(gateways):
+    gateways.start(0)
     gateways.start(1)
-    other, cluster = NameNode(gateways.addresses[1], "other"), gateways.cluster
-    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
-    for bucket in "plain", "encrypted":
-        cluster.ozone("sh", "bucket", "create", f"/s3v/{bucket}", "--layout=fso")
-    client = s3.client(cluster.environment["OZONE_S3_ENDPOINT"], cluster.environment)
-    client.put_bucket_encryption(Bucket="encrypted", ServerSideEncryptionConfiguration={"Rules": [rule]})
-    streams = [Stream(gateways.addresses[0], f"/.reserved/volumes/s3v/{it}/file") for it in ("plain", "encrypted")]
-    for bucket in "plain", "encrypted":
-        cluster.ozone("sh", "bucket", "setquota", f"/s3v/{bucket}", "--space-quota=1KB")
-
+    other, stream = NameNode(gateways.addresses[1], "other"), Stream(gateways.addresses[0], "/quota/file")
+    other.call("setQuota", {1: "/quota", 2: 100, 3: 1000})
     for _ in range(4):
-        assert other.read_file(streams[0].path) == b""
-    assert (cluster.directory / "gateway1.log").read_text().count("failed to copy the unsynced data") == 1
+        assert other.read_file(stream.path) == b""
+    assert (gateways.cluster.directory / "gateway1.log").read_text().count("failed to copy the unsynced data") == 1
 
-    writing.send_signal(signal.SIGKILL)
-    writing.wait()
-    for stream in streams:
-        cluster.ozone("admin", "om", "lease", "recover", f"--path={stream.path.removeprefix('/.reserved/volumes')}")
-        assert other.is_closed(stream.path)
-        assert other.length(stream.path) == 0
+    with pytest.raises(RemoteError, match="remove this cause"):
+        other.call("recoverLease", {1: stream.path, 2: other.client})
+    other.call("setQuota", {1: "/quota", 2: 100, 3: 1 << 30})
+    assert other.call("recoverLease", {1: stream.path, 2: other.client}) == {1: [1]}
+    stream.assert_readable(other)
