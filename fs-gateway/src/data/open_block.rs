@@ -206,6 +206,11 @@ impl<'a> OpenBlock<'a> {
     /// Copies the inherited data into the file, if there is any.
     pub async fn append_inherited(&mut self) -> Result<(), Error> {
         let Some(inherited) = self.inherited.as_mut().map(std::mem::take) else { return Ok(()) };
+        let added = inherited.extend(self.machine.received()) - self.machine.received();
+        if added != 0 {
+            // A copy that the OM refuses would take disk space until its grant ends, and every reader may cause one.
+            Box::pin(self.writer.check_sync(added)).await?;
+        }
         if let Some((mut offset, mut reader)) = inherited.stored {
             // The copy proceeds even without memory, because the datanodes keep its source only briefly.
             Box::pin(self.perform(Store::Reserve)).await?;

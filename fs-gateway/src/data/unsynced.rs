@@ -116,7 +116,7 @@ pub(crate) async fn settle(
                     }
                 }
             }
-            Action::Copy => Outcome::Copied(copy_unless_refused(gateway, &found, lease, need).await),
+            Action::Copy => Outcome::Copied(append_lost_data(gateway, &found, lease).await),
             Action::AskStandby => {
                 Outcome::StandbyAsked(ask_standby_to_append(gateway, &writer, stream.gateway.is_empty()).await)
             }
@@ -240,28 +240,19 @@ async fn open_lost_block<'a>(
     Ok(block)
 }
 
-/// Calls [`append_lost_data`]. After the OM has refused the data, only a caller who needs it makes this gateway write
-/// another copy, because each one takes disk space until its grant ends.
-async fn copy_unless_refused(gateway: &Gateway, found: &WriteStreamFound, lease: u64, need: Need) -> Result<(), Error> {
-    let stream = (lease, found.length);
-    if matches!(need, Need::Read | Need::DeadGateway)
-        && let Some(refusal) = gateway.refused_streams.get(&stream)
-    {
-        return Err(refusal);
-    }
-    let Err(mut error) = append_lost_data(gateway, found).await else { return Ok(()) };
-    tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
-    if is_refused(&error) {
-        error.message += "; remove this cause, delete the file, or wait until om.grant_ttl has freed the data";
-        gateway.refused_streams.put(stream, error.clone());
-    }
-    Err(error)
-}
-
 /// Appends the stored block of a lost stream to its file.
-async fn append_lost_data(gateway: &Gateway, found: &WriteStreamFound) -> Result<(), Error> {
+async fn append_lost_data(gateway: &Gateway, found: &WriteStreamFound, lease: u64) -> Result<(), Error> {
     let Some(claims) = found.stream.as_ref().map(writer_of).transpose()? else { return Ok(()) };
-    let mut block = open_lost_block(gateway, found, &claims).await?;
-    block.inherit_stored(found).await?;
-    block.append_inherited().await
+    let copy = async {
+        let mut block = open_lost_block(gateway, found, &claims).await?;
+        block.inherit_stored(found).await?;
+        block.append_inherited().await
+    };
+    copy.await.map_err(|mut error| {
+        tracing::warn!(%error, lease, "failed to copy the unsynced data of another gateway");
+        if is_refused(&error) {
+            error.message += "; remove this cause, delete the file, or wait until om.grant_ttl has freed the data";
+        }
+        error
+    })
 }

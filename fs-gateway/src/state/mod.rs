@@ -175,8 +175,6 @@ pub(crate) struct Gateway {
     pub closed_leases: FifoCache<u64, ()>,
     /// The writers that have lost their lease or exceeded a quota, by lease.
     pub stopped_writers: FifoCache<u64, StoppedWriter>,
-    /// Why the OM has refused the unsynced data of files, by their leases and lengths.
-    pub refused_streams: FifoCache<(u64, u64), Error>,
     /// Cached block locations, so that the reads of an open stream need no OM call.
     location_cache: FifoCache<FileKey, Arc<KeyFound>>,
     /// Files that clients are reading sequentially.
@@ -238,7 +236,6 @@ impl Gateway {
             open_files: FifoCache::new(FILES_MAX),
             closed_leases: FifoCache::new(FILES_MAX),
             stopped_writers: FifoCache::new(FILES_MAX),
-            refused_streams: FifoCache::new(FILES_MAX),
             location_cache: FifoCache::new(LOCATION_CACHE_MAX),
             downloads: FifoCache::new(FILES_MAX),
             pending_creates: PendingCreates::new(),

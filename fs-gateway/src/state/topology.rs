@@ -172,9 +172,8 @@ impl Topology {
         let is_local = |first: &DatanodeInfo| {
             addresses.is_same_host(&first.id.host_name) || self.resolves_to(&first.id.host_name, addresses.client)
         };
-        let storage_hosts = self.storage_hosts.read();
-        let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
-        let is_suitable = |first| !is_replicated || has_storage(first) || !gateways[..count].iter().any(has_storage);
+        let has_storage = self.has_storage();
+        let is_suitable = |first| !is_replicated || has_storage(first) || !gateways[..count].iter().any(&has_storage);
         if count > 1 && !(is_local(&gateways[0]) && is_suitable(&gateways[0])) {
             // Each gateway starts with itself and follows the same ring, so that their turns do not coincide.
             let own = gateways[0].id.datanode_uuid.clone();
@@ -182,7 +181,7 @@ impl Topology {
                 let place = |gateway: &DatanodeInfo| (!has_storage(gateway), gateway.id.datanode_uuid < own);
                 (place(a), &a.id.datanode_uuid).cmp(&(place(b), &b.id.datanode_uuid))
             });
-            let in_turn = match gateways[..count].partition_point(has_storage) {
+            let in_turn = match gateways[..count].partition_point(&has_storage) {
                 0 => count,
                 with_storage => with_storage,
             };
@@ -193,10 +192,9 @@ impl Topology {
     /// Moves a standby to the front of `gateways`, chosen by `lease` to spread the files. It is on a host with a
     /// datanode if possible, because other hosts come and go.
     pub fn choose_standby(&self, gateways: &mut [DatanodeInfo], lease: u64) {
-        let storage_hosts = self.storage_hosts.read();
-        let has_storage = |gateway: &DatanodeInfo| storage_hosts.contains(&gateway.id.host_name);
+        let has_storage = self.has_storage();
         gateways.sort_by_key(|gateway| !has_storage(gateway));
-        let count = Some(gateways.partition_point(has_storage)).filter(|count| *count > 0).unwrap_or(gateways.len());
+        let count = Some(gateways.partition_point(&has_storage)).filter(|count| *count > 0).unwrap_or(gateways.len());
         if let Some(index) = (lease as usize).checked_rem(count) {
             gateways.swap(0, index);
         }
@@ -266,6 +264,12 @@ impl Topology {
     pub fn own_web_address(&self, is_encrypted: bool) -> Option<String> {
         let port = if is_encrypted { self.own_web_ports.https } else { self.own_web_ports.http };
         Some(with_port(self.host.as_ref()?, u16::try_from(port).ok()?))
+    }
+
+    /// Returns a test for whether a gateway's host has a datanode. Its results are consistent with each other.
+    fn has_storage(&self) -> impl Fn(&DatanodeInfo) -> bool {
+        let hosts = self.storage_hosts.read();
+        move |gateway| hosts.contains(&gateway.id.host_name)
     }
 
     fn resolves_to(&self, host: &str, ip: IpAddr) -> bool {

@@ -146,17 +146,25 @@ def test_the_data_of_a_dead_gateway_is_saved_although_nobody_asks_for_it(gateway
         assert not other.is_closed(stream.path)
 
 
-def test_readers_do_not_repeat_a_copy_that_exceeds_a_quota(gateways):
-    gateways.start(0)
+def test_data_that_exceeds_a_quota_is_not_copied_until_the_quota_is_raised(gateways):
+    def written():
+        files = gateways.cluster.directory.rglob("containers/*/*")
+        return sum(file.stat().st_size for file in files if file.suffix in (".small", ".bulk"))
+
+    writing = gateways.start(0)
     gateways.start(1)
     other, stream = NameNode(gateways.addresses[1], "other"), Stream(gateways.addresses[0], "/quota/file")
     other.call("setQuota", {1: "/quota", 2: 100, 3: 1000})
+    writing.kill()
+    assert other.read_file(stream.path) == b""
+    before = written()
     for _ in range(4):
         assert other.read_file(stream.path) == b""
-    assert (gateways.cluster.directory / "gateway1.log").read_text().count("failed to copy the unsynced data") == 1
-
     with pytest.raises(RemoteError, match="remove this cause"):
         other.call("recoverLease", {1: stream.path, 2: other.client})
+    assert 0 < written() < before + FULL
+
     other.call("setQuota", {1: "/quota", 2: 100, 3: 1 << 30})
+    stream.assert_readable(other)
     assert other.call("recoverLease", {1: stream.path, 2: other.client}) == {1: [1]}
     stream.assert_readable(other)

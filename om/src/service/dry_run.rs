@@ -48,6 +48,15 @@ impl<L: Log> Om<L> {
                 let commit = om::CommitPart { bucket, key, upload, part, length, ..Default::default() };
                 self.check_commit(context, self.part_commit(context, commit)?).await?;
             }
+            Op::SyncFile(om::SyncFile { bucket, lease, offset, length, epoch, .. }) => {
+                let sync = om::SyncFile { bucket, lease, offset, length, epoch, ..Default::default() };
+                let checked = self.check_commit(context, self.sync_command(context, sync)?).await;
+                checked.map_err(|error| match error.code {
+                    // The caller would take this for an OM that lacks the check.
+                    ErrorCode::NotSupported => Error::new(ErrorCode::PermissionDenied, error.message),
+                    _ => error,
+                })?;
+            }
             Op::LookupKey(om::LookupKey { bucket, key, version, content, .. }) if content != 0 => {
                 let (address, key) = (convert::address(bucket)?, convert::key(key)?);
                 let selector = KeySelector { content, version: convert::version(&version)?, include_markers: false };

@@ -84,6 +84,10 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        self.propose_change(context, self.sync_command(context, request)?).await
+    }
+
+    pub(super) fn sync_command(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Command, Error> {
         let segments = request.segment.map(|segment| self.checked_segments(vec![segment], request.length));
         let sync = SyncFile {
             segment: segments.transpose()?.and_then(|mut segments| segments.pop()),
@@ -108,7 +112,7 @@ impl<L: Log> Om<L> {
             crc_format: request.crc_format.filter(|format| *format != om::CrcFormat::default()),
             members: self.member_count(),
         };
-        self.propose_change(context, Command::SyncFile(sync)).await
+        Ok(Command::SyncFile(sync))
     }
 
     pub(super) async fn resume_file(&self, context: &Context<'_>, request: om::ResumeFile) -> Result<Bytes, Error> {

@@ -184,7 +184,7 @@ pub(crate) fn plan_sync(
 ) -> Result<SyncPlan, CoreError> {
     if sync.length != 0 {
         check_default(tx.view, bucket, path, row.meta.as_ref(), Destination::ExistingKey)?;
-        if sync.segment.is_some() != row.encryption().is_some() {
+        if tx.has_data && sync.segment.is_some() != row.encryption().is_some() {
             let text = format!("the data for `{path}` must be encrypted if and only if the file is encrypted");
             return Err(Error::invalid(text).into());
         }

@@ -214,7 +214,7 @@ pub fn wrapped(request: &om::Authorize) -> Option<Op> {
             match request.op.clone()? { $(authorize::Op::$variant(inner) => Op::$variant(inner),)* }
         };
     }
-    Some(convert!(CommitKey CommitPart LookupKey SetTags SetS3Acl SetLock GetSetting InfoBucket ListKeys))
+    Some(convert!(CommitKey CommitPart LookupKey SetTags SetS3Acl SetLock GetSetting InfoBucket ListKeys SyncFile))
 }
 
 /// Returns the action that a request checks, if it is an `Authorize`.
