@@ -28,11 +28,14 @@ def describe(directory: Path) -> str:
 
 
 def busy_seconds() -> float:
-    """Returns the CPU time of the whole machine divided by its cores. It includes the kernel's network processing."""
+    """Returns the CPU time of the whole machine divided by its cores.
+
+    It includes the kernel's network processing, but not processes of low priority, which yield to the benchmark.
+    """
     total, *others = Path("/proc/stat").read_text().splitlines()
-    user, nice, system, _idle, _iowait, interrupts, soft_interrupts, stolen = map(int, total.split()[1:9])
+    user, _nice, system, _idle, _iowait, interrupts, soft_interrupts, stolen = map(int, total.split()[1:9])
     cores = sum(line.startswith("cpu") for line in others)
-    return (user + nice + system + interrupts + soft_interrupts + stolen) / os.sysconf("SC_CLK_TCK") / cores
+    return (user + system + interrupts + soft_interrupts + stolen) / os.sysconf("SC_CLK_TCK") / cores
 
 
 def check_space(directory: Path, needed_bytes: float) -> None:
