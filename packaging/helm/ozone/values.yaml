@@ -58,8 +58,8 @@ antiAffinity:
   required: true
   topologyKey: kubernetes.io/hostname
 
-# Refuse an upgrade while a pod is not ready, or if it would remove datanodes. Turn this off for a single upgrade, to
-# repair a broken release or to remove decommissioned datanodes.
+# Refuse an upgrade while a pod is not ready, or if it would remove datanodes, and refuse a missing Secret. Turn this off
+# for a single command, to repair a broken release, to remove decommissioned datanodes, or if a Secret is created later.
 upgradeChecks: true
 
 # The numbers of the managers whose pods run without their roles, for `ozone restore` and `ozone recover`. The single

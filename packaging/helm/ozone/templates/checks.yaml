@@ -8,6 +8,31 @@
   {{- fail "set only one of backup.target and backup.claimName" -}}
 {{- end -}}
 
+{{- /* A parent chart may create the Secrets in the same release. */ -}}
+{{- if and .Values.upgradeChecks (not (contains "/charts/" .Template.BasePath)) -}}
+  {{- $keys := list "root-access-key" "root-secret-key" -}}
+  {{- if eq .Values.mode "ha" -}}{{- $keys = append $keys "bootstrap-secret" -}}{{- end -}}
+  {{- range $value, $needed := dict "secretName" $keys "tlsSecretName" (list "tls.crt" "tls.key") -}}
+  {{- with $name := get $.Values $value -}}
+    {{- $secret := lookup "v1" "Secret" $.Release.Namespace $name -}}
+    {{- $where := printf "%s: the Secret %s in the namespace %s" $value $name $.Release.Namespace -}}
+    {{- $later := "if it is created later, pass --set upgradeChecks=false" -}}
+    {{- if not $secret -}}
+      {{- /* Only a connected Helm gets a list, even an empty one. */ -}}
+      {{- if lookup "v1" "Secret" $.Release.Namespace "" -}}
+        {{- fail (printf "%s does not exist; %s" $where $later) -}}
+      {{- end -}}
+    {{- else if $.Release.IsInstall -}}
+      {{- range $needed -}}
+        {{- if not (hasKey (default dict $secret.data) .) -}}
+          {{- fail (printf "%s has no key %s; %s" $where . $later) -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+  {{- end -}}
+{{- end -}}
+
 {{- $components := include "ozone.components" . | fromYaml -}}
 {{- $override := "pass --set upgradeChecks=false" -}}
 {{- range $component := list "single" "manager" "datanode" "gateway" -}}
