@@ -121,6 +121,8 @@ impl ConvertArgs {
             connection.client.check_replication(&connection.context(), request).await
         };
         let (checked, mut risks) = (check(target).await?, Vec::new());
+        let changes_media = |source: &Replication| source.media.zip(target.media).is_some_and(|(old, new)| old != new);
+        let is_moving = sources.iter().any(changes_media);
         for source in sources {
             risks.extend(weakening((source, &check(source).await?.survives), (target, &checked.survives)));
         }
@@ -133,16 +135,29 @@ impl ConvertArgs {
             let (needed, quota) = (render::bytes(needed), render::bytes(info.quota_bytes));
             risks.push(format!("the objects would take {needed}, but the bucket's space quota is {quota}"));
         }
-        let growth = needed.saturating_sub(info.used_replicated_bytes);
+        let has_snapshot = super::bucket::has_snapshot(connection, info).await?;
+        let kept = match () {
+            () if work.is_pinned => Some("a backup or a restore keeps the old data"),
+            () if has_snapshot && self.copy_retained => Some("snapshots keep the old data"),
+            () if is_moving => Some("the old data is on other disks"),
+            () => None,
+        };
+        // Only a conversion that resumes has counted the objects that are left.
+        let left = progress.unconverted.filter(|_| target == current && !progress.is_counting);
+        let growth = match kept {
+            Some(_) => left.map_or(needed, |left| target.stored(left.bytes)),
+            None => needed.saturating_sub(info.used_replicated_bytes),
+        };
         let free = target.stored(checked.available_bytes);
         if growth > free && checked.obstacle.is_empty() {
             let (growth, free) = (render::bytes(growth), render::bytes(free));
-            risks.push(format!("the objects would take {growth} more, but the cluster has {free} free for {target}"));
+            let cause = kept.map_or("the objects would take".to_owned(), |it| format!("{it}, so the objects may take"));
+            risks.push(format!("{cause} {growth} more, but the cluster has {free} free for {target}"));
         }
         if info.lock.is_some() && target.replicas() == 1 {
             risks.push("the bucket has object lock, so its redundant objects stay as they are".into());
         }
-        if !self.copy_retained && super::bucket::has_snapshot(connection, info).await? {
+        if !self.copy_retained && has_snapshot {
             risks.push(
                 "keys in snapshots stay as they are until the snapshots are deleted (see --copy-retained)".into(),
             );

@@ -82,6 +82,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
     if *due > now {
         return Ok(after(*due - now));
     }
+    if om.lacks_space_for_work().await? {
+        return Ok(after(POLL));
+    }
     // The turn passes on even if this step fails, so that one bucket cannot block the others.
     *due = now;
     let mut next = match om.read_blocking(move |view| scan::plan(view, bucket, layout, Limits::STEP)).await? {

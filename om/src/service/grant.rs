@@ -19,7 +19,7 @@ use crate::blocks::grant_pool::BlockRequest;
 use crate::blocks::location_cache::Location;
 use crate::blocks::scm_client::unexpected_response;
 use crate::blocks::tokens::TokenRange;
-use crate::core::command::{AcquireGrant, Command};
+use crate::core::command::{AcquireGrant, Command, WorkCommand};
 use crate::log::Log;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 
@@ -92,9 +92,13 @@ impl<L: Log> Om<L> {
             ttl_ms: self.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
         };
-        let outcome = self.propose_change(context, Command::AcquireGrant(acquire)).await;
+        let mut outcome = self.propose_change(context, Command::AcquireGrant(acquire.clone())).await;
+        if outcome.as_ref().is_err_and(|it| it.code == ErrorCode::DiskFull) && self.is_working(acquire.holder).await {
+            outcome = self.propose_change(context, Command::Work(WorkCommand::AcquireGrant(acquire))).await;
+        }
         // These errors mean that the command had no effect. A writer at its limit retries, which must use up no blocks.
-        if outcome.as_ref().is_err_and(|error| matches!(error.code, ErrorCode::Overloaded | ErrorCode::LimitExceeded)) {
+        let refusals = [ErrorCode::Overloaded, ErrorCode::LimitExceeded, ErrorCode::DiskFull];
+        if outcome.as_ref().is_err_and(|error| refusals.contains(&error.code)) {
             self.pool.put_back(&demand, &taken);
         }
         let bytes = outcome?;

@@ -3,8 +3,8 @@
 //! Leases exist only in the leader's memory. Losing them costs at most a duplicate copy, because the core checks each
 //! commit against the rows. A follower knows neither leases nor workers, so it redirects even the reads.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use super::prefetch::dry_run_stamp;
 use super::stopped_jobs::{FailedLogs, JobId};
 use super::{Context, Om, reply};
 use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
+use crate::core::work::held::Holds;
 use crate::core::work::progress::{self, Time};
 use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
 use crate::core::{CoreError, NamespaceView, check_commit, find_bucket};
@@ -40,6 +41,8 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 /// LIMIT: the percentage of the usable capacity that copies leave free for clients and for repair.
 const RESERVED_PERCENT: u64 = 5;
+/// The advice if a smaller copy does not fit because the old blocks would stay.
+const HELD_REMEDY: &str = "a backup, a restore or a snapshot keeps the old data, so add disks or wait until that ends";
 
 /// Returns the bytes of objects that copies may still write with a replication.
 pub(super) const fn free_beyond_reserve(space: &WriteTolerance) -> u64 {
@@ -109,6 +112,20 @@ impl<L: Log> Om<L> {
         now.saturating_sub(last_seen.get_or_insert((term, now)).1) < WORKER_TIMEOUT
     }
 
+    /// Returns whether a client has leased work.
+    pub(super) async fn is_working(&self, client: ClientId) -> bool {
+        self.workers.leases.lock().await.rows.values().any(|lease| lease.holder == client)
+    }
+
+    /// Returns whether the work must pause. It continues on a full disk, because it may move blocks off that disk, but
+    /// it must not cause the reserve to be released, which deletes need.
+    pub(crate) async fn lacks_space_for_work(&self) -> Result<bool, Error> {
+        let (disk, data) = (self.env.disk.clone(), self.config.data.clone());
+        // The group logs the error if the free space is unknown.
+        let space = self.read_blocking(move |_| Ok(disk.space(&data).ok())).await?;
+        Ok(space.is_some_and(|space| space.available < self.config.disk_reserve.get()))
+    }
+
     pub(super) async fn start_conversion(
         &self,
         context: &Context<'_>,
@@ -154,8 +171,10 @@ impl<L: Log> Om<L> {
 
     async fn bucket_work(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
         let (bucket, time) = (address.clone(), self.work_time());
-        let read = self
-            .read_blocking(move |view| Ok((progress::of_bucket(view, &bucket, time)?, find_bucket(view, &bucket)?)));
+        let read = self.read_blocking(move |view| {
+            let (work, row) = (progress::of_bucket(view, &bucket, time)?, find_bucket(view, &bucket)?);
+            Ok((om::BucketWork { is_pinned: Holds::read(view)?.keep_bucket(&row), ..work }, row))
+        });
         let (mut work, bucket) = read.await?;
         let caller = context.caller();
         if caller.admin || caller.is(&bucket.owner) {
@@ -221,6 +240,11 @@ impl<L: Log> Om<L> {
         // A fenced OM would refuse the commits.
         self.admit_change().await?;
         self.note_worker();
+        let lease_ms = LEASE.as_millis() as u64;
+        if self.lacks_space_for_work().await? {
+            let retry_after_ms = POLL.as_millis() as u64;
+            return Ok(reply(Op::WorkLeased(om::WorkLeased { items: Vec::new(), lease_ms, retry_after_ms })));
+        }
         let mut leases = self.workers.leases.lock().await;
         leases.expire(self.env.clock.boot());
         let Time { now_ms, expiry_ms } = self.work_time();
@@ -248,12 +272,13 @@ impl<L: Log> Om<L> {
         }
         let retry_after = if offer.to_settle.is_empty() { POLL } else { Duration::ZERO };
         self.settle(offer.to_settle).await?;
-        let (lease_ms, retry_after_ms) = (LEASE.as_millis() as u64, retry_after.as_millis() as u64);
+        let retry_after_ms = retry_after.as_millis() as u64;
         Ok(reply(Op::WorkLeased(om::WorkLeased { items: offer.items, lease_ms, retry_after_ms })))
     }
 
     /// Removes the items from `offer` that would fill the cluster, and returns their failures. A copy that frees space
-    /// may use the reserve. `in_flight` is the length of the objects that were already leased.
+    /// may use the reserve, while more of it is left than waits for deletion. `in_flight` is the length of the objects
+    /// that were already leased.
     async fn refuse_without_space(&self, offer: &mut Offer, mut in_flight: u64) -> Result<Vec<om::WorkResult>, Error> {
         let (mut tolerances, mut refused) = (BTreeMap::new(), Vec::new());
         for item in std::mem::take(&mut offer.items) {
@@ -262,9 +287,12 @@ impl<L: Log> Om<L> {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(slot) => slot.insert(self.write_tolerance(replication).await),
             };
-            let is_shrinking = item.id.as_ref().is_some_and(|id| offer.shrinking.contains(&id.row));
-            let free =
-                |found: &WriteTolerance| if is_shrinking { found.usable_free } else { free_beyond_reserve(found) };
+            let is_in = |rows: &BTreeSet<Bytes>| item.id.as_ref().is_some_and(|id| rows.contains(&id.row));
+            let (is_shrinking, is_held) = (is_in(&offer.shrinking), is_in(&offer.held));
+            let free = |found: &WriteTolerance| match is_shrinking {
+                true => found.usable_free.saturating_sub(offer.deleting_bytes).max(free_beyond_reserve(found)),
+                false => free_beyond_reserve(found),
+            };
             let error = match tolerance {
                 Err(error) => Some(error.clone()),
                 // The worker's first allocation fails with the exact cause.
@@ -275,8 +303,13 @@ impl<L: Log> Om<L> {
                 }
                 Ok(_) => {
                     let reserve = format!(" beyond the {RESERVED_PERCENT} % that stay free for clients and repair");
-                    let reserve = if is_shrinking { "" } else { &reserve };
-                    let text = format!("no space for a copy with {replication}{reserve}; add disks or delete data");
+                    let (reserve, remedy) = match (is_shrinking, is_held) {
+                        (true, _) if offer.deleting_bytes > 0 => ("", "it waits until deleted blocks are freed"),
+                        (true, _) => ("", "add disks or delete data"),
+                        (_, true) => (&*reserve, HELD_REMEDY),
+                        _ => (&*reserve, "add disks or delete data"),
+                    };
+                    let text = format!("no space for a copy with {replication}{reserve}; {remedy}");
                     Some(Error::new(ErrorCode::DiskFull, text))
                 }
             };

@@ -1,9 +1,12 @@
 //! Tests conversions through the service: who may start them, and how the workers share their leases.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ozone_common::env::mem_disk::MemDisk;
 use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Batch;
 use ozone_proto::om::v1::lifecycle::{Rule, Transition};
 use ozone_proto::om::v1::{self as om, ConversionState, OmRequest, om_request::Op, om_response::Op as Reply};
 use ozone_rpc::session::Peer;
@@ -12,6 +15,9 @@ use prost::Message;
 use super::service_test::{ServiceFixture, address, block, client, gateway, setup};
 use crate::background::Step;
 use crate::background::work::{Progress, step};
+use crate::log::Log;
+use crate::tables::hold::{self, HoldRow};
+use crate::tables::restore;
 
 async fn call(fixture: &ServiceFixture, peer: Peer, op: Op) -> Result<Reply, Error> {
     let user = peer.user.clone();
@@ -181,6 +187,53 @@ async fn only_a_copy_that_frees_space_uses_the_last_of_it() {
         *fixture.scm.usable_free.lock() += 4096;
         fixture.clock.advance(5_000);
         assert_eq!(keys(&lease(&fixture, 2, 8).await), "c");
+    }
+}
+
+#[tokio::test]
+async fn a_smaller_copy_leaves_the_last_space_while_something_holds_the_old_blocks() {
+    for holder in ["backup", "restore", "snapshot"] {
+        let fixture = converting("ONE").await;
+        let mut rows = Batch::new();
+        match holder {
+            "backup" => {
+                let pin = Op::PinBlocks(om::PinBlocks { backup: "b".into(), ttl_ms: 3_600_000 });
+                call(&fixture, client(2, "root"), pin).await.unwrap();
+            }
+            "restore" => hold::put(&mut rows, restore::HOLD, &HoldRow::default()),
+            _ => {
+                let snapshot = om::CreateSnapshot { bucket: address(), name: "s".into() };
+                let start = om::StartConversion { bucket: address(), copy_retained: true, replication: "ONE".into() };
+                fixture.call(Op::CreateSnapshot(snapshot)).await.unwrap();
+                fixture.call(Op::StartConversion(start)).await.unwrap();
+            }
+        }
+        fixture.om.log.store().write(&rows).unwrap();
+        *fixture.scm.usable_free.lock() = 5_000_000 + 2 * 4096;
+        assert_eq!(keys(&lease(&fixture, 1, 8).await), "ab", "{holder}");
+        let work = work_as(&fixture, "alice").await;
+        assert_eq!(work.is_pinned, holder != "snapshot");
+        assert!(work.problems[0].cause.as_ref().unwrap().message.contains("keeps the old data"), "{work:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_smaller_copy_waits_for_deleted_blocks_before_it_takes_the_last_space() {
+    let fixture = converting("ONE").await;
+    let delete = om::DeleteKey { bucket: address(), key: "c".into(), ..Default::default() };
+    fixture.call(Op::DeleteKey(delete)).await.unwrap();
+    *fixture.scm.usable_free.lock() = 4 * 4096;
+    assert_eq!(keys(&lease(&fixture, 1, 8).await), "a", "the three replicas of `c` still take their space");
+}
+
+#[tokio::test]
+async fn work_pauses_before_it_would_use_the_reserve_of_the_om() {
+    let mut fixture = converting("ONE").await;
+    let disk = MemDisk::new();
+    fixture.om.env.disk = Arc::new(disk.clone());
+    for (available, expected) in [(31 << 20, ""), (32 << 20, "abc")] {
+        disk.faults.set_available(available);
+        assert_eq!(keys(&lease(&fixture, 1, 8).await), expected);
     }
 }
 

@@ -9,7 +9,7 @@ use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
-use crate::core::command::{Address, Command, CommitKey, Data};
+use crate::core::command::{Address, Command, CommitKey, Data, WorkCommand};
 use crate::core::grants::grant::get_held;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, find_bucket_or_link};
@@ -23,7 +23,7 @@ pub(crate) fn require_layout(tx: &Tx<'_>, command: &Command) -> Result<(), Error
     let requested = match command {
         Command::CreateBucket(create) => Some(create.replication),
         Command::SetBucketReplication { replication, .. } => Some(*replication),
-        Command::AcquireGrant(acquire) => Some(acquire.replication),
+        Command::AcquireGrant(acquire) | Command::Work(WorkCommand::AcquireGrant(acquire)) => Some(acquire.replication),
         Command::RewriteKey(rewrite) => Some(rewrite.replication),
         Command::CommitKey(commit) => commit.intent.replication(),
         Command::InitiateUpload(upload) => upload.metadata.replication,

@@ -3,14 +3,17 @@
 use super::{Command, SiteCommand, TokenChange};
 
 impl Command {
-    /// Returns whether this command may use the reserved disk space, because it shrinks the namespace or because
-    /// commands that shrink the namespace depend on it.
+    /// Returns whether this command may use the reserved disk space, because it shrinks the namespace, because it
+    /// may move blocks off the OM's disk, or because such commands depend on it.
     pub const fn may_use_reserved_space(&self) -> bool {
         match self {
             Self::DeleteVolume { .. }
             | Self::DeleteBucket { .. }
             | Self::PutSetting { document: None, .. }
             | Self::Site(SiteCommand::SetRules(_, None, _) | SiteCommand::Settle(..) | SiteCommand::Change(..))
+            | Self::Work(_)
+            | Self::RenewGrant { .. }
+            | Self::RecordEpoch { .. }
             | Self::ReleaseGrant { .. }
             | Self::ExpireGrants { .. }
             | Self::DeleteKey(_)
@@ -44,11 +47,8 @@ impl Command {
             | Self::SetBucketReplication { .. }
             | Self::PutSetting { document: Some(_), .. }
             | Self::AcquireGrant(_)
-            | Self::RenewGrant { .. }
-            | Self::RecordEpoch { .. }
             | Self::CommitKey(_)
             | Self::RewriteKey(_)
-            | Self::Work(_)
             | Self::Site(_)
             | Self::InitiateUpload(_)
             | Self::CommitPart(_)

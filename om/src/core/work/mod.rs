@@ -14,6 +14,7 @@ mod conversion;
 mod fragments;
 #[cfg(test)]
 mod fragments_test;
+pub(crate) mod held;
 #[cfg(any(test, feature = "test-util"))]
 pub(super) mod invariants;
 pub(super) mod ledger;
@@ -35,7 +36,8 @@ use ozone_common::replication::Replication;
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
-use crate::core::command::{Address, RewriteWork};
+use crate::core::command::{AcquireGrant, Address, RewriteWork};
+use crate::core::grants::grant;
 use crate::core::keys::rewrite;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::Feature;
@@ -58,6 +60,8 @@ pub enum WorkCommand {
     Scan(BucketId, scan::ScanStep),
     /// Finishes the rows that need no worker, and records failures.
     Settle(Vec<queue::Acknowledgment>),
+    /// Grants the blocks for a copy to a worker, for which the OM's disk may be full.
+    AcquireGrant(AcquireGrant),
     /// Replaces the blocks of a queued object with a worker's copy.
     Rewrite(RewriteWork),
 }
@@ -71,6 +75,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: WorkCommand) -> Result<Op, CoreError
         WorkCommand::CancelConversion(address) => conversion::cancel(tx, &address)?,
         WorkCommand::Scan(bucket, step) => scan::advance(tx, bucket, &step)?,
         WorkCommand::Settle(acknowledgments) => queue::settle(tx, acknowledgments)?,
+        WorkCommand::AcquireGrant(acquire) => return grant::acquire(tx, acquire),
         WorkCommand::Rewrite(request) => return rewrite::rewrite_work(tx, request),
     }
     Ok(empty_response())

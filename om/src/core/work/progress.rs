@@ -133,6 +133,7 @@ fn describe(
         retained: to_wire(retained(bucket, state)),
         problems,
         has_workers: false,
+        is_pinned: false,
         other_authors: Default::default(),
     })
 }

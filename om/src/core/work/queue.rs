@@ -11,6 +11,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read, Rows};
 use ozone_proto::om::v1 as om;
 
+use super::held::Holds;
 use super::task::{Object, Step, Task};
 use crate::core::keys::rewrite;
 use crate::core::queries::read::{self, FoundKey, KeyDetails};
@@ -20,7 +21,7 @@ use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::expiry::Item;
 use crate::tables::work::{self, CauseRow, Lane, RETRY_MAX_MS, StateRow, WorkRow};
-use crate::tables::{decode, split_u64};
+use crate::tables::{decode, deleted, split_u64};
 
 /// LIMIT: rows of a lane, and buckets, that one request for work examines.
 const EXAMINED_MAX: usize = 256;
@@ -59,8 +60,12 @@ pub(crate) struct Demand {
 #[derive(Default)]
 pub(crate) struct Offer {
     pub items: Vec<om::WorkItem>,
-    /// The rows of the items whose copy is the way to free space.
+    /// The rows of the items whose copy is the way to free space: it is smaller, and nothing holds the old blocks.
     pub shrinking: BTreeSet<Bytes>,
+    /// The rows of the items whose copy is smaller, but whose old blocks a pin, a restore or a snapshot holds.
+    pub held: BTreeSet<Bytes>,
+    /// The raw size of the blocks that wait for their deletion, including the old blocks of recent copies.
+    pub deleting_bytes: u64,
     /// The rows that need a command instead of a worker.
     pub to_settle: Vec<Acknowledgment>,
     /// The bucket whose turn is next.
@@ -88,6 +93,9 @@ pub(crate) fn offer(view: &NamespaceView<'_>, demand: &Demand) -> Result<Offer, 
             break;
         }
     }
+    if !offer.shrinking.is_empty() {
+        offer.deleting_bytes = deleted::queued_bytes(view)?;
+    }
     Ok(offer)
 }
 
@@ -101,7 +109,7 @@ fn offer_lane(
 ) -> Result<(), CoreError> {
     let id = BucketId(bucket.id);
     let Some(address) = bucket_address(view, id)? else { return Ok(()) };
-    let mut examined = 0;
+    let (holds, mut examined) = (Holds::read(view)?, 0);
     for entry in due_entries(view, &work::prefix(id), lane, demand.now_ms)? {
         let (_, item) = work::split_queue(&entry?.0)?;
         let bytes = offer.items.iter().fold(0u64, |sum, item| sum.saturating_add(item.length));
@@ -118,8 +126,10 @@ fn offer_lane(
         match find_task(view, bucket, state, &item, demand.expiry_ms)? {
             Some((_, task)) if task.step == Step::Copy && demand.paused.contains(&task.replication) => {}
             Some((object, task)) if task.step == Step::Copy => {
-                if task.frees_space(&object) {
-                    offer.shrinking.insert(id.row.clone());
+                if task.is_smaller(&object) {
+                    let is_held = holds.keep_object(&object) || object.is_in_snapshot(view, bucket)?;
+                    let rows = if is_held { &mut offer.held } else { &mut offer.shrinking };
+                    rows.insert(id.row.clone());
                 }
                 offer.items.push(om::WorkItem {
                     id: Some(id),

@@ -113,14 +113,21 @@ impl Object {
 
     /// Returns whether a copy must wait, because a snapshot would keep the old blocks as well.
     pub fn is_retained(&self, view: &dyn Read, bucket: &BucketRow, state: &StateRow) -> Result<bool, CoreError> {
+        let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.replication);
+        // With regular snapshots, a file would never get the protection that its user requested.
+        let is_forced = || {
+            self.own_target(bucket, state).is_some_and(is_safer)
+                || state.copies_retained && self.is_converting(bucket, state)
+        };
+        Ok(!(self.removed == 0 && is_forced()) && self.is_in_snapshot(view, bucket)?)
+    }
+
+    /// Returns whether a snapshot refers to the object's blocks.
+    pub fn is_in_snapshot(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
         if bucket.last_snapshot < self.row.generation || !self.has_blocks() {
             return Ok(false);
         }
-        let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.replication);
         match self.removed {
-            // With regular snapshots, a file would never get the protection that its user requested.
-            0 if self.own_target(bucket, state).is_some_and(is_safer) => Ok(false),
-            0 if state.copies_retained && self.is_converting(bucket, state) => Ok(false),
             0 => {
                 let lifetime = self.row.data_since()..u64::MAX;
                 Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
@@ -223,7 +230,7 @@ impl Task {
     }
 
     /// Returns whether the copy takes less space than the object does on the same disks.
-    pub fn frees_space(&self, object: &Object) -> bool {
+    pub fn is_smaller(&self, object: &Object) -> bool {
         let (old, new, length) = (object.row.replication(), self.replication, object.row.length);
         (object.is_wasteful() || new.stored(length) < old.stored(length))
             && new.media.is_none_or(|it| old.media == Some(it))

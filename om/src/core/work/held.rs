@@ -1,0 +1,41 @@
+//! Finds out whether a copy would free an object's old blocks, or whether something holds them.
+
+use ozone_kvstore::Read;
+
+use super::task::Object;
+use crate::core::CoreError;
+use crate::core::freed::{UNKNOWN_BIRTH, birth};
+use crate::tables::bucket::BucketRow;
+use crate::tables::hold::{self, HoldRow};
+use crate::tables::pinned::{self, Lifetime, Window};
+
+/// The holds on freed blocks: the pins of backups, and a restore that was not released.
+pub(crate) struct Holds {
+    holds: Vec<(String, HoldRow)>,
+    windows: Vec<Window>,
+}
+
+impl Holds {
+    pub fn read(view: &dyn Read) -> Result<Self, CoreError> {
+        Ok(Self { holds: hold::all(view)?, windows: pinned::windows(view)? })
+    }
+
+    /// Returns whether a hold without a window keeps all blocks that are freed now.
+    fn keep_everything(&self) -> bool {
+        self.holds.iter().any(|(_, hold)| !pinned::has_window(&self.windows, hold.from_sequence))
+    }
+
+    /// Returns whether a hold may keep some of the object's blocks if they are freed now.
+    pub(super) fn keep_object(&self, Object { row, .. }: &Object) -> bool {
+        // The blocks of parts, and of spilled slices, are in other rows.
+        let is_complete = row.upload.is_empty() && row.spilled_slices == 0;
+        let first = row.slices.iter().map(|slice| birth(slice, row.generation)).min().filter(|_| is_complete);
+        let lifetime = Lifetime { born: first.unwrap_or(UNKNOWN_BIRTH), freed: u64::MAX };
+        self.keep_everything() || self.windows.iter().any(|window| window.holds(lifetime))
+    }
+
+    /// Returns whether a hold may keep blocks of the bucket.
+    pub fn keep_bucket(&self, bucket: &BucketRow) -> bool {
+        self.keep_everything() || self.holds.iter().any(|(_, hold)| hold.created_ms >= bucket.created_ms)
+    }
+}
