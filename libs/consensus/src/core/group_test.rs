@@ -530,6 +530,19 @@ mod members {
     }
 
     #[test]
+    fn empty_learner_is_not_promoted_in_a_short_log() {
+        let mut group = Group::with_leader(1);
+        group.isolated.insert(2);
+        join(&mut group, 2);
+        group.run_until_idle();
+        let empty = group.raft(1).change_members(Change::Promote(MemberId(2)));
+        assert!(matches!(empty, Err(RequestError::LearnerBehind { .. })), "{empty:?}");
+        group.propose(1, "alone");
+        group.run_until_idle();
+        assert_eq!(group.peer(1).applied_data().len(), 1, "the leader should still be a quorum");
+    }
+
+    #[test]
     fn learner_is_promoted_after_catching_up() {
         let mut group = Group::with_leader(1);
         for _ in 0..300 {

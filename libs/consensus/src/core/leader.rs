@@ -99,9 +99,12 @@ impl Raft {
         }
         let members = members.with_change(change).ok_or(RequestError::InvalidChange)?;
         let last = self.log.last().index;
+        // In a short log, even an empty learner is within the lag. A voter that the leader's entries have never reached
+        // could cost the group its quorum.
+        let matched_min = Index(last.0.saturating_sub(PROMOTION_LAG_MAX).max(1));
         if let Change::Promote(member) = change
             && let Some(progress) = lead.progress.get(&member)
-            && progress.matched.0 + PROMOTION_LAG_MAX < last.0
+            && progress.matched < matched_min
         {
             return Err(RequestError::LearnerBehind { member, matched: progress.matched, last });
         }

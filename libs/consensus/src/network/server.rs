@@ -143,9 +143,6 @@ impl<E: Executor> Service<E> {
             (None, _) => Change::AddLearner(member),
             (Some(_), Some(predecessor)) if self.connected_members.contains(predecessor.id) => return Ok(()),
             (Some(_), Some(predecessor)) => Change::Remove(predecessor.id),
-            // In a new group, even an empty log is close to the leader's. A voter that the leader's entries have never
-            // reached could cost the group its quorum.
-            (Some(listed), None) if !listed.voter && listed.matched == Some(0) => return Ok(()),
             (Some(listed), None) if !listed.voter => Change::Promote(member),
             (Some(_), None) => return Ok(()),
         };
