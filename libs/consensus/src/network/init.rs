@@ -368,6 +368,9 @@ mod tests {
             let mut founding = Box::pin(negotiate(&founder, &config, true, None));
             let early = tokio::time::timeout(RETRY_DELAY * 3, &mut founding).await;
             assert!(early.is_err(), "{expired}: {early:?}");
+            let states = probe_all(&founder, &config.members, join::is_lasting_refusal).await.unwrap();
+            let decision = decide(&founder.address, true, &states);
+            assert!(matches!(&decision, Decision::Wait(reason) if reason.contains("expired")), "{decision:?}");
             // A recovery must not take the running peer for a stopped one.
             let error = require_stopped_group(&config, &founder.credentials, &env).await.unwrap_err();
             assert!(error.message.contains("expired"), "{error}");

@@ -54,7 +54,8 @@ pub(super) fn is_refusal(error: &Error) -> bool {
     error.code == ErrorCode::Unauthenticated
 }
 
-/// Returns whether `error` is a refusal that waiting cannot end.
+/// Returns whether `error` is a refusal that waiting cannot end. An expiry can end, because a running role renews a
+/// certificate of the SCM, and reloads the files of a site's own PKI.
 pub(super) fn is_lasting_refusal(error: &Error) -> bool {
     is_refusal(error) && !ozone_rpc::tls::is_expiry(error)
 }
