@@ -35,7 +35,7 @@ pub(super) const CONSENSUS: &[Metric] = &[
     counter("ozone_consensus_repeats_total", "Retried calls that received the stored response of their first attempt.")
         .by(&["group"]),
     gauge("ozone_consensus_sessions", "Client sessions with stored responses; 0 on followers.").by(&["group"]),
-    gauge("ozone_consensus_time_confirmed", "1 while the members' clocks agree with the time in the log.")
+    gauge("ozone_consensus_time_confirmed", "0 while a clock or the group's time needs a correction, else 1.")
         .by(&["group"]),
     gauge("ozone_consensus_clock_offset_seconds", "This member's clock minus the group's date.").by(&["group"]),
 ];

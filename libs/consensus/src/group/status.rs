@@ -76,7 +76,7 @@ impl GroupStatus {
             };
             if member.id == self.id { &mut problems.errors } else { &mut problems.warnings }.push(text);
         }
-        problems.warnings.extend(self.time_problem(role));
+        problems.warnings.extend(self.time_problem(role).filter(|_| self.time_state.needs_admin()));
         problems
     }
 
@@ -116,10 +116,16 @@ impl GroupStatus {
         let [clock, date, expiry] = [self.clock_ms, self.time.now_ms, self.time.expiry_ms].map(Utc::from_ms);
         match self.time_state {
             TimeState::Confirmed => None,
+            TimeState::Delayed => Some(format!(
+                "data expires and object locks end {:.1} hours late, because the machine was off or its clock, \
+                 {clock}, is ahead; the delay ends after an hour with a time server (NTP) or with the clocks of other \
+                 managers, or at once with `ozone admin {role} time confirm`",
+                self.time.now_ms.saturating_sub(self.time.expiry_ms) as f64 / 3_600_000.0
+            )),
             TimeState::Unconfirmed => Some(format!(
                 "the clock shows {clock}, but after a long stop or a clock jump the time is confirmed only up to \
-                 {expiry}; later expiry and object-lock release are paused; correct the clocks, or if they are right, \
-                 run `ozone admin {role} time confirm`"
+                 {expiry}; data expires and object locks end that much later; correct the clocks, or if they are \
+                 right, run `ozone admin {role} time confirm`"
             )),
             TimeState::LogAhead => Some(format!(
                 "the log's time, {date}, is ahead of the clock, {clock}, and new data gets the log's time; correct \

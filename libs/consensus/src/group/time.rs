@@ -10,6 +10,10 @@
 //!
 //! An object is therefore never dated too early and never expires too early. All times are kept as offsets from the
 //! member's boot clock, in milliseconds.
+//!
+//! The boot clock does not count the time for which a machine was off. That leaves a *gap* between the confirmed time
+//! and the estimate, by which expiry is late. A clock that is ahead leaves the same gap, so only an admin or *evidence*
+//! closes it: a time server, or a quorum of clocks on several hosts. No request of a user is evidence.
 
 use ozone_common::env::Clock;
 use ozone_kvstore::{Batch, Error, Read, Result};
@@ -26,11 +30,12 @@ pub(super) const TOLERANCE_MS: u64 = 5_000;
 const GAP_MAX_MS: u64 = 15 * 60_000;
 /// A difference up to [`GAP_MAX_MS`] is slewed away at a rate of one millisecond per this many milliseconds.
 const SLEW_DIVISOR: u64 = 100;
-/// A quorum of several clocks confirms a gap up to this size, once they have agreed for [`QUORUM_WAIT_MS`].
-const QUORUM_GAP_MAX_MS: u64 = 7 * 24 * 3_600_000;
-const QUORUM_WAIT_MS: u64 = 3_600_000;
+/// LIMIT: evidence closes a gap up to this size, once it has lasted for [`EVIDENCE_WAIT_MS`]. A time server can be
+/// wrong too, so a larger gap needs an admin.
+const EVIDENCE_GAP_MAX_MS: u64 = 7 * 24 * 3_600_000;
+const EVIDENCE_WAIT_MS: u64 = 3_600_000;
 /// LIMIT: a restore confirms its host's clock if that is at most this far ahead of the backup's confirmed time.
-pub const RESTORE_GAP_MAX_MS: u64 = QUORUM_GAP_MAX_MS;
+pub const RESTORE_GAP_MAX_MS: u64 = EVIDENCE_GAP_MAX_MS;
 /// How far an admin's clock may be from the time that the admin confirms.
 const ADMIN_SKEW_MAX_MS: u64 = 60_000;
 
@@ -85,7 +90,9 @@ impl GroupTime {
 pub enum TimeState {
     /// The clocks and the log agree.
     Confirmed,
-    /// The clocks are ahead of the confirmed time, after a long stop or a jump.
+    /// The clocks are ahead of the confirmed time by a gap that evidence may close, as after a weekend without power.
+    Delayed,
+    /// The clocks are ahead of the confirmed time by a gap that only an admin may close.
     Unconfirmed,
     /// The log's time is ahead of the clocks.
     LogAhead,
@@ -94,10 +101,16 @@ pub enum TimeState {
 }
 
 impl TimeState {
+    /// Returns whether an admin has to correct a clock or the group's time.
+    pub const fn needs_admin(self) -> bool {
+        !matches!(self, Self::Confirmed | Self::Delayed)
+    }
+
     /// Returns the name that admins see.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Confirmed => "CONFIRMED",
+            Self::Delayed => "DELAYED",
             Self::Unconfirmed => "UNCONFIRMED",
             Self::LogAhead => "LOG_AHEAD",
             Self::ClockIgnored => "CLOCK_IGNORED",
@@ -139,6 +152,9 @@ pub(super) struct TimeRow {
     boot_ms: u64,
     #[prost(uint64, tag = "5")]
     latest_ms: u64,
+    /// See [`Timekeeper::is_evidence_refuted`]. Earlier releases ignore and drop this field.
+    #[prost(bool, tag = "6")]
+    is_evidence_refuted: bool,
 }
 
 impl TimeRow {
@@ -158,7 +174,8 @@ impl TimeRow {
     /// [`RESTORE_GAP_MAX_MS`] is exceeded.
     pub fn confirmed_by_restore(self, now_ms: u64) -> Option<Self> {
         let is_plausible = now_ms.checked_sub(self.confirmed_ms).is_some_and(|gap_ms| gap_ms <= RESTORE_GAP_MAX_MS);
-        is_plausible.then(|| Self { confirmed_ms: now_ms, epoch: self.epoch + 1, member: 0, boot_ms: 0, ..self })
+        let (epoch, latest_ms) = (self.epoch + 1, self.latest_ms);
+        is_plausible.then(|| Self { confirmed_ms: now_ms, epoch, latest_ms, ..Self::default() })
     }
 }
 
@@ -171,6 +188,8 @@ pub(super) struct OtherClocks<'a> {
     pub quorum: usize,
     /// A clock outside the group, which can corroborate a jump of the only voter's clock.
     pub witness: Option<i64>,
+    /// This machine's clock, if a time server keeps it synchronized.
+    pub time_server: Option<i64>,
 }
 
 /// One member's view of the group's time.
@@ -184,14 +203,28 @@ pub(super) struct Timekeeper {
     epoch: u64,
     latest_ms: u64,
     slewed_at_ms: u64,
-    /// The boot time since which a quorum of clocks has agreed with the estimate, and the estimate at that time.
+    /// The boot time since which evidence has agreed with the estimate, and the estimate at that time.
     agreed: Option<(u64, i64)>,
+    /// The earliest estimate that a time server, or a quorum that had lasted for [`EVIDENCE_WAIT_MS`], agreed with.
+    attested: Option<i64>,
+    /// Whether the evidence has jumped ahead of `attested`. The boot clock shows that no such time has passed, so the
+    /// evidence closes no gap until it agrees with the confirmed time again. This is stored, to outlast a restart.
+    is_evidence_refuted: bool,
 }
 
 impl Timekeeper {
     pub fn new(member: MemberId, now: ClockReading) -> Self {
-        let estimate = now.offset_of(now.wall_ms);
-        Self { member, estimate, confirmed: None, epoch: 0, latest_ms: 0, slewed_at_ms: now.boot_ms, agreed: None }
+        Self {
+            member,
+            estimate: now.offset_of(now.wall_ms),
+            confirmed: None,
+            epoch: 0,
+            latest_ms: 0,
+            slewed_at_ms: now.boot_ms,
+            agreed: None,
+            attested: None,
+            is_evidence_refuted: false,
+        }
     }
 
     /// Loads the time from the applied state: the time row, if there is one, and the date of the last command.
@@ -209,6 +242,8 @@ impl Timekeeper {
         };
         let stored = Some(now.offset_of(confirmed_ms));
         self.confirmed = if epoch == self.epoch { self.confirmed.max(stored) } else { stored };
+        self.is_evidence_refuted =
+            row.is_some_and(|row| row.is_evidence_refuted) || epoch == self.epoch && self.is_evidence_refuted;
         self.epoch = epoch;
     }
 
@@ -238,19 +273,49 @@ impl Timekeeper {
             self.estimate = votes[votes.len() / 2];
         }
         self.confirmed = self.confirmed.map(|confirmed| slew(confirmed, self.estimate, step));
-        clocks.retain(|clock| clock.abs_diff(self.estimate) <= TOLERANCE_MS);
-        let still_agreed =
-            self.agreed.filter(|(_, earlier_estimate)| earlier_estimate.abs_diff(self.estimate) <= GAP_MAX_MS);
-        let has_quorum = clocks.len() >= others.quorum.max(2);
-        self.agreed = has_quorum.then(|| still_agreed.unwrap_or((now.boot_ms, self.estimate)));
+        let agrees = |clock: &i64| clock.abs_diff(self.estimate) <= TOLERANCE_MS;
+        clocks.retain(agrees);
+        let is_synchronized = others.time_server.as_ref().is_some_and(agrees);
+        if is_synchronized || clocks.len() >= others.quorum.max(2) {
+            self.record_evidence(now, is_synchronized);
+        } else {
+            self.agreed = None;
+        }
     }
 
-    /// Confirms a moderate gap if a quorum of clocks has agreed for long enough. Returns whether the time was
-    /// confirmed.
-    pub fn confirm_by_quorum(&mut self, now: ClockReading) -> bool {
-        let gap_ms = self.estimate.saturating_sub(self.confirmed()).max(0) as u64;
-        let is_settled = self.agreed.is_some_and(|(since_ms, _)| now.boot_ms >= since_ms + QUORUM_WAIT_MS);
-        let confirms = is_settled && gap_ms > GAP_MAX_MS && gap_ms <= QUORUM_GAP_MAX_MS;
+    /// Records that a time server, or else a quorum of clocks, agrees with the estimate.
+    fn record_evidence(&mut self, now: ClockReading, is_synchronized: bool) {
+        let still_agreed = self.agreed.filter(|(_, earlier)| earlier.abs_diff(self.estimate) <= GAP_MAX_MS);
+        self.agreed = still_agreed.or(Some((now.boot_ms, self.estimate)));
+        let has_jumped = self.attested.is_some_and(|earlier| self.estimate.saturating_sub(earlier) > GAP_MAX_MS as i64);
+        if self.estimate.abs_diff(self.confirmed()) <= GAP_MAX_MS {
+            self.is_evidence_refuted = false;
+        } else if has_jumped && self.gap_ms() > 0 {
+            self.is_evidence_refuted = true;
+        }
+        // Hosts without a battery start with the time of their shutdown, and agree on it until a time server responds.
+        if is_synchronized || self.is_settled(now) {
+            self.attested = Some(self.attested.map_or(self.estimate, |earlier| earlier.min(self.estimate)));
+        }
+    }
+
+    fn is_settled(&self, now: ClockReading) -> bool {
+        self.agreed.is_some_and(|(since_ms, _)| now.boot_ms >= since_ms + EVIDENCE_WAIT_MS)
+    }
+
+    /// Returns how far the estimate is ahead of the confirmed time.
+    fn gap_ms(&self) -> u64 {
+        self.estimate.saturating_sub(self.confirmed()).max(0) as u64
+    }
+
+    /// Returns whether there is a gap that evidence may close.
+    fn is_delayed(&self) -> bool {
+        !self.is_evidence_refuted && (GAP_MAX_MS + 1..=EVIDENCE_GAP_MAX_MS).contains(&self.gap_ms())
+    }
+
+    /// Closes the gap if evidence may do that and has lasted long enough. Returns whether the time was confirmed.
+    pub fn confirm_by_evidence(&mut self, now: ClockReading) -> bool {
+        let confirms = self.is_delayed() && self.is_settled(now);
         if confirms {
             self.set(self.estimate);
         }
@@ -277,6 +342,7 @@ impl Timekeeper {
 
     fn set(&mut self, offset: i64) {
         (self.estimate, self.confirmed) = (offset, Some(offset));
+        self.is_evidence_refuted = false;
         self.epoch += 1;
     }
 
@@ -308,7 +374,9 @@ impl Timekeeper {
             TimeState::ClockIgnored
         } else if ahead_ms > ADMIN_SKEW_MAX_MS as i64 {
             TimeState::LogAhead
-        } else if ahead_ms < -(GAP_MAX_MS as i64) {
+        } else if self.is_delayed() {
+            TimeState::Delayed
+        } else if self.gap_ms() > GAP_MAX_MS {
             TimeState::Unconfirmed
         } else {
             TimeState::Confirmed
@@ -323,6 +391,7 @@ impl Timekeeper {
             member: self.member.0,
             boot_ms: now.boot_ms,
             latest_ms: self.latest_ms,
+            is_evidence_refuted: self.is_evidence_refuted,
         }
     }
 }

@@ -126,7 +126,9 @@ impl<E: Executor> Member<E> {
             members.voters().iter().filter_map(|id| self.parts.transport.address(*id)).collect();
         let on_host_of = |address: &String| addresses.iter().filter(|other| host_of(other) == host_of(address)).count();
         let quorum = addresses.iter().map(on_host_of).fold(members.voters().len() / 2, usize::max) + 1;
-        self.monitor.time.update(reading, OtherClocks { voters: &voters, quorum, witness });
+        let synchronized_ms = self.parts.clock.synchronized_seconds().map(|seconds| seconds.saturating_mul(1000));
+        let time_server = synchronized_ms.map(|time_ms| reading.offset_of(time_ms));
+        self.monitor.time.update(reading, OtherClocks { voters: &voters, quorum, witness, time_server });
     }
 
     /// Takes over the group's time when this member starts executing commands. Returns the current date.
@@ -184,8 +186,8 @@ impl<E: Executor> Member<E> {
         }
         self.compare_clocks(now);
         let reading = self.reading();
-        if self.is_ready_leader() && self.monitor.time.confirm_by_quorum(reading) {
-            tracing::info!(group = self.parts.name, "the members' clocks have confirmed the time");
+        if self.is_ready_leader() && self.monitor.time.confirm_by_evidence(reading) {
+            tracing::info!(group = self.parts.name, "a time server or the members' clocks have confirmed the time");
             self.monitor.time_write_deadline = now;
         }
         self.publish_time();
@@ -219,7 +221,7 @@ impl<E: Executor> Member<E> {
         metrics.unreachable.set(count(Health::Unreachable));
         metrics.lagging.set(count(Health::Lagging));
         metrics.has_leader.set(u8::from(self.parts.raft.leader().is_some()));
-        metrics.time_confirmed.set(u8::from(conditions.time.is_none()));
+        metrics.time_confirmed.set(u8::from(!status.time_state.needs_admin()));
         metrics.clock_offset.set((status.clock_ms as f64 - status.time.now_ms as f64) / 1000.0);
         metrics.disk_full.set(u8::from(self.parts.reserve.is_low_on_space()));
         let members = status.group.members.iter().zip(&status.health);
@@ -233,6 +235,12 @@ impl<E: Executor> Member<E> {
             let errors = problems.errors.iter().filter(|_| conditions.leaderless);
             errors.for_each(|problem| tracing::error!(group = name, "{problem}"));
             problems.warnings.iter().for_each(|problem| tracing::warn!(group = name, "{problem}"));
+            if conditions.time != logged.time
+                && !status.time_state.needs_admin()
+                && let Some(delay) = status.time_problem(name)
+            {
+                tracing::info!(group = name, "{delay}");
+            }
             if is_healthy {
                 tracing::info!(group = name, "all members are healthy and the time is confirmed");
             }
@@ -274,7 +282,7 @@ impl<E: Executor> Member<E> {
             clock_ms: reading.wall_ms,
             time,
             time_state: match self.monitor.time.state(reading) {
-                TimeState::Unconfirmed if !E::EXPIRES_DATA => TimeState::Confirmed,
+                TimeState::Delayed | TimeState::Unconfirmed if !E::EXPIRES_DATA => TimeState::Confirmed,
                 state => state,
             },
             group,
