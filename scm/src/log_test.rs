@@ -27,6 +27,8 @@ pub(crate) struct LocalLog {
     wakeups: Arc<Wakeups>,
     /// The group's time that the log reports, if a test has set it.
     pub now_ms: Mutex<Option<u64>>,
+    /// Selects the commands that fail as if the group had no quorum.
+    pub refuses: Mutex<Option<fn(&Command) -> bool>>,
     state: Mutex<(u64, HashMap<(ClientId, u64), Result<Bytes>>)>,
 }
 
@@ -37,7 +39,7 @@ impl LocalLog {
 
     /// Creates a log on top of the state that an earlier log left in `store`.
     pub(crate) fn with_store(store: MemStore, wakeups: Arc<Wakeups>) -> Self {
-        Self { store, wakeups, now_ms: Mutex::default(), state: Mutex::default() }
+        Self { store, wakeups, now_ms: Mutex::default(), refuses: Mutex::default(), state: Mutex::default() }
     }
 
     pub(crate) fn mem_store(&self) -> MemStore {
@@ -48,6 +50,9 @@ impl LocalLog {
 impl ReplicatedLog for LocalLog {
     fn propose(&self, call: Option<Call>, command: Command) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
+            if self.refuses.lock().is_some_and(|refuses| refuses(&command)) {
+                return Err(ozone_common::Error::new(ozone_common::ErrorCode::Unavailable, "no quorum"));
+            }
             let mut state = self.state.lock();
             let call_id = call.map(|call| (call.client, call.sequence));
             if let Some(stored) = call_id.and_then(|call_id| state.1.get(&call_id)) {

@@ -86,15 +86,20 @@ impl Monitor {
                 None => {}
             }
             let adopting = self.scm.leadership.even_if_suspended().filter(|_| cause == ADOPTING);
-            return adopting.map_or(Ok(()), |leading| self.send_marks(leading.term));
+            let Some(leading) = adopting else { return Ok(()) };
+            // The first tick after the adoption, when all containers have records, finds the affected ones.
+            self.term = 0;
+            self.record_progress().await?;
+            return self.send_marks(leading.term);
         }
         let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
         let is_new_term = leading.term != self.term;
         if is_new_term {
             (self.sent, self.recorded) = Default::default();
         }
+        let has_restart = self.record_progress().await?;
         self.send_marks(leading.term)?;
-        if self.record_progress().await? || is_new_term {
+        if has_restart || is_new_term {
             update_affected(&self.scm).await?;
         }
         self.term = leading.term;
@@ -110,7 +115,8 @@ impl Monitor {
             return Ok(());
         }
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
-        let has_lost_state = Recovery::read(&self.scm.log.view()).map_err(storage_error)?.last_container > 0;
+        let view = self.scm.log.view();
+        let has_lost_state = Recovery::read(&view).map_err(storage_error)?.last_container > 0;
         for (node, stream) in self.scm.queues.nodes() {
             // Its old marks show that a datanode's replicas predate the recovery, so it keeps them until the adoption.
             if has_lost_state && !self.scm.adoptions.is_examined(node, stream) {
@@ -119,11 +125,15 @@ impl Monitor {
             let state = self.scm.witnesses.0.lock();
             // A datanode must keep its mark of the OM until the OM has verified it, so do not send a replacement.
             let marks = Marks { om: marks.om.filter(|_| !state.om_unverified.contains_key(&node)), ..marks };
-            let is_due = state.ahead.is_empty()
-                && state.nodes.contains_key(&node)
-                && self.sent.get(&node) != Some(&(stream, marks));
+            let is_due = state.ahead.is_empty() && self.sent.get(&node) != Some(&(stream, marks));
+            let Some(incarnation) = state.nodes.get(&node).filter(|_| is_due).map(|it| it.incarnation) else {
+                continue;
+            };
             drop(state);
-            if is_due && self.scm.queues.send(node, term, node_command::Command::Marks(marks)) {
+            // ORDER: log the datanode's start first. Storing marks raises its counter, so after one more restart, the
+            // counter would no longer show that it had started on older files.
+            let is_start_logged = marks::node(&view, node).map_err(storage_error)?.incarnation == incarnation[..];
+            if is_start_logged && self.scm.queues.send(node, term, node_command::Command::Marks(marks)) {
                 self.sent.insert(node, (stream, marks));
                 is_any_sent = true;
             }

@@ -30,6 +30,7 @@ use crate::test_support::{Caller, DEADLINE, config, empty_report, open_with, reg
 
 struct Fixture {
     scm: Arc<Scm>,
+    log: Arc<LocalLog>,
     address: std::net::SocketAddr,
     om: Caller,
     _stop: DropGuard,
@@ -49,12 +50,21 @@ impl Fixture {
         let (wakeups, shutdown) = (Arc::new(Wakeups::default()), CancellationToken::new());
         let (log, config) = (Arc::new(LocalLog::with_store(store, wakeups.clone())), config());
         let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
-        let served =
-            server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, shutdown.clone());
+        let served = server::serve(
+            config,
+            secret(),
+            Env::system(),
+            listeners,
+            None,
+            log.clone(),
+            wakeups,
+            None,
+            shutdown.clone(),
+        );
         let (handle, scm) = served.await.unwrap();
         let address = handle.rpc_address();
         let om = Caller::connect(vec![address.to_string()], Identity::Role(PeerRole::Om, secret()));
-        Self { scm, address, om, _stop: shutdown.drop_guard() }
+        Self { scm, log, address, om, _stop: shutdown.drop_guard() }
     }
 
     fn backup(&self) -> MemStore {
@@ -305,6 +315,34 @@ async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_
 
     let accept = wire::AcceptRollback { scm: false, datanodes: true };
     assert_eq!(super::calls::accept(&fixture.scm, &accept).await.unwrap(), wire::RollbackReport::default());
+}
+
+#[tokio::test]
+async fn datanode_gets_marks_only_after_its_start_is_logged() {
+    let fixture = Fixture::start(empty_store()).await;
+    let report = |saves| NodeReport {
+        marks: Some(wire::NodeMarks { saves, saves_at_start: saves, ..Default::default() }),
+        ..empty_report()
+    };
+    let await_marks = async |node: &mut Datanode| {
+        while !matches!(node.commands.message().await.unwrap().unwrap().command, Some(node_command::Command::Marks(_)))
+        {
+        }
+    };
+    let mut earlier = fixture.connect(1, 1, report(10)).await;
+    tokio::time::timeout(DEADLINE, await_marks(&mut earlier)).await.unwrap();
+    drop(earlier);
+    wait_until("the stream ends", || async { fixture.scm.queues.nodes().is_empty() }).await;
+
+    // With new marks, this datanode would count 10 saves again, and its next start would look ordinary.
+    *fixture.log.refuses.lock() = Some(|command| matches!(command, Command::Marks(MarkChange::RecordNodes(_))));
+    let mut older = fixture.connect(1, 2, report(9)).await;
+    let _heartbeats = repeat_report(&older, report(9));
+    let early = tokio::time::timeout(std::time::Duration::from_secs(1), await_marks(&mut older)).await;
+    assert!(early.is_err(), "the marks came before the start was logged");
+    *fixture.log.refuses.lock() = None;
+    tokio::time::timeout(DEADLINE, await_marks(&mut older)).await.unwrap();
+    assert_eq!(fixture.status().await.datanodes.len(), 1);
 }
 
 #[tokio::test]
