@@ -15,6 +15,9 @@
 //! - A range is not used if one of its datanodes is excluded or if its token is about to expire.
 //! - A range with a slow datanode is used only if the OM granted it although it was asked to avoid that datanode.
 //! - A grant is never released while a writer holds one of its ids.
+//!
+//! An OM that was restored from a backup lacks the later grants. After the connection to the OM has changed, the pool
+//! therefore renews its grants before it hands out more of their ids.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -48,6 +51,9 @@ use crate::placement::is_outage;
 const TOKEN_MARGIN_MS: u64 = 5_000;
 /// Timeout of one attempt to acquire a grant. Waiting writers retry until their own deadlines.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a writer waits for the renewals that follow a new connection to the OM. It then uses the ids anyway,
+/// because a renewal also needs the SCM, whereas a write does not.
+const VERIFY_WAIT: Duration = Duration::from_secs(1);
 /// Number of ids in the first grant of a class. Each further grant is twice as large, up to the class's limit.
 const SMALL_FIRST: u32 = 16;
 const LARGE_FIRST: u32 = 1;
@@ -111,6 +117,8 @@ struct IdRange {
 struct ActiveGrant {
     grant: Arc<Grant>,
     renew_at: Instant,
+    /// The stream to the OM on which the grant was acquired or last renewed.
+    stream: Option<u64>,
     /// At the last tick, the grant was exhausted and no writer held it.
     was_idle: bool,
 }
@@ -142,6 +150,8 @@ struct ClassState {
     /// Number of ids in the latest request, from which the size of the next request is derived.
     grant_size: u32,
     acquiring: Option<AcquireFuture>,
+    /// The renewals that [`LeasePool::verify_grants`] has started.
+    verifying: Option<Shared<BoxFuture<'static, ()>>>,
     /// The start time of the last attempt, and its failure if it failed.
     requested_at: Option<Instant>,
     last_failure: Option<AcquireFailure>,
@@ -260,6 +270,10 @@ impl LeasePool {
         size: SizeClass,
     ) -> Result<BlockLease, Error> {
         let inner = &client.inner;
+        if let Some(verifying) = self.verify_grants(client, (replication, size)) {
+            // After a timeout, the commit finds out whether the grant exists.
+            timeout_at(ctx.deadline.min(Instant::now() + VERIFY_WAIT), verifying).await.unwrap_or_default();
+        }
         let (mut backoff, mut last_error) = (Backoff::default(), None);
         loop {
             let acquiring = {
@@ -307,6 +321,35 @@ impl LeasePool {
                 }
             }
         }
+    }
+
+    /// Renews the grants with unused ids that the OM has not confirmed on the open stream, which removes those that it
+    /// has lost. Returns a future for the end of the renewals, or `None` if there is no such grant.
+    fn verify_grants(&self, client: &Client, key: GrantClass) -> Option<Shared<BoxFuture<'static, ()>>> {
+        let stream = client.inner.om.stream_id();
+        let mut classes = self.classes.lock();
+        let ClassState { ranges, grants, verifying, .. } = classes.get_mut(&key)?;
+        let is_unverified = |active: &&ActiveGrant| {
+            (stream.is_none() || active.stream != stream)
+                && ranges.iter().any(|range| range.grant.id == active.grant.id && range.next < range.end)
+        };
+        let unverified: Vec<u64> = grants.iter().filter(is_unverified).map(|active| active.grant.id).collect();
+        if unverified.is_empty() {
+            return None;
+        }
+        let start = || {
+            let client = client.clone();
+            let task = tokio::spawn(async move {
+                let renew = |grant| client.renew_or_release(key, grant, true);
+                futures::stream::iter(unverified).for_each_concurrent(CALLS_MAX, renew).await;
+                if let Some(class) = client.inner.leases.classes.lock().get_mut(&key) {
+                    class.verifying = None;
+                }
+            });
+            // The task fails only if the runtime shuts down.
+            task.map(drop).boxed().shared()
+        };
+        Some(verifying.get_or_insert_with(start).clone())
     }
 
     /// Returns whether the last attempt to acquire a grant failed for any class.
@@ -435,11 +478,11 @@ impl LeasePool {
         due
     }
 
-    /// Stores the next renewal time and the new tokens of a renewed grant.
-    fn apply_renewal(&self, key: GrantClass, grant: &om::Grant, renew_at: Instant) {
+    /// Stores the next renewal time and the new tokens of a grant that was renewed on `stream`.
+    fn apply_renewal(&self, key: GrantClass, grant: &om::Grant, renew_at: Instant, stream: Option<u64>) {
         if let Some(class) = self.classes.lock().get_mut(&key) {
             for active in class.grants.iter_mut().filter(|active| active.grant.id == grant.id) {
-                active.renew_at = renew_at;
+                (active.renew_at, active.stream) = (renew_at, stream);
             }
             for range in class.ranges.iter_mut().filter(|range| range.grant.id == grant.id) {
                 let fresh = grant.ranges.iter().find(|fresh| fresh.container == range.container.get());
@@ -533,7 +576,7 @@ impl Client {
             return Err(Error::internal("the OM returned a grant without block ids"));
         }
         let renew_at = renewal_time(grant.expires_ms, inner.env.clock.now_ms());
-        Ok((ActiveGrant { grant: shared, renew_at, was_idle: false }, ranges))
+        Ok((ActiveGrant { grant: shared, renew_at, stream: inner.om.stream_id(), was_idle: false }, ranges))
     }
 
     async fn release(&self, ctx: &CallContext, grant: u64) {
@@ -552,7 +595,7 @@ impl Client {
         match self.renew_grant(&ctx, om::RenewGrant { grant }).await {
             Ok(renewed) => {
                 let renew_at = renewal_time(renewed.expires_ms, self.inner.env.clock.now_ms());
-                self.inner.leases.apply_renewal(key, &renewed, renew_at);
+                self.inner.leases.apply_renewal(key, &renewed, renew_at, self.inner.om.stream_id());
             }
             Err(error) => {
                 tracing::warn!(grant, error = %error, "failed to renew a grant; writes that use it fail if it expires");

@@ -179,6 +179,28 @@ def test_backup_schedule_warns_and_expires_backups_in_s3(one_host, directory):
     assert secret.read_bytes() == original and Path(om["movedTo"], "OM").exists()
 
 
+def test_gateway_that_kept_running_writes_after_a_restore(one_host, directory):
+    """The gateway still has block IDs of a grant that is newer than the backup. The client does not retry."""
+    cluster, host, target = one_host, one_host.first, directory / "backups"
+    cluster.configure(CERTIFICATES)
+    cluster.init()
+    cluster.start_with_tokens()
+    objects = Objects(cluster.s3(), "data")
+    objects.s3.create_bucket(Bucket="data")
+    report(cluster, "keygen")
+    report(cluster, "create", target)
+    objects.s3.put_object(Bucket="data", Key="lost", Body=bytes(SIZE))
+    host.kill("om", "scm")
+    host.run(f"restore {target} --only om --yes")
+    for role in ("scm", "om"):
+        host.start(role)
+    cluster.wait_until_ready()
+    wait_for("the OM accepts changes", lambda: cluster.operator.attempt("sh volume create /later").returncode == 0)
+    objects.put("first", SIZE)
+    objects.check_listing()
+    objects.check()
+
+
 def test_backup_to_a_locked_bucket_with_temporary_credentials(one_host):
     """The cluster's own gateway serves as the S3 service, over HTTPS with a self-signed certificate."""
     cluster = one_host

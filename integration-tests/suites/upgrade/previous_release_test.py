@@ -116,6 +116,4 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
     cluster.wait_until_healthy()
     data.versions, data.tree, data.coded.stored = backed_up
     data.check()
-    h4.shell("systemctl restart ozone")
-    cluster.wait_until_healthy()
     data.write_and_check()

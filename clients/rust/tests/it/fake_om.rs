@@ -35,6 +35,8 @@ pub struct OmState {
     pub reports: Vec<ReportFailedWrite>,
     pub renewed: usize,
     pub released: Vec<u64>,
+    /// Grants whose renewal fails, as after a restore.
+    pub lost: Vec<u64>,
     pub lookups: usize,
     pub grant_ttl_ms: u64,
     /// Error codes with which the next `AcquireGrant`, `CommitKey` or `DeleteBucket` requests fail.
@@ -204,6 +206,9 @@ impl FakeOm {
             om_request::Op::RenewGrant(request) => {
                 let mut state = self.state.lock();
                 state.renewed += 1;
+                if state.lost.contains(&request.grant) {
+                    return Err(Error::new(ErrorCode::GrantExpired, "no such grant"));
+                }
                 let ttl_ms = state.grant_ttl_ms;
                 let container = &state.containers[&request.grant];
                 Ok(om_response::Op::Grant(Grant {

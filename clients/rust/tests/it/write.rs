@@ -110,6 +110,26 @@ async fn grant_that_the_om_has_lost_fails_only_one_commit() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn grants_are_verified_once_after_the_om_has_restarted() {
+    for is_lost in [false, true] {
+        let cluster = Cluster::start(3, tuning()).await;
+        let write = async || cluster.write(&pattern(100), 100).await.unwrap().grants;
+        let before = write().await;
+        if is_lost {
+            cluster.om.state.lock().lost.clone_from(&before);
+        }
+        // This reply ends the stream, and the client repeats the call on a new one.
+        cluster.om.state.lock().scripted_errors = vec![ErrorCode::ShuttingDown, ErrorCode::PreconditionFailed];
+        let error = cluster.client.commit_key(&ctx(60_000), CommitKey::default()).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::PreconditionFailed);
+        for _ in 0..3 {
+            assert_eq!(write().await != before, is_lost);
+        }
+        assert_eq!(cluster.om.state.lock().renewed, 1);
+    }
+}
+
 /// Makes one of four datanodes fail, and asserts that writes succeed without it.
 async fn assert_write_survives(data: &[u8], tuning: Tuning, inject_failure: impl Fn(&Cluster)) {
     let cluster = Cluster::start(4, tuning).await;

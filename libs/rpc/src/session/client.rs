@@ -205,6 +205,13 @@ impl SessionClient {
         self.shared.state.lock().client
     }
 
+    /// Returns a number that identifies the open stream, or `None` if no stream is open. While the number stays the
+    /// same, one server process handles all calls.
+    pub fn stream_id(&self) -> Option<u64> {
+        let state = self.shared.state.lock();
+        state.open.then_some(state.stream)
+    }
+
     /// Makes one call, which takes effect at most once. The call is retried with the same sequence number across
     /// connection failures and leader changes until its deadline.
     ///
