@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
+use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::replication::{Redundancy, Replication};
@@ -79,17 +80,13 @@ impl Store {
             return Ok(None);
         }
         if let Some(code) = Code::ALL.into_iter().find(|code| code.shards() == members) {
-            let schemes = blocks.iter().map(|(block, row)| self.shard_scheme(*block, row, code, index));
-            let schemes = schemes.collect::<Result<Vec<_>, _>>()?;
-            if let Some(scheme) = schemes[0].filter(|_| schemes.iter().all(|other| *other == schemes[0])) {
-                return Ok(Some(Redundancy::Ec(scheme)));
-            }
-            // A shard whose writer died has whole checksum windows and no trailer, and so may a replicated block.
-            let may_be_shard = |((_, row), scheme): (&(BlockId, BlockRow), &Option<Scheme>)| {
-                scheme.is_some() || row.length.is_multiple_of(BYTES_PER_CHECKSUM as u32)
-            };
-            if schemes.iter().any(Option::is_some) && blocks.iter().zip(&schemes).all(may_be_shard) {
-                return Ok(None);
+            let trailers = blocks.iter().map(|(block, row)| self.shard_trailer(*block, row, code, index));
+            let trailers = trailers.collect::<Result<Vec<_>, _>>()?;
+            let rows = || blocks.iter().map(|(_, row)| row).zip(&trailers);
+            let mut schemes = trailers.iter().flatten().map(|trailer| trailer.layout.scheme());
+            let scheme = schemes.next().filter(|first| schemes.all(|other| other == *first));
+            if scheme.is_some() && trailers.iter().all(Option::is_some) {
+                return Ok(scheme.map(Redundancy::Ec));
             }
             // A packed container starts at epoch 2 or later. Taking it for full replicas would merge its columns.
             let may_be_packed = |(block, row): &(BlockId, BlockRow)| {
@@ -97,6 +94,21 @@ impl Store {
             };
             if blocks.iter().all(may_be_packed) {
                 return Ok(None);
+            }
+            // A shard whose writer died has whole checksum windows and no trailer, and so may a replicated block.
+            let may_be_shard = |(row, trailer): (&BlockRow, &Option<Trailer>)| {
+                trailer.is_some() || row.length.is_multiple_of(BYTES_PER_CHECKSUM as u32)
+            };
+            if trailers.iter().any(Option::is_some) && rows().all(may_be_shard) {
+                // A user's block may end with a trailer too. Its replicas are identical, so if the trailer's checksums
+                // differ, they fail on some replica, which then contradicts the others.
+                let has_distinct_crcs = |trailer: &&Trailer| trailer.crcs.iter().any(|crc| *crc != trailer.crcs[0]);
+                let decisive = rows().find_map(|(row, it)| Some((row, it.as_ref().filter(has_distinct_crcs)?)));
+                let Some((row, trailer)) = decisive else { return Ok(None) };
+                let encoded = trailer.encode();
+                if row.crc == crc32c_combine(trailer.crcs[index], crc32c(&encoded), encoded.len() as u64) {
+                    return Ok(scheme.map(Redundancy::Ec));
+                }
             }
         }
         // More than three members hold the small blocks of a code. Its cell size does not affect full replicas.
@@ -108,8 +120,14 @@ impl Store {
         }))
     }
 
-    /// Returns the scheme in a block's trailer, if the block is shard `index` of a block with this code.
-    fn shard_scheme(&self, block: BlockId, row: &BlockRow, code: Code, index: usize) -> Result<Option<Scheme>, Error> {
+    /// Returns a block's trailer, if the block has the length of shard `index` of a block with this code.
+    fn shard_trailer(
+        &self,
+        block: BlockId,
+        row: &BlockRow,
+        code: Code,
+        index: usize,
+    ) -> Result<Option<Trailer>, Error> {
         let (block_length, length) = (u64::from(row.length), Trailer::size(code) as u64);
         let Some(offset) = block_length.checked_sub(length) else { return Ok(None) };
         let mut plan = self.read(Read { block, epoch: row.epoch, block_length, offset, length, shard: 0 })?;
@@ -126,7 +144,6 @@ impl Store {
             }
         }
         let trailer = Trailer::decode(&tail[tail.len().saturating_sub(length as usize)..]);
-        let layout = trailer.map(|trailer| trailer.layout).filter(|layout| layout.stored_length(index) == block_length);
-        Ok(layout.map(|layout| layout.scheme()))
+        Ok(trailer.filter(|trailer| trailer.layout.stored_length(index) == block_length))
     }
 }
