@@ -109,7 +109,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: There is no backup from the last two backup intervals.
+          summary: The scheduled backups are overdue or have stopped.
           runbook_url: docs/operations/troubleshooting.md#backups-are-overdue
 
   - name: ozone-capacity

@@ -165,7 +165,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: a}
             exp_annotations:
-              summary: There is no backup from the last two backup intervals.
+              summary: The scheduled backups are overdue or have stopped.
               runbook_url: docs/operations/troubleshooting.md#backups-are-overdue
 
   - interval: 1m

@@ -51,9 +51,4 @@ impl BackupHost {
     pub fn set_backups(&self, backups: Vec<StoredBackup>) {
         self.0.observations.backups.lock().backups = backups;
     }
-
-    /// Sets or clears the warning about backups in `/health/ready`.
-    pub fn set_warning(&self, warning: Option<String>) {
-        *self.0.backup_warning.lock() = warning;
-    }
 }

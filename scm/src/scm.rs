@@ -92,8 +92,6 @@ pub(crate) struct Scm {
     pub topology: Mutex<Topology>,
     /// The reason why the topology is incomplete or outdated, if it is.
     pub topology_error: Mutex<Option<String>>,
-    /// The warning of the backup schedule that runs beside this SCM, if it has one.
-    pub backup_warning: Mutex<Option<String>>,
     /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
     pub replication_report: Mutex<HealthReport>,
     pub gateways: Mutex<Gateways>,
@@ -178,7 +176,6 @@ impl Scm {
             queues: Queues::default(),
             disk_commands: DiskCommands::default(),
             topology: Mutex::default(),
-            backup_warning: Mutex::default(),
             topology_error: Mutex::default(),
             replication_report: Mutex::default(),
             metrics: Metrics::default(),

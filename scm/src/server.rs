@@ -258,12 +258,13 @@ pub(crate) async fn serve(
 fn warnings(scm: Arc<Scm>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let topology = Vec::from_iter(scm.topology_error.lock().clone());
+        let backups = scm.observations.backups.lock().warning.clone();
         [
             scm.log.problems().warnings,
             crate::service::disks::warnings(&scm),
             scm.replication_report.lock().warnings(),
             topology,
-            Vec::from_iter(scm.backup_warning.lock().clone()),
+            Vec::from_iter(Some(backups).filter(|warning| !warning.is_empty())),
         ]
         .concat()
     })

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ozone_common::config::TimeSpan;
 use ozone_common::id::DatanodeId;
 use ozone_common::time::Utc;
 
+use super::backups;
 use crate::core::history::Transition;
 use crate::observe::node_health::NodeHealth;
 use crate::tables::history::Event;
@@ -34,6 +36,8 @@ pub(super) struct Facts {
     /// Whether the two counts are complete. If not, 0 does not mean that a problem has ended.
     pub is_confirmed: bool,
     pub last_backup_ms: Option<u64>,
+    /// The interval of the backups, or 0 if an admin has ended them. `None` if this leader's settings say neither.
+    pub backup_interval_ms: Option<u64>,
     pub backup_warning: Option<String>,
 }
 
@@ -78,11 +82,21 @@ impl Changes<'_> {
             false => (OFF, "SAFE_MODE_ENDED", INFO, "The SCM left safe mode."),
         };
         self.set("safe-mode", OFF, state, (kind, severity, text.into()));
+    }
+
+    fn compare_backups(&mut self, facts: &Facts) {
+        if let Some(ms) = facts.backup_interval_ms {
+            let text = match ms {
+                0 => "The schedule of the backups has ended.".to_owned(),
+                _ => format!("A backup is scheduled every {}.", TimeSpan::millis(ms)),
+            };
+            self.set(backups::SCHEDULE, "0", &ms.to_string(), ("BACKUP_SCHEDULE_CHANGED", INFO, text));
+        }
         if let Some(warning) = &facts.backup_warning {
-            self.set("backup", "", "overdue", ("BACKUP_FAILED", WARNING, format!("Metadata {warning}.")));
+            self.set(backups::LAST, "", backups::OVERDUE, ("BACKUP_FAILED", WARNING, format!("Metadata {warning}.")));
         } else if let Some(ms) = facts.last_backup_ms {
             let text = format!("The backup of {} is complete.", Utc::from_ms(ms));
-            self.set("backup", "", &ms.to_string(), ("BACKUP_FINISHED", INFO, text));
+            self.set(backups::LAST, "", &ms.to_string(), ("BACKUP_FINISHED", INFO, text));
         }
     }
 
@@ -105,8 +119,8 @@ impl Changes<'_> {
         self.set(&format!("operation/{id}"), "IN_SERVICE", operation, ("OPERATION_CHANGED", INFO, text));
         if let Some(failed) = failed_disks {
             let event = match failed {
-                0 => ("DISKS_HEALTHY", INFO, format!("Datanode {address} has no failed disk any more.")),
-                _ => ("DISK_FAILED", WARNING, format!("Datanode {address} has {}.", count(*failed, "failed disk"))),
+                0 => ("DISKS_HEALTHY", INFO, format!("Datanode {address} has all its disks in use again.")),
+                _ => ("DISK_FAILED", WARNING, format!("Datanode {address} has {} out of use.", count(*failed, "disk"))),
             };
             self.set(&format!("disks/{id}"), "0", &failed.to_string(), event);
         }
@@ -141,6 +155,7 @@ fn count(number: impl Into<u64>, noun: &str) -> String {
 pub(super) fn transitions(recorded: &BTreeMap<String, String>, facts: &Facts) -> Vec<Transition> {
     let mut changes = Changes { recorded, transitions: Vec::new() };
     changes.compare_managers(facts);
+    changes.compare_backups(facts);
     facts.nodes.iter().for_each(|node| changes.compare_node(node));
     changes.compare_containers(facts);
     changes.transitions
@@ -162,7 +177,7 @@ mod tests {
             failed_disks: Some(0),
         };
         let mut facts = Facts { nodes: vec![node], is_confirmed: true, ..Facts::default() };
-        let steps: [(Change, &str); 14] = [
+        let steps: [(Change, &str); 18] = [
             (|f| f.in_safe_mode = true, "LEADER_CHANGED SAFE_MODE_ENTERED DATANODE_JOINED"),
             (|f| (f.in_safe_mode, f.om_leader.0) = (false, 2), "LEADER_CHANGED SAFE_MODE_ENDED"),
             (|f| f.nodes[0].failed_disks = Some(1), "DISK_FAILED"),
@@ -184,6 +199,10 @@ mod tests {
             ),
             (|f| f.is_confirmed = true, "DATA_AVAILABLE REPAIR_FINISHED"),
             (|f| f.nodes[0].operation = "DECOMMISSIONING", "OPERATION_CHANGED"),
+            (|f| f.backup_interval_ms = Some(0), ""),
+            (|f| f.backup_interval_ms = Some(10), "BACKUP_SCHEDULE_CHANGED"),
+            (|f| f.backup_interval_ms = None, ""),
+            (|f| f.backup_interval_ms = Some(0), "BACKUP_SCHEDULE_CHANGED"),
             (|f| f.last_backup_ms = Some(1), "BACKUP_FINISHED"),
             (|f| f.backup_warning = Some("backup overdue".into()), "BACKUP_FAILED"),
             (|f| (f.backup_warning, f.last_backup_ms) = (None, None), ""),

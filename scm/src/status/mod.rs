@@ -4,6 +4,7 @@
 //! in memory. `recorder` stores events, which `events` derives, and capacity samples in the replicated tables.
 
 pub(crate) mod activity;
+mod backups;
 mod events;
 pub(crate) mod overview;
 pub(crate) mod progress;

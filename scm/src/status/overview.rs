@@ -97,7 +97,7 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
     let rolled_back = rolled_back_datanodes(scm, &knowledge, containers.rolled_back > 0)?;
     let repack_obstacles = scm.observations.repack_obstacles.lock().clone();
     let now = scm.env.clock.boot();
-    let backup_warning = scm.backup_warning.lock().clone().unwrap_or_default();
+    let backup_warning = super::backups::warning(scm)?.unwrap_or_default();
     let backups = scm.observations.backups.lock().schedule.clone();
     let topology_warning = scm.topology_error.lock().clone().unwrap_or_default();
     let activity = scm.observations.activity.lock().summarize(now);

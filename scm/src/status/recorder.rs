@@ -9,6 +9,7 @@ use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1 as wire;
 use tokio_util::sync::CancellationToken;
 
+use super::backups;
 use super::events::{self, Facts, NodeFacts};
 use super::overview::{Knowledge, capacity_samples, current_capacity};
 use crate::core::Command;
@@ -45,7 +46,10 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 
 /// Records what has changed. `leader` caches this member's last term as the leader, and its address.
 async fn record(scm: &Scm, leader: &mut (u64, String)) -> Result<()> {
-    let Some(leading) = scm.leadership.current() else { return Ok(()) };
+    let Some(leading) = scm.leadership.current() else {
+        publish_backup_warning(scm, None);
+        return Ok(());
+    };
     if leader.0 != leading.term {
         scm.log.read_barrier().await?;
         let own = scm.log.administer(GroupCommand::DESCRIBE).await?.members.into_iter().find(|member| member.leader);
@@ -55,7 +59,9 @@ async fn record(scm: &Scm, leader: &mut (u64, String)) -> Result<()> {
     }
     let knowledge = Knowledge::read(scm)?;
     let recorded = Condition::states(&scm.log.view()).map_err(storage_error)?;
-    let mut transitions = events::transitions(&recorded, &facts(scm, &knowledge, leader.clone()));
+    let facts = facts(scm, &knowledge, leader.clone())?;
+    publish_backup_warning(scm, facts.backup_warning.clone());
+    let mut transitions = events::transitions(&recorded, &facts);
     transitions.truncate(TRANSITIONS_MAX);
     let last = Sample::latest(&scm.log.view(), u64::MAX, 1).map_err(storage_error)?;
     let is_due = last.first().is_none_or(|(_, last)| last.time_ms / HOUR_MS != scm.now_ms() / HOUR_MS);
@@ -67,7 +73,13 @@ async fn record(scm: &Scm, leader: &mut (u64, String)) -> Result<()> {
     Ok(())
 }
 
-fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Facts {
+/// Sets the metric, and the warning of `/health/ready` and `ListBackups`.
+fn publish_backup_warning(scm: &Scm, warning: Option<String>) {
+    metrics::gauge!("ozone_scm_backup_overdue").set(u8::from(warning.is_some()));
+    scm.observations.backups.lock().warning = warning.unwrap_or_default();
+}
+
+fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Result<Facts> {
     let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
     let (under_replicated, unavailable) = {
         let report = scm.replication_report.lock();
@@ -76,9 +88,9 @@ fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Facts {
     };
     let if_absent = Some(health(now.saturating_sub(scm.started), &timeouts)).filter(|h| *h != NodeHealth::Healthy);
     let om_leader = *scm.observations.om_leader.lock();
-    let last_backup_ms = scm.observations.backups.lock().schedule.as_ref().map(|schedule| schedule.last_success_ms);
-    let last_backup_ms = last_backup_ms.filter(|ms| *ms != 0);
-    let backup_warning = scm.backup_warning.lock().clone();
+    let schedule = scm.observations.backups.lock().schedule.clone();
+    let last_backup_ms = schedule.as_ref().map(|schedule| schedule.last_success_ms).filter(|ms| *ms != 0);
+    let backup_warning = backups::warning(scm)?;
     let observed = scm.observed.lock();
     let nodes = knowledge.nodes.iter().map(|(node, operation)| {
         let seen = observed.nodes.get(node.id);
@@ -91,7 +103,7 @@ fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Facts {
             failed_disks: volumes.map(|volumes| Usage::from_volumes(volumes).failed_volumes),
         }
     });
-    Facts {
+    Ok(Facts {
         scm_leader,
         om_leader,
         in_safe_mode: observed.safe_mode.is_on(),
@@ -100,8 +112,9 @@ fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Facts {
         unavailable,
         is_confirmed: knowledge.is_confirmed(),
         last_backup_ms,
+        backup_interval_ms: schedule.as_ref().and_then(backups::interval_to_record),
         backup_warning,
-    }
+    })
 }
 
 /// Returns one page of events.

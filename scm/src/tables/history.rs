@@ -1,7 +1,7 @@
 //! The cluster's history for admins: recent events, the last recorded state of each subject, and capacity samples.
 //!
-//! These rows share the `sequence` table, so that a member that runs an older build can still apply them. No decision
-//! depends on them.
+//! These rows share the `sequence` table, so that a member that runs an older build can still apply them. Only the
+//! warnings of the status depend on them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,6 +1,7 @@
 //! Makes backups at `backup.interval`, in the process of the SCM that leads.
 //!
-//! The schedule has no state of its own. A new leader finds the time of the last backup in the target.
+//! The schedule has no state of its own. A new leader finds the time of the last backup in the target. The SCM decides
+//! whether a backup is overdue, because it must also notice a leader that has no schedule.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use ozone_backup::{BackupId, Cluster, Config, Entry, Key, Request, State, Target
 use ozone_client::proto::scm::v1::{BackupSchedule, StoredBackup};
 use ozone_client::{Authentication, Client, Identity};
 use ozone_common::env::Env;
-use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
 use ozone_scm::BackupHost;
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Role, Settings};
 
-/// How often the leadership and the age of the last backup are checked.
+/// How often the leadership is checked, and the progress is passed on.
 const TICK: Duration = Duration::from_millis(500);
 /// The range of the pause after a failure. The pause doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_secs(2);
@@ -39,20 +39,6 @@ struct Progress {
     last_success_ms: Option<u64>,
     /// The cause of the last attempt's failure.
     failure: Option<String>,
-}
-
-impl Progress {
-    /// Returns the warning if there is no backup from the last two intervals.
-    fn overdue(&self, now_ms: u64, interval_ms: u64) -> Option<String> {
-        let cause = self.failure.as_ref().map(|cause| format!("; the last attempt failed: {cause}"));
-        match self.last_success_ms {
-            None => cause.map(|cause| format!("backup overdue: none was found{cause}")),
-            Some(last_ms) if now_ms.saturating_sub(last_ms) <= interval_ms.saturating_mul(2) => None,
-            Some(last_ms) => {
-                Some(format!("backup overdue: the last is from {}{}", Utc::from_ms(last_ms), cause.unwrap_or_default()))
-            }
-        }
-    }
 }
 
 /// Lists the target, and passes the result on to the SCM.
@@ -124,7 +110,8 @@ impl Schedule {
         stop: CancellationToken,
     ) -> Result<BoxFuture<'static, Result<()>>> {
         let (scm, host) = BackupHost::start(settings.scm, credentials, env, stop).await?;
-        host.set_schedule(BackupSchedule { warn_if_missing: settings.backup.warn_if_missing, ..Default::default() });
+        let (interval_ms, warn_if_missing) = (settings.backup.interval.as_millis(), settings.backup.warn_if_missing);
+        host.set_schedule(BackupSchedule { interval_ms, warn_if_missing, ..BackupSchedule::default() });
         Ok(Box::pin(scm.join()))
     }
 
@@ -148,16 +135,12 @@ impl Schedule {
         }))
     }
 
-    /// Updates the metrics and the warning, also while a backup hangs.
+    /// Passes the progress on to the SCM and the metrics, also while a backup hangs.
     async fn report(&self, host: &BackupHost) {
         let last_success = gauge!("ozone_scm_backup_last_success_timestamp_seconds");
-        let overdue = gauge!("ozone_scm_backup_overdue");
         loop {
             let progress = if host.is_leader() { self.progress.borrow().clone() } else { Progress::default() };
-            let warning = progress.overdue(host.now_ms(), self.config.interval.as_millis());
             last_success.set((progress.last_success_ms.unwrap_or(0) / 1000) as f64);
-            overdue.set(f64::from(u8::from(warning.is_some())));
-            host.set_warning(warning);
             host.set_schedule(BackupSchedule {
                 target: self.config.target.clone(),
                 interval_ms: self.config.interval.as_millis(),
@@ -276,26 +259,5 @@ impl Schedule {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_is_overdue_after_two_intervals_or_if_the_first_fails() {
-        for (last_success_ms, failure, is_overdue) in [
-            (None, None, false),
-            (None, Some("no key"), true),
-            (Some(80), Some("no key"), false),
-            (Some(79), Some("no key"), true),
-            (Some(79), None, true),
-            (Some(200), None, false),
-        ] {
-            let warning = Progress { last_success_ms, failure: failure.map(str::to_owned) }.overdue(100, 10);
-            assert_eq!(warning.is_some(), is_overdue, "{last_success_ms:?} {failure:?}");
-            assert!(warning.is_none_or(|warning| warning.contains(failure.unwrap_or_default())));
-        }
     }
 }

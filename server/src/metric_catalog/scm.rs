@@ -7,7 +7,10 @@ pub(super) const SCM: &[Metric] = &[
         "ozone_scm_backup_last_success_timestamp_seconds",
         "Unix time of the newest complete backup in `backup.target`; 0 on followers.",
     ),
-    gauge("ozone_scm_backup_overdue", "1 on the leader if there is no backup from the last two `backup.interval`s."),
+    gauge(
+        "ozone_scm_backup_overdue",
+        "1 on the leader if it has no backup from the last two `backup.interval`s, or lacks the schedule's target.",
+    ),
     counter("ozone_scm_backup_failures_total", "Failed attempts of the backup schedule."),
     gauge("ozone_scm_safe_mode", "1 while the SCM is in safe mode."),
     gauge("ozone_scm_nodes", "Datanodes that are `HEALTHY`, `STALE` or `DEAD`.").by(&["health"]),
