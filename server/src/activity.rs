@@ -50,7 +50,7 @@ pub(crate) fn report_activity(
     let addresses = settings.scm_addresses(role);
     let has_scm = !addresses.is_empty();
     let scm = has_scm.then(|| Scm::connect(addresses, credentials, env.clone())).transpose()?;
-    let host = crate::host_report::reporter(role, port, settings, credentials);
+    let (host, following) = crate::host_report::reporter(role, port, settings, credentials, env);
     let (clock, (found, full_disks)) = (env.clock.clone(), watch::channel(Vec::new()));
     let watching = WrittenPaths::of(role, settings).watch(env.clone(), found);
     let reporting = async move {
@@ -95,7 +95,7 @@ pub(crate) fn report_activity(
     };
     Ok(async move {
         if has_scm {
-            futures::future::join(watching, reporting).await;
+            futures::future::join3(watching, following, reporting).await;
         }
     })
 }

@@ -1,17 +1,22 @@
 //! Describes the hosts for `ozone admin host list` and the status.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ozone_common::Result;
 use ozone_proto::scm::v1::{HostInfo, HostRole, HostState};
-use ozone_rpc::address::{host_of, port_of};
+use ozone_rpc::address::{host_of, port_of, with_port};
 
-use super::{SERVICES, Table, current, datanodes, is_settled, silence};
+use super::reports::OfHost;
+use super::{SERVICES, Table, current, datanodes, is_manager, is_settled, silence};
 use crate::observe::node_health::NodeHealth;
 use crate::scm::{Scm, storage_error};
 use crate::tables::host::{ExpectedRole, Host};
 use crate::tables::node::Node;
 use crate::tables::operational_state::{self, OperationalState};
+
+/// How much older than the newest one a host's plan may be. Roles report every 2 s.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// Returns all hosts that have a role, in name order. The caller must have passed a read barrier.
 pub(crate) fn all(scm: &Scm) -> Result<Vec<HostInfo>> {
@@ -44,10 +49,52 @@ pub(super) fn describe(scm: &Scm, table: &Table, nodes: &BTreeMap<String, Vec<No
         }
         roles.push(role);
     }
+    let reports = scm.hosts.reports.lock().of_host(name);
+    add_planned(name, &reports, &mut roles);
     let order = |role: &HostRole| SERVICES.iter().position(|(service, _)| *service == role.service);
     roles.sort_by_cached_key(|role| (order(role), port_of(&role.address), role.is_replaced));
-    let state = if host.is_replacing { HostState::Replacing } else { state(&roles, &operations) };
-    Ok(HostInfo { name: name.to_owned(), state: state.into(), roles, certificates: host.certificates.clone() })
+    let state = match state(&roles, &operations) {
+        _ if host.is_replacing => HostState::Replacing,
+        HostState::Up if !reports.restarting.is_empty() => HostState::Degraded,
+        state => state,
+    };
+    let unused_disks = reports.roles.into_iter().max_by_key(|role| role.last).map(|role| role.unused_disks);
+    Ok(HostInfo {
+        name: name.to_owned(),
+        state: state.into(),
+        roles,
+        certificates: host.certificates.clone(),
+        unused_disks: unused_disks.unwrap_or_default(),
+        restarting: reports.restarting,
+    })
+}
+
+/// Adds the roles that `ozone server` is set up to run, but of which the cluster has no record: managers outside their
+/// groups, and datanodes that have never registered.
+fn add_planned(name: &str, reports: &OfHost, roles: &mut Vec<HostRole>) {
+    let plans = || reports.roles.iter().filter(|role| !role.planned.is_empty());
+    // Some roles know only a part of the plan, and one that has stopped knows an earlier plan.
+    let newest = plans().map(|role| role.last).max().unwrap_or_default();
+    let current = plans().filter(|role| newest - role.last <= PLAN_AGE_MAX);
+    for planned in current.max_by_key(|role| role.planned.len()).into_iter().flat_map(|role| &role.planned) {
+        let (service, port) = (&planned.service, u16::try_from(planned.port).unwrap_or(0));
+        let is_same = |other: &String, address: &str| other == service && port_of(address) == Some(port);
+        let is_known = !is_manager(service) || reports.groups.contains(service);
+        if port == 0 || !is_known || roles.iter().any(|role| !role.is_replaced && is_same(&role.service, &role.address))
+        {
+            continue;
+        }
+        // This role is more exact than the one that stands for the whole service.
+        roles.retain(|role| role.service != *service || port_of(&role.address).is_some());
+        roles.push(HostRole {
+            service: service.clone(),
+            address: with_port(name, port),
+            is_up: reports.roles.iter().any(|role| is_same(&role.service, &role.address)),
+            has_never_run: !is_manager(service),
+            is_outside_group: is_manager(service),
+            ..HostRole::default()
+        });
+    }
 }
 
 fn describe_role(name: &str, role: &ExpectedRole) -> HostRole {
@@ -94,7 +141,34 @@ fn state(roles: &[HostRole], operations: &[OperationalState]) -> HostState {
         () if all(|state| matches!(state, Decommissioned | InMaintenance(_))) => HostState::Maintenance,
         () if !current().any(|role| role.is_up) => HostState::Down,
         () if all(|state| matches!(state, Decommissioned | Decommissioning)) => HostState::Draining,
-        () if current().all(|role| role.is_up) => HostState::Up,
+        () if current().all(|role| role.is_up && !role.is_outside_group) => HostState::Up,
         () => HostState::Degraded,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::scm::v1::PlannedRole;
+
+    use super::*;
+    use crate::hosts::reports::Running;
+
+    #[test]
+    fn planned_roles_without_a_record_are_listed() {
+        let planned = [("om", 1), ("om", 2), ("om", 3), ("scm", 4), ("datanode", 5), ("datanode", 6), ("datanode", 0)];
+        let planned = planned.map(|(service, port)| PlannedRole { service: service.into(), port }).into();
+        let running = Running { service: "om".into(), address: "h:2".into(), planned, ..Running::default() };
+        // No SCM has reported its group's members yet.
+        let reports = OfHost { roles: vec![running], groups: vec!["om".into()], ..OfHost::default() };
+        let role = |(service, address): (&str, &str)| HostRole {
+            service: service.into(),
+            address: address.into(),
+            ..HostRole::default()
+        };
+        let mut roles = Vec::from([("om", "alias:1"), ("datanode", "h:5"), ("datanode", "h")].map(role));
+        add_planned("h", &reports, &mut roles);
+        let found = roles.iter().map(|it| (it.address.as_str(), it.is_up, it.is_outside_group, it.has_never_run));
+        let expected = [("h:2", true, true, false), ("h:3", false, true, false), ("h:6", false, false, true)];
+        assert_eq!(Vec::from_iter(found.skip(2)), expected);
     }
 }

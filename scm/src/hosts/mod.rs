@@ -13,6 +13,7 @@ mod reconcile;
 #[cfg(test)]
 mod reconcile_test;
 pub(crate) mod reports;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::scm::v1::HostReport;
+use ozone_proto::scm::v1::{HostReport, PlannedRole, SupervisedProcess};
 use ozone_rpc::address::{check_host, host_of, port_of, with_port};
 use ozone_rpc::session::Peer;
 
+use super::restarts::{PERIOD_MAX, Restarts};
 use super::{SERVICES, is_manager};
 use crate::scm::Scm;
 
@@ -16,6 +17,12 @@ use crate::scm::Scm;
 const ROLES_MAX: usize = 20_000;
 /// LIMIT: maximum number of members in a report.
 const MEMBERS_MAX: usize = 32;
+/// LIMIT: maximum number of planned roles, and of unused disks, in a report.
+const ENTRIES_MAX: usize = 256;
+/// LIMIT: maximum total length of a report's unused disks and the name of its process, in bytes.
+const TEXT_BYTES_MAX: usize = 32 << 10;
+/// The longest silence of a role that keeps restarting. `ozone server` pauses for up to 30 s.
+const PAUSE_MAX: Duration = Duration::from_secs(45);
 
 /// A role that has reported recently.
 #[derive(Clone, Default, Debug)]
@@ -30,6 +37,11 @@ pub(super) struct Running {
     /// See [`HostReport::services`].
     pub services: Vec<String>,
     pub is_ephemeral: bool,
+    /// See [`HostReport::planned`].
+    pub planned: Vec<PlannedRole>,
+    pub process: Option<SupervisedProcess>,
+    /// See [`HostReport::unused_disks`].
+    pub unused_disks: Vec<String>,
     /// The boot times of its first and its last report.
     pub first: Duration,
     pub last: Duration,
@@ -45,18 +57,31 @@ pub(super) struct Recent {
     pub unnamed: BTreeSet<String>,
 }
 
+/// What the recent reports say about one host.
+#[derive(Default)]
+pub(super) struct OfHost {
+    pub roles: Vec<Running>,
+    /// The names of the processes that keep restarting.
+    pub restarting: Vec<String>,
+    /// The services whose members are known.
+    pub groups: Vec<String>,
+}
+
 /// The latest reports, each with its boot time.
 #[derive(Default)]
 pub(super) struct Reports {
-    /// By host, service, address and certificate ID.
-    roles: BTreeMap<[String; 4], Running>,
+    /// By host, service, address, certificate ID and name of the process.
+    roles: BTreeMap<[String; 5], Running>,
     members: BTreeMap<String, (Vec<String>, Duration)>,
     unnamed: BTreeMap<String, Duration>,
+    /// By host and name of the process.
+    restarts: BTreeMap<(String, String), Restarts>,
 }
 
 impl Reports {
     pub fn insert(&mut self, role: Running, members: Vec<String>) -> Result<()> {
-        let key = [&role.host, &role.service, &role.address, &role.certificate].map(String::clone);
+        let name = role.process.as_ref().map(|process| process.name.clone()).unwrap_or_default();
+        let key = [&role.host, &role.service, &role.address, &role.certificate, &name].map(String::clone);
         let first = match self.roles.get(&key) {
             Some(earlier) => earlier.first,
             None if self.roles.len() < ROLES_MAX => role.first,
@@ -64,6 +89,14 @@ impl Reports {
         };
         if is_manager(&role.service) && !members.is_empty() {
             self.members.insert(role.service.clone(), (members, role.last));
+        }
+        if let Some(process) = role.process.clone() {
+            let key = (role.host.clone(), name);
+            if let Some(restarts) = self.restarts.get_mut(&key) {
+                restarts.record(process, role.last);
+            } else if self.restarts.len() < ROLES_MAX {
+                self.restarts.insert(key, Restarts::new(process, role.last));
+            }
         }
         self.roles.insert(key, Running { first, ..role });
         Ok(())
@@ -75,6 +108,7 @@ impl Reports {
         self.roles.retain(|_, role| is_recent(role.last));
         self.members.retain(|_, (_, at)| is_recent(*at));
         self.unnamed.retain(|_, at| is_recent(*at));
+        self.restarts.retain(|_, restarts| now.saturating_sub(restarts.last) < PERIOD_MAX);
         Recent {
             roles: self.roles.values().cloned().collect(),
             members: self.members.iter().map(|(service, (members, _))| (service.clone(), members.clone())).collect(),
@@ -82,9 +116,22 @@ impl Reports {
         }
     }
 
+    /// Returns the reports of a host that the last call of [`Self::recent`] has left.
+    pub fn of_host(&self, host: &str) -> OfHost {
+        let roles = self.roles.range([host, "", "", "", ""].map(str::to_owned)..).map(|(_, role)| role);
+        let roles: Vec<Running> = roles.take_while(|role| role.host == host).cloned().collect();
+        // A role that has stopped for good is down instead.
+        let latest = roles.iter().map(|role| role.last).max().unwrap_or(Duration::MAX);
+        let restarts = self.restarts.range((host.to_owned(), String::new())..).take_while(|(key, _)| key.0 == host);
+        let restarting = restarts.filter(|(_, it)| it.is_loop() && latest.saturating_sub(it.last) < PAUSE_MAX);
+        let restarting = restarting.map(|((_, name), _)| name.clone()).collect();
+        OfHost { roles, restarting, groups: self.members.keys().cloned().collect() }
+    }
+
     /// Drops the reports of a host's roles, and the member lists, which may predate the removal of its members.
     pub fn forget(&mut self, host: &str) {
         self.roles.retain(|_, role| role.host != host);
+        self.restarts.retain(|(name, _), _| name != host);
         self.members.clear();
     }
 }
@@ -93,7 +140,8 @@ impl Reports {
 /// of the host and the role, if it reports them.
 pub(crate) fn record(scm: &Scm, peer: &Peer, service: &str, report: Option<HostReport>) -> Result<Option<HostReport>> {
     let now = scm.env.clock.boot();
-    let Some(HostReport { name, address, services, is_ephemeral, members }) = report else {
+    let Some(HostReport { name, address, services, is_ephemeral, members, planned, process, unused_disks }) = report
+    else {
         scm.hosts.reports.lock().unnamed.insert(service.to_owned(), now);
         return Ok(None);
     };
@@ -101,7 +149,10 @@ pub(crate) fn record(scm: &Scm, peer: &Peer, service: &str, report: Option<HostR
     let is_address = |address: &String| port_of(address).is_some() && check_host("member", host_of(address)).is_ok();
     let are_services = services.len() <= SERVICES.len() && services.iter().all(is_service);
     let are_members = members.len() <= MEMBERS_MAX && members.iter().all(is_address);
-    let port = port_of(&address).filter(|_| are_services && are_members);
+    let text_bytes: usize = unused_disks.iter().chain(process.iter().map(|it| &it.name)).map(String::len).sum();
+    let is_bounded = planned.len().max(unused_disks.len()) <= ENTRIES_MAX && text_bytes <= TEXT_BYTES_MAX;
+    let are_planned = planned.iter().all(|role| is_service(&role.service) && u16::try_from(role.port).is_ok());
+    let port = port_of(&address).filter(|_| are_services && are_members && is_bounded && are_planned);
     let port = port.ok_or_else(|| Error::invalid("a field of the host's report is out of range"))?;
     let ip = peer.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
     let first_of = |names: [&str; 2]| names[usize::from(names[0].is_empty())].trim_matches(['[', ']']).to_owned();
@@ -116,6 +167,9 @@ pub(crate) fn record(scm: &Scm, peer: &Peer, service: &str, report: Option<HostR
         peer: peer.address,
         services,
         is_ephemeral,
+        planned,
+        process,
+        unused_disks,
         first: now,
         last: now,
     };
