@@ -99,6 +99,8 @@ mod tests {
             used_bytes: 0,
             dead_bytes: 0,
             available_bytes: 1,
+            manager_bytes: 0,
+            overfill_bytes: 0,
             repack_bytes: 1,
             failed: failed.map(str::to_owned),
             scan: Default::default(),

@@ -128,7 +128,7 @@ impl Balancer {
                 let is_healthy = report.failed.is_none() && report.capacity_bytes > 0;
                 is_healthy.then_some(VolumeSpace {
                     volume: volume.number,
-                    capacity: report.capacity_bytes,
+                    capacity: (report.capacity_bytes - report.manager_bytes).max(1),
                     available: report.available_bytes,
                 })
             };

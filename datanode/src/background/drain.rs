@@ -1,4 +1,5 @@
-//! Empties the disk volumes that an admin is removing, by moving their replicas to the datanode's other volumes.
+//! Empties the disk volumes that an admin is removing, by moving their replicas to the datanode's other volumes. In the
+//! same way, it relieves a volume whose managers [lack space](crate::volume::manager_space).
 //!
 //! Only closed replicas can move, so the drain closes the others. The SCM then closes their containers. A corrupt
 //! replica stays until the SCM has replaced it.
@@ -27,7 +28,13 @@ pub(super) struct Drain {
 
 /// Returns whether a working volume is being drained.
 pub(super) fn is_active(shared: &Shared) -> bool {
-    shared.volumes().any(|volume| volume.is_draining() && volume.failure().is_none())
+    shared.volumes().any(|volume| is_source(shared, &volume) && volume.failure().is_none())
+}
+
+/// Returns whether replicas must leave a volume. If no other volume has space, the SCM relieves an overfilled one.
+fn is_source(shared: &Shared, volume: &DiskVolume) -> bool {
+    let has_space = |other: Arc<DiskVolume>| other.available() > 0 && other.failure().is_none() && !other.is_draining();
+    volume.is_draining() || volume.manager_space().overfill > 0 && shared.volumes().any(has_space)
 }
 
 /// Returns whether a draining volume has no replicas, and can get none.
@@ -51,7 +58,7 @@ impl Drain {
         let now = shared.clock.boot();
         self.deferred.retain(|_, retry_at| *retry_at > now);
         let mut replicas = shared.all_replicas();
-        replicas.retain(|replica| shared.volume_of(replica).is_ok_and(|volume| volume.is_draining()));
+        replicas.retain(|replica| shared.volume_of(replica).is_ok_and(|volume| is_source(shared, &volume)));
         replicas.iter().for_each(|replica| request_close(shared, replica));
         let next =
             replicas.iter().find(|replica| relocate::is_movable(replica) && !self.deferred.contains_key(&replica.id));

@@ -63,6 +63,8 @@ impl VolumeSlot {
             dead_bytes: 0,
             available_bytes: 0,
             repack_bytes: 0,
+            manager_bytes: 0,
+            overfill_bytes: 0,
             failed: Some(reason),
             scan: ScanStatus::default(),
             compaction_lag: Duration::ZERO,

@@ -117,6 +117,10 @@ pub struct VolumeReport {
     pub available_bytes: u64,
     /// Bytes available for a shard that replaces one of this volume in a repacking.
     pub repack_bytes: u64,
+    /// Bytes of the capacity that stay free for the OMs and SCMs on the same file system.
+    pub manager_bytes: u64,
+    /// Bytes of replicas that must leave the volume, because those managers lack free space.
+    pub overfill_bytes: u64,
     /// Why the volume is out of use, or `None` if it is in use.
     pub failed: Option<String>,
     /// The state of the data scan.
@@ -139,6 +143,7 @@ impl VolumeReport {
             let (count, used) = sharing.fold((0, 0), |(count, sum), (_, used)| (count + 1, sum + used));
             volume.capacity_bytes = volume.used_bytes + volume.capacity_bytes.saturating_sub(used) / count;
             volume.available_bytes /= count;
+            volume.manager_bytes /= count;
         }
         volumes
     }

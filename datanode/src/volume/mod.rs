@@ -15,8 +15,9 @@
 
 mod file_cache;
 pub(crate) mod identity;
-mod index_dir;
+pub(crate) mod index_dir;
 mod io_tracker;
+pub(crate) mod manager_space;
 mod media;
 mod mount_guard;
 pub(crate) mod pressure;
@@ -46,6 +47,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use self::manager_space::ManagerSpace;
 use self::media::detect_media;
 use self::pressure::Pressure;
 use self::removed::RemovedContainers;
@@ -122,8 +124,11 @@ pub(crate) struct DiskVolume {
     available: AtomicU64,
     /// Number of bytes that new data leaves free for a repacking, in addition to `reserved`.
     pub headroom: AtomicU64,
-    /// Number of bytes that a repacking may write: all free space except half of `reserved`.
+    /// Number of bytes that a repacking may write: all free space except half of `reserved` and of the managers' space.
     repack_space: AtomicU64,
+    /// The size of the stores of the OMs and SCMs on this file system, if there are any.
+    manager_stores: Mutex<Option<u64>>,
+    manager_space: Mutex<ManagerSpace>,
     /// Number of bytes that block writes leave free for deletes and the index. `reserve` preallocates the same amount
     /// again, to protect it from other programs.
     reserved: u64,
@@ -193,6 +198,8 @@ impl DiskVolume {
             available: AtomicU64::new(0),
             headroom: AtomicU64::new(0),
             repack_space: AtomicU64::new(0),
+            manager_stores: Mutex::default(),
+            manager_space: Mutex::default(),
             reserved: config.reserved_bytes,
             reserve: Mutex::new(reserve),
             failed: OnceLock::new(),
@@ -367,14 +374,16 @@ impl DiskVolume {
         if available >= bytes {
             return Ok(());
         }
-        Err(Error::new(
-            ErrorCode::DiskFull,
-            format!(
-                "disk volume `{}` is full: {bytes} bytes needed, {available} available beyond the reserve of {}",
-                self.path.display(),
-                self.reserved
-            ),
-        ))
+        let managers = match self.manager_space().kept {
+            0 => String::new(),
+            kept => format!(" and the {kept} that stay free for the metadata"),
+        };
+        let (path, reserved) = (self.path.display(), self.reserved);
+        let text = format!(
+            "disk volume `{path}` is full: {bytes} bytes needed, {available} available beyond the reserve of \
+             {reserved}{managers}"
+        );
+        Err(Error::new(ErrorCode::DiskFull, text))
     }
 
     /// Returns the number of bytes available for new data.
@@ -385,6 +394,17 @@ impl DiskVolume {
     /// Returns the number of bytes available for a shard that replaces a packed shard on this volume.
     pub(crate) fn repack_space(&self) -> u64 {
         self.repack_space.load(Ordering::Relaxed)
+    }
+
+    /// Records the size of the managers' stores on this file system, if there are any. It takes effect when the free
+    /// space is next queried.
+    pub(crate) fn set_manager_stores(&self, bytes: Option<u64>) {
+        *self.manager_stores.lock() = bytes;
+    }
+
+    /// Returns the managers' claim on the volume.
+    pub(crate) fn manager_space(&self) -> ManagerSpace {
+        *self.manager_space.lock()
     }
 
     /// Returns the size of the volume's file system in bytes.
@@ -439,9 +459,14 @@ impl DiskVolume {
         let space = self.disk.space(&self.path)?;
         self.capacity.store(space.capacity, Ordering::Relaxed);
         // Space that the reserve released for deletes is not available for new data.
-        let available = if is_low_on_space { 0 } else { space.available.saturating_sub(self.reserved) };
+        let free = if is_low_on_space { 0 } else { space.available.saturating_sub(self.reserved) };
+        let (stores, used) = (*self.manager_stores.lock(), self.used.lock().total);
+        let managers = stores.map(|stores| ManagerSpace::new(stores, used, free)).unwrap_or_default();
+        *self.manager_space.lock() = managers;
+        let available = free.saturating_sub(managers.kept);
         self.available.store(available.saturating_sub(self.headroom.load(Ordering::Relaxed)), Ordering::Relaxed);
-        self.repack_space.store(space.available.saturating_sub(self.reserved / 2), Ordering::Relaxed);
+        let untouched = self.reserved / 2 + managers.kept / 2;
+        self.repack_space.store(space.available.saturating_sub(untouched), Ordering::Relaxed);
         Ok(space.available)
     }
 
@@ -483,6 +508,7 @@ impl DiskVolume {
     pub(crate) fn report(&self) -> VolumeReport {
         let failed = self.failure();
         let UsedSpace { total: used_bytes, dead: dead_bytes } = *self.used.lock();
+        let managers = if failed.is_some() || self.is_draining() { Default::default() } else { self.manager_space() };
         VolumeReport {
             id: self.id,
             path: self.path.clone(),
@@ -494,6 +520,8 @@ impl DiskVolume {
             dead_bytes,
             available_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.available() },
             repack_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.repack_space() },
+            manager_bytes: managers.kept.min(self.capacity()),
+            overfill_bytes: managers.overfill,
             failed,
             scan: *self.scan_status.lock(),
             compaction_lag: *self.compaction_lag.lock(),

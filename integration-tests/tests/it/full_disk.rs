@@ -11,7 +11,7 @@ use ozone_integration_tests::{program, run};
 const SCRIPT: &str = r#"
 set -eu
 disk=$1 ozone=$2 flags=$5
-mount -t tmpfs -o size=600m ozone-test "$disk"
+mount -t tmpfs -o size=800m ozone-test "$disk"
 data=$disk/data
 trap 'grep -h ERROR "$data/log/ozone.log" >&2 || true; "$ozone" dev stop --data "$data" >/dev/null || true' EXIT
 start() { "$ozone" dev --data "$data" --detach --s3-port 0 $flags >/dev/null; . "$data/cluster.env"; }
