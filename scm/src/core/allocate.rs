@@ -43,6 +43,7 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
         container::in_phase(view, Phase::Filling, Some(request.replication))?
             .into_iter()
             .filter(|container| container.large_blocks == request.large_blocks)
+            .filter(|container| !request.skipped.contains(&container.id))
             .filter(|container| container.local_ids_left() > 0 && are_usable(&container.members, &request))
             .map(|container| (container.clone(), Some(container)))
             .collect();

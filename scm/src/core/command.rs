@@ -169,6 +169,8 @@ pub struct AllocateBlocks {
     pub reserve_bytes: u64,
     /// Sorted list of the datanodes that can take blocks now, because they are healthy and not excluded.
     pub usable: Vec<DatanodeId>,
+    /// The open containers that must get no blocks now, although their members are usable.
+    pub skipped: Vec<ContainerId>,
     /// Member lists for new containers, in case any must be opened.
     pub placements: Vec<Vec<DatanodeId>>,
     /// Size of a container in bytes.

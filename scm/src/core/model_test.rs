@@ -267,6 +267,7 @@ fn run_step(group: &mut FakeGroup, model: &mut Model, run_step: &Step) {
                 open_target: 2,
                 stripe: spots.len(),
                 large_blocks: false,
+                skipped: Vec::new(),
                 usable: usable.into_iter().filter(|id| registered.contains(id)).collect(),
             };
             let allowed = request.usable.clone();
@@ -459,6 +460,7 @@ fn allocate(group: &mut FakeGroup, members: &[u8], count: u32, reserve_bytes: u6
         open_target: 2,
         stripe: 1,
         large_blocks: false,
+        skipped: Vec::new(),
     }))
 }
 
@@ -510,6 +512,7 @@ fn request(replication: Replication, count: u32, open_target: usize, stripe: usi
         open_target,
         stripe,
         large_blocks: false,
+        skipped: Vec::new(),
     }
 }
 
@@ -655,6 +658,7 @@ fn packed_blocks_stay_readable_until_the_last_is_deleted() {
         open_target: 1,
         stripe: 1,
         large_blocks: false,
+        skipped: Vec::new(),
     });
     let id = ranges(group.run(allocate))[0].container.id;
     let close = |group: &mut FakeGroup, id| {

@@ -119,7 +119,7 @@ impl<'a> Explainer<'a> {
             }
             let copying = scm.observed.lock().nodes.iter().any(|(_, node)| node.replicating.contains(id));
             let required_space = used.saturating_add(scm.config.min_free_space.get());
-            let usable = candidates.iter().filter(|other| other.healthy);
+            let usable = candidates.iter().filter(|other| other.healthy && other.capacity > 0);
             let others: Vec<_> = usable.map(|other| (other.id, other.free_space(None) >= required_space)).collect();
             let failures = report.failing.get(id).copied().unwrap_or(0);
             let context = WaitContext {

@@ -356,7 +356,7 @@ impl CheckResult {
             if container.state == ContainerState::Open
                 && !matches!(container.replication.redundancy, Redundancy::EcPacked(_))
                 && elapsed_ms(container.opened_ms, scm.now_ms()) >= MISPLACED_OPEN_MIN_MS
-                && !misplaced.is_empty()
+                && (!misplaced.is_empty() || used > 0 && cluster.spreading.can_relieve(&container, used))
             {
                 self.close.push(container.id);
             }
@@ -379,8 +379,9 @@ impl CheckResult {
                 None if planned.health == ContainerHealth::Healthy => {
                     let overutilized = || cluster.spreading.overutilized(&container, cluster.threshold?);
                     let balancing = || overutilized().map(|node| (MoveReason::Overutilized, node));
-                    let candidate = misplaced.first().copied().or_else(balancing);
-                    if let Some(candidate) = candidate {
+                    let overfilled =
+                        cluster.spreading.overfilled(&container).map(|node| (MoveReason::Overfilled, node));
+                    for candidate in overfilled.chain(misplaced.first().copied().or_else(balancing)) {
                         self.add_move_candidate(candidate, &container, &holders, used, |n| scm.env.rng.below(n));
                     }
                 }

@@ -1,5 +1,6 @@
-//! Moves replicas to better datanodes: out of failure domains that hold too many replicas of a container, back to the
-//! media type of their replication, and off datanodes that are fuller than the others.
+//! Moves replicas to better datanodes: off disks whose managers lack space, out of failure domains that hold too many
+//! replicas of a container, back to the media type of their replication, and off datanodes that are fuller than the
+//! others.
 //!
 //! The target datanode first copies the replica, and then replaces the source as a member ([`super::health_check`]).
 
@@ -85,6 +86,11 @@ impl Replicator {
                 break;
             }
             let (reason, from, container) = (*reason, *from, &task.container);
+            if self.moving.contains_key(&container.id)
+                || reason == MoveReason::Overfilled && self.is_relieved(targets, from)
+            {
+                continue;
+            }
             let Some(to) = self.choose_move_target(targets, reason, from, task) else { continue };
             let shard = container.replication.scheme().map_or(0, |_| container.replica_index(from));
             if replicate(self, task, MissingReplica { shard, overwrite_on: None, allow_partial: false }, to)? {
@@ -95,6 +101,12 @@ impl Replicator {
             }
         }
         Ok(started)
+    }
+
+    /// Returns whether the moves in progress free enough space on an overfilled datanode.
+    fn is_relieved(&self, targets: &Targets, node: DatanodeId) -> bool {
+        let leaving: u64 = self.moving.values().filter(|moved| moved.from == node).map(|moved| moved.bytes).sum();
+        targets.get(node).is_none_or(|candidate| leaving >= candidate.overfill)
     }
 
     /// Returns the best target among the datanodes that are an improvement over `from`.
@@ -112,8 +124,14 @@ impl Replicator {
             others.filter(|node| node.capacity_of(media) > 0).map(|node| node.failure_domain).collect(),
         );
         let source_crowding = count_colocated(targets.location(from)?, &all);
+        let keeps_spread = |candidate: &Candidate| {
+            let mut crowding = count_colocated(candidate.failure_domain, &all).into_iter().zip(source_crowding);
+            crowding.all(|(target, source)| target <= source)
+        };
+        let lacks_media = |candidate: &Candidate| candidate.free_space(media) < self.required_space(task);
         let is_better = |candidate: &Candidate| {
             let is_improvement = match reason {
+                MoveReason::Overfilled => keeps_spread(candidate),
                 MoveReason::Misplaced | MoveReason::WrongMedia => {
                     limits.fits(candidate.failure_domain, &staying)
                         && targets.spreading.keeps_level(&task.container, from, candidate.id)
@@ -122,18 +140,19 @@ impl Replicator {
                 MoveReason::Overutilized => {
                     let inbound = self.in_flight.inbound_bytes(candidate.id).saturating_add(task.used);
                     let added = inbound as f64 / candidate.capacity_of(media).max(1) as f64;
-                    let mut crowding = count_colocated(candidate.failure_domain, &all).into_iter().zip(source_crowding);
-                    crowding.all(|(target, source)| target <= source)
+                    keeps_spread(candidate)
                         && candidate.utilization_on(media) + added <= targets.spreading.mean_utilization(media)
                 }
             };
             let has_replica = task.holders.iter().any(|holder| holder.node == candidate.id);
-            let has_space = candidate.free_space(media) >= self.required_space(task);
+            // The managers' space matters more than the media type.
+            let has_space = reason == MoveReason::Overfilled || !lacks_media(candidate);
             is_improvement && !has_replica && has_space && self.can_accept(candidate, task)
         };
         let rank = |candidate: &Candidate| {
             let per_mille = (candidate.utilization_on(media) * 1000.0) as u64;
-            (count_colocated(candidate.failure_domain, &all), self.in_flight.inbound_load(candidate.id), per_mille)
+            let crowding = count_colocated(candidate.failure_domain, &all);
+            (lacks_media(candidate), crowding, self.in_flight.inbound_load(candidate.id), per_mille)
         };
         targets.best(|n| self.scm.env.rng.below(n), is_better, rank)
     }

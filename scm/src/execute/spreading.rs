@@ -16,6 +16,8 @@ use crate::tables::container::{Container, ContainerState};
 /// The reason for moving a replica, in order of decreasing priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum MoveReason {
+    /// The replica takes space that an OM or an SCM on its disk needs.
+    Overfilled,
     /// Too many replicas of the container share a failure domain.
     Misplaced,
     /// The replica's datanode has no disk of the media type that the container's replication names.
@@ -84,6 +86,22 @@ impl Spreading {
             Survival::of(container.replication, &domains).widest().map(|(level, _)| level)
         };
         level(to) >= level(from)
+    }
+
+    /// Returns the members that must give space to the managers on their disks.
+    pub fn overfilled(&self, container: &Container) -> impl Iterator<Item = DatanodeId> {
+        let is_overfilled = |node: &DatanodeId| self.get(*node).is_some_and(|it| it.healthy && it.overfill > 0);
+        container.members.iter().copied().filter(is_overfilled)
+    }
+
+    /// Returns whether a member is overfilled, and another datanode has space for its replica of `bytes`.
+    pub fn can_relieve(&self, container: &Container, bytes: u64) -> bool {
+        let has_space = |node: &Candidate| {
+            node.healthy
+                && node.available >= bytes.saturating_add(self.min_free_space)
+                && !container.has_member(node.id)
+        };
+        self.overfilled(container).next().is_some() && self.candidates.iter().any(has_space)
     }
 
     /// Returns a member whose disks for this container are fuller than the mean by more than `threshold`.

@@ -55,6 +55,8 @@ struct Model {
     ssds: Vec<usize>,
     /// The datanodes that are 90 % full. The others are at 10 %.
     fuller: Vec<usize>,
+    /// The datanodes that are full, and whose managers need the space of their replica.
+    overfilled: Vec<usize>,
     /// The targets of all copies.
     copies: Vec<usize>,
 }
@@ -73,8 +75,8 @@ impl Model {
         log.store().write(&rows).unwrap();
         let replicator = Replicator::new(Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap());
         let replicas = members.iter().copied().zip(1..).collect();
-        let (corrupt, ssds, fuller, copies) = Default::default();
-        Self { replicator, domains, container, replicas, corrupt, ssds, fuller, copies }
+        let (corrupt, ssds, fuller, overfilled, copies) = Default::default();
+        Self { replicator, domains, container, replicas, corrupt, ssds, fuller, overfilled, copies }
     }
 
     fn report(&self) {
@@ -92,6 +94,10 @@ impl Model {
                 media: if self.ssds.contains(&n) { Media::Ssd } else { Media::Hdd } as i32,
                 device: u64::from(domain.disk) + 1,
                 ..Default::default()
+            };
+            let volume = match self.overfilled.contains(&n) {
+                true => DiskVolumeReport { available: 0, manager_space: 99 * GIB, overfill: 5, ..volume },
+                false => volume,
             };
             let replica = |place: &u32| ContainerReplicaReport {
                 container: 1,
@@ -274,4 +280,18 @@ fn replicas_return_to_their_media_unless_they_would_survive_less() {
     model.ssds = vec![1, 4, 6];
     model.settle();
     assert_eq!((model.members(), model.copies.len()), (vec![1, 4, 6], 3));
+}
+
+#[test]
+fn replicas_make_space_for_managers_even_on_other_media_but_keep_the_spread() {
+    let mut model = Model::new("TWO@SSD".parse().unwrap(), hosts(&[2, 2]), &[0, 2]);
+    // The balancer would not choose a target that is as full as this one.
+    (model.ssds, model.overfilled, model.fuller) = (vec![0, 2, 3], vec![0], vec![1]);
+    model.settle();
+    assert_eq!((model.members(), model.copies), (vec![1, 2], vec![1]));
+
+    let mut model = Model::new("TWO".parse().unwrap(), hosts(&[1, 2]), &[0, 1]);
+    model.overfilled = vec![0, 1];
+    model.settle();
+    assert_eq!(model.members(), [0, 2], "only the second replica has another disk on its host");
 }

@@ -6,7 +6,7 @@ use ozone_proto::scm::v1::DiskVolumeReport;
 /// Space in bytes, summed over the disk volumes that have not failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Total capacity.
+    /// Total capacity, without the space that stays free for managers.
     pub capacity: u64,
     /// Capacity of each media type, in the order of [`Media::ALL`].
     pub capacity_on: [u64; 2],
@@ -18,6 +18,8 @@ pub struct Usage {
     pub available: u64,
     /// Free space on each media type, in the order of [`Media::ALL`].
     pub available_on: [u64; 2],
+    /// The size of the replicas that must leave the datanode, because managers on its disks lack free space.
+    pub overfill: u64,
     /// Number of failed disk volumes.
     pub failed_volumes: u32,
 }
@@ -31,16 +33,21 @@ impl Usage {
                 sum.failed_volumes += 1;
                 continue;
             }
-            sum.capacity = sum.capacity.saturating_add(volume.capacity);
+            // Only a datanode without a working disk has no capacity.
+            let capacity = volume.capacity.saturating_sub(volume.manager_space).max(volume.capacity.min(1));
+            sum.capacity = sum.capacity.saturating_add(capacity);
+            sum.overfill = sum.overfill.saturating_add(volume.overfill);
             sum.used = sum.used.saturating_add(volume.used);
             sum.dead = sum.dead.saturating_add(volume.dead_bytes);
             sum.available = sum.available.saturating_add(volume.available);
             let media: Option<Media> = volume.media().into();
             if let Some(index) = Media::ALL.iter().position(|candidate| media == Some(*candidate)) {
                 sum.available_on[index] = sum.available_on[index].saturating_add(volume.available);
-                sum.capacity_on[index] = sum.capacity_on[index].saturating_add(volume.capacity);
+                sum.capacity_on[index] = sum.capacity_on[index].saturating_add(capacity);
             }
         }
+        // The datanode itself moves replicas to its other volumes.
+        sum.overfill = sum.overfill.saturating_sub(sum.available);
         sum
     }
 }
@@ -74,6 +81,7 @@ mod tests {
             dead: 2,
             available: u64::MAX,
             available_on: [0, 5],
+            overfill: 0,
             failed_volumes: 1,
         };
         assert_eq!(Usage::from_volumes(&all), expected);

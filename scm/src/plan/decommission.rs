@@ -81,7 +81,7 @@ impl WaitReason {
                 "no replica is readable: bring back a datanode that has one, or accept the loss of the data"
             }
             Self::CannotClose => "too few healthy replicas to close the container: bring back or remove its datanodes",
-            Self::NoDatanode => "every other datanode in service already has a replica: add a datanode",
+            Self::NoDatanode => "every other datanode with a working disk already has a replica: add a datanode",
             Self::NoSpace => "no other datanode in service has enough free space: add disks or a datanode",
             Self::ReplicationFails => "replication fails repeatedly: see the datanode logs",
             Self::SafeMode => "the SCM is in safe mode",

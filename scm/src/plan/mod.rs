@@ -11,6 +11,7 @@ pub mod container_close;
 pub mod decommission;
 pub mod drain;
 pub mod marks;
+pub mod members;
 pub mod outage;
 pub mod packing;
 pub mod placement;

@@ -11,7 +11,8 @@ use ozone_common::replication::Replication;
 
 use super::compare::{Comparison, ReplicaSummary};
 use super::marks;
-use super::placement::{Candidate, choose_members, select_usable};
+use super::members::choose_members;
+use super::placement::{Candidate, select_usable};
 use super::spread::{Level, Limits};
 
 /// The most free space that one disk volume of a datanode has, in bytes. A shard cannot span volumes.
@@ -67,7 +68,7 @@ pub fn place(
     random_below: &mut dyn FnMut(u64) -> u64,
 ) -> Result<Vec<DatanodeId>, Obstacle> {
     let Request { replication, shard_bytes, replaces, min_free_space, must_survive } = request;
-    let healthy = || nodes.iter().filter(|(node, _)| node.healthy);
+    let healthy = || nodes.iter().filter(|(node, _)| node.healthy && node.capacity > 0);
     let needed = |node: &Candidate| shard_bytes.saturating_add(promised.get(&node.id).copied().unwrap_or(0));
     // The reports do not show the running packings yet, so a burst of them would choose the same datanodes.
     let spacious = healthy().filter(|(node, space)| space.new > needed(node));
@@ -156,6 +157,7 @@ mod tests {
                     available_on: [0, new],
                     capacity: 100,
                     capacity_on: [0, 100],
+                    overfill: 0,
                     failure_domain: FailureDomain { rack: 0, machine: n as u32, disk: n as u32 },
                     open_replicas: 0,
                 };

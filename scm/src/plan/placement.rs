@@ -1,11 +1,7 @@
-//! Chooses the datanodes for a new container.
+//! Selects the datanodes that are eligible for a new container, from which [`super::members`] chooses.
 //!
 //! A datanode is eligible if it is healthy, is not excluded and has enough free space. Suspect datanodes, such as one
 //! whose stream just broke, are used only to reach `min_replicas`.
-//!
-//! Members are spread over failure domains ([`super::spread`]). Among equally well spread datanodes, placement takes
-//! those with the fewest open replicas, because the busiest link limits a cluster's write rate. Of these it picks two at
-//! random, and takes the one with more free space.
 //!
 //! Shards are not crowded onto the disks and machines that happen to be usable, if full replicas survive more there.
 
@@ -33,10 +29,12 @@ pub struct Candidate {
     pub available: u64,
     /// Free space in bytes on each media type, in the order of [`Media::ALL`].
     pub available_on: [u64; 2],
-    /// Total capacity of its disk volumes in bytes.
+    /// Total capacity of its disk volumes in bytes, without the managers' space. It is 0 if no disk works.
     pub capacity: u64,
     /// Capacity in bytes of each media type, in the order of [`Media::ALL`].
     pub capacity_on: [u64; 2],
+    /// The size of the replicas that must leave it in bytes, because managers on its disks lack free space.
+    pub overfill: u64,
     /// The datanode's rack, machine and disk.
     pub failure_domain: FailureDomain,
     /// Number of its replicas that accept writes.
@@ -129,7 +127,9 @@ pub struct InsufficientDatanodes {
     pub known: usize,
     /// Number of registered datanodes that are healthy.
     pub healthy: usize,
-    /// Number of healthy datanodes that the caller excluded.
+    /// Number of healthy datanodes that have no working disk.
+    pub diskless: usize,
+    /// Number of the other healthy datanodes that the caller excluded.
     pub excluded: usize,
     /// Number of the remaining healthy datanodes that lack free space.
     pub full: usize,
@@ -140,18 +140,20 @@ pub struct InsufficientDatanodes {
 impl InsufficientDatanodes {
     /// Returns whether only free space is lacking, and full replicas are no alternative.
     pub const fn is_only_space(&self) -> bool {
-        self.healthy - self.excluded >= self.needed && self.crowded.is_none()
+        self.healthy - self.diskless - self.excluded >= self.needed && self.crowded.is_none()
     }
 }
 
 impl fmt::Display for InsufficientDatanodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { replication, needed, known, healthy, excluded, full, crowded } = self;
-        write!(
-            f,
-            "{replication} needs {needed} datanodes; {known} are known, {healthy} healthy, {excluded} excluded by the caller, \
-             {full} out of space"
-        )?;
+        let Self { replication, needed, known, healthy, diskless, excluded, full, crowded } = self;
+        write!(f, "{replication} needs {needed} datanodes; ")?;
+        write!(f, "{known} are known, {healthy} healthy, {excluded} excluded by the caller")?;
+        for (count, state) in [(diskless, "without a working disk"), (full, "out of space")] {
+            if *count > 0 {
+                write!(f, ", {count} {state}")?;
+            }
+        }
         match crowded {
             None => Ok(()),
             Some(Level::Disk) => f.write_str("; on the others, it would not survive the loss of a disk"),
@@ -204,7 +206,7 @@ pub fn select_usable(
 }
 
 fn with_space(min_available: u64, candidates: &[Candidate]) -> impl Iterator<Item = &Candidate> {
-    candidates.iter().filter(move |c| c.healthy && !c.excluded && c.available >= min_available)
+    candidates.iter().filter(move |c| c.healthy && !c.excluded && c.capacity > 0 && c.available >= min_available)
 }
 
 fn insufficient(
@@ -214,9 +216,11 @@ fn insufficient(
     candidates: &[Candidate],
 ) -> InsufficientDatanodes {
     let healthy = candidates.iter().filter(|c| c.healthy).count();
-    let excluded = candidates.iter().filter(|c| c.healthy && c.excluded).count();
-    let full = healthy - excluded - with_space(min_available, candidates).count();
-    InsufficientDatanodes { replication, needed, known: candidates.len(), healthy, excluded, full, crowded: None }
+    let diskless = candidates.iter().filter(|c| c.healthy && c.capacity == 0).count();
+    let excluded = candidates.iter().filter(|c| c.healthy && c.capacity > 0 && c.excluded).count();
+    let full = healthy - diskless - excluded - with_space(min_available, candidates).count();
+    let known = candidates.len();
+    InsufficientDatanodes { replication, needed, known, healthy, diskless, excluded, full, crowded: None }
 }
 
 /// Returns the failure that shards must survive when they are written to a cluster of the `installed` datanodes. An
@@ -244,15 +248,14 @@ pub fn select_writable<E>(
     if replication.scheme().is_none() || selected.as_ref().is_err_and(|lack| !lack.is_only_space()) {
         return Ok(selected);
     }
-    // Replicas would only fill a full cluster faster. They stand in for lost disks, and for a full host.
+    // Replicas would only fill a full cluster faster. They stand in only for a full host.
     let is_full_host = |machine: u32| {
         let on_it = || candidates.iter().filter(move |node| node.failure_domain.machine == machine);
         on_it().count() > 1 && on_it().all(|node| node.available < min_available)
     };
-    let has_lost_disks = || candidates.iter().filter(|node| node.healthy && node.capacity > 0).count() < needed;
     let may_fall_back = match &selected {
         Ok(_) => survives(replication, &selected) < Some(Level::Machine),
-        Err(_) => has_lost_disks() || candidates.iter().any(|node| is_full_host(node.failure_domain.machine)),
+        Err(_) => candidates.iter().any(|node| is_full_host(node.failure_domain.machine)),
     };
     if !may_fall_back {
         return Ok(selected);
@@ -282,36 +285,12 @@ pub fn choose_domains(replication: Replication, mut datanodes: Vec<FailureDomain
     chosen
 }
 
-/// Chooses the members of a new container from the result of [`select_usable`]. If there are fewer usable datanodes
-/// than replicas, all are chosen and the container is degraded. `random_below(n)` returns a random number below `n`.
-pub fn choose_members(
-    replication: Replication,
-    usable: &[Candidate],
-    random_below: &mut dyn FnMut(u64) -> u64,
-) -> Vec<DatanodeId> {
-    let mut pool = usable.to_vec();
-    let limits = Limits::new(replication, usable.iter().map(|node| node.failure_domain));
-    let (mut members, mut used_domains) = (Vec::with_capacity(replication.replicas()), Vec::new());
-    while members.len() < replication.replicas() {
-        let rank = |node: &Candidate| (spread_rank(&limits, node.failure_domain, &used_domains), node.open_replicas);
-        let ranks = Vec::from_iter(pool.iter().map(rank));
-        let Some(least) = ranks.iter().min() else { break };
-        let best: Vec<usize> = (0..pool.len()).filter(|at| ranks[*at] == *least).collect();
-        let mut pick = || best[random_below(best.len() as u64) as usize % best.len()];
-        let (first, second) = (pick(), pick());
-        let better = if pool[first].available < pool[second].available { second } else { first };
-        let chosen = pool.swap_remove(better);
-        used_domains.push(chosen.failure_domain);
-        members.push(chosen.id);
-    }
-    members
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::plan::members::choose_members;
 
     fn node(n: u8) -> Candidate {
         let id = DatanodeId::from_bytes([n; 16]);
@@ -326,6 +305,7 @@ mod tests {
             available_on: [0, 100],
             capacity: 1000,
             capacity_on: [0, 1000],
+            overfill: 0,
             failure_domain,
             open_replicas: 0,
         }
@@ -394,7 +374,7 @@ mod tests {
     #[test]
     fn spreads_containers_evenly_by_load() {
         let mut nodes: Vec<Candidate> = (0..6).map(node).collect();
-        nodes[5].available = 1_000_000;
+        nodes[5].available = 200;
         let mut state = 1u64;
         let mut random_below = |n| {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -472,5 +452,9 @@ mod tests {
         );
         nodes[3].healthy = false;
         assert_eq!(placement_error(&nodes).code, ErrorCode::InsufficientDatanodes);
+        (nodes[1].capacity, nodes[2].capacity, nodes[3].healthy) = (0, 0, true);
+        let error = placement_error(&nodes);
+        assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "a failed disk is not full");
+        assert!(error.message.ends_with("3 healthy, 0 excluded by the caller, 2 without a working disk"), "{error}");
     }
 }

@@ -6,7 +6,8 @@ use ozone_common::id::DatanodeId;
 use ozone_common::replication::Replication;
 use proptest::prelude::*;
 
-use super::placement::{Candidate, choose_members, select_writable};
+use super::members::choose_members;
+use super::placement::{Candidate, select_writable};
 use super::spread::{FailureDomain, Level, Limits};
 use super::tolerance::Survival;
 
@@ -62,6 +63,7 @@ fn candidates(datanodes: &[FailureDomain], loads: &[usize]) -> Vec<Candidate> {
         available_on: [0, 100],
         capacity: 100,
         capacity_on: [0, 100],
+        overfill: 0,
         failure_domain: *domain,
         open_replicas: *load,
     };

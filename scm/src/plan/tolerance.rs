@@ -77,35 +77,99 @@ impl Weakest {
     }
 }
 
+/// Datanodes with their space in bytes, sorted by failure domain.
+type Spaces<'a> = &'a [(FailureDomain, u64)];
+
+/// A domain counts as indispensable from this fraction of its limit, which allows for rounding.
+const INDISPENSABLE_FRACTION: f64 = 0.999;
+
+/// A set of containers within `limits`, of which one replica or shard each takes `size` bytes in total.
+#[derive(Clone, Copy)]
+struct Filling {
+    limits: Limits,
+    size: u64,
+}
+
+impl Filling {
+    /// Returns the largest filling that fits on the datanodes.
+    fn largest(replication: Replication, datanodes: Spaces<'_>) -> Self {
+        let limits = Limits::new(replication, datanodes.iter().map(|(domain, _)| *domain));
+        let replicas = replication.replicas().min(datanodes.len()) as u128;
+        let fits = |size: u64| {
+            let racks = split(datanodes, Some(Level::Rack));
+            racks.map(|rack| Self { limits, size }.holds(rack, Some(Level::Rack))).sum::<u128>()
+                >= replicas * u128::from(size)
+        };
+        let total = datanodes.iter().fold(0_u64, |sum, (_, space)| sum.saturating_add(*space));
+        let bits = (0..u64::BITS - total.leading_zeros()).rev();
+        Self { limits, size: bits.fold(0, |size, bit| if fits(size | 1 << bit) { size | 1 << bit } else { size }) }
+    }
+
+    /// Returns the bytes that a domain holds if it has as many replicas of every container as it may. The level `None`
+    /// is that of a single datanode.
+    fn limit(self, level: Option<Level>) -> u128 {
+        level.map_or(1, |level| self.limits.at(level)) as u128 * u128::from(self.size)
+    }
+
+    /// Returns the bytes that one domain can hold. Datanodes on one disk report the same space, so it counts once.
+    fn holds(self, domain: Spaces<'_>, level: Option<Level>) -> u128 {
+        let space = || domain.iter().map(|(_, space)| u128::from(*space)).max().unwrap_or(0);
+        let bytes = match level {
+            None => space(),
+            Some(Level::Disk) => self.parts_hold(domain, Level::Disk).min(space()),
+            Some(level) => self.parts_hold(domain, level),
+        };
+        bytes.min(self.limit(level))
+    }
+
+    fn parts_hold(self, domain: Spaces<'_>, level: Level) -> u128 {
+        split(domain, narrower(level)).map(|part| self.holds(part, narrower(level))).sum()
+    }
+
+    /// Appends the [`indispensability`] of each datanode of a domain that must take `fraction` of what it can hold.
+    /// `wider` is the number of indispensable domains around it.
+    fn rank(self, domain: Spaces<'_>, level: Option<Level>, fraction: f64, wider: usize, ranks: &mut Vec<usize>) {
+        let bytes = self.holds(domain, level) as f64 * fraction;
+        let count = wider + usize::from(bytes >= self.limit(level) as f64 * INDISPENSABLE_FRACTION);
+        let Some(level) = level else { return ranks.push(count) };
+        let fraction = bytes / self.parts_hold(domain, level).max(1) as f64;
+        split(domain, narrower(level)).for_each(|part| self.rank(part, narrower(level), fraction, count, ranks));
+    }
+}
+
+const fn narrower(level: Level) -> Option<Level> {
+    match level {
+        Level::Rack => Some(Level::Machine),
+        Level::Machine => Some(Level::Disk),
+        Level::Disk => None,
+    }
+}
+
+/// Splits datanodes into the domains of `level`, or into single datanodes.
+fn split(datanodes: Spaces<'_>, level: Option<Level>) -> impl Iterator<Item = Spaces<'_>> {
+    datanodes.chunk_by(move |a, b| level.is_some_and(|level| a.0.at(level) == b.0.at(level)))
+}
+
 /// Returns the bytes of user data that fit on datanodes with the given space, if each container keeps within the
-/// [`Limits`] of those datanodes. Datanodes on one disk report the same space, so it counts once.
+/// [`Limits`] of those datanodes.
 pub fn usable_bytes(replication: Replication, mut datanodes: Vec<(FailureDomain, u64)>) -> u64 {
-    type Nodes<'a> = &'a [(FailureDomain, u64)];
     datanodes.retain(|(_, space)| *space > 0);
     if datanodes.len() < replication.min_replicas() {
         return 0;
     }
     datanodes.sort_unstable();
-    let limits = Limits::new(replication, datanodes.iter().map(|(domain, _)| *domain));
-    let replicas = replication.replicas().min(datanodes.len()) as u128;
-    // `size` is the total size of one replica or shard of every container.
-    let fits = |size: u64| {
-        let limit = |level| limits.at(level) as u128 * u128::from(size);
-        let on_disk = |disk: Nodes<'_>| {
-            let spaces = || disk.iter().map(|(_, space)| u128::from(*space));
-            let on_datanodes: u128 = spaces().map(|space| space.min(size.into())).sum();
-            on_datanodes.min(spaces().max().unwrap_or(0)).min(limit(Level::Disk))
-        };
-        let on_machine = |machine: Nodes<'_>| {
-            machine.chunk_by(|a, b| a.0.disk == b.0.disk).map(on_disk).sum::<u128>().min(limit(Level::Machine))
-        };
-        let in_rack = |rack: Nodes<'_>| {
-            rack.chunk_by(|a, b| a.0.machine == b.0.machine).map(on_machine).sum::<u128>().min(limit(Level::Rack))
-        };
-        datanodes.chunk_by(|a, b| a.0.rack == b.0.rack).map(in_rack).sum::<u128>() >= replicas * u128::from(size)
-    };
-    let size = (0..u64::BITS).rev().fold(0, |size, bit| if fits(size | 1 << bit) { size | 1 << bit } else { size });
-    size.saturating_mul(replication.readable_from() as u64)
+    Filling::largest(replication, &datanodes).size.saturating_mul(replication.readable_from() as u64)
+}
+
+/// Returns, for each of the sorted datanodes, how many of itself, its disk, its machine and its rack are indispensable.
+///
+/// A domain is *indispensable* if [`usable_bytes`] fit only while every container has as many replicas in it as the
+/// limits allow. As long as writes respect that, each byte uses up only one byte of the usable space, whichever other
+/// datanodes it goes to. A domain that gets too few writes eventually becomes indispensable.
+pub(super) fn indispensability(replication: Replication, datanodes: Spaces<'_>) -> Vec<usize> {
+    let (filling, mut ranks) = (Filling::largest(replication, datanodes), Vec::with_capacity(datanodes.len()));
+    split(datanodes, Some(Level::Rack)).for_each(|rack| filling.rank(rack, Some(Level::Rack), 1.0, 0, &mut ranks));
+    ranks
 }
 
 #[cfg(test)]

@@ -11,15 +11,14 @@ use ozone_proto::scm::v1::{self as wire, DiskVolumeReport};
 
 use crate::core::{self, Command};
 use crate::plan::allocation::Capacity;
-use crate::plan::placement::{Candidate, InsufficientDatanodes, choose_members};
+use crate::plan::members::Placer;
+use crate::plan::placement::{Candidate, InsufficientDatanodes};
 use crate::plan::spread::Limits;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Phase};
 
 /// Number of containers that one allocation may open beyond the target, to replace the containers that it fills.
 const SPARE_PLACEMENTS: usize = 2;
-/// Placement compares open replicas per disk, multiplied by this to stay an integer.
-const LOAD_SCALE: usize = 1 << 10;
 
 /// Builds the command for a validated request.
 pub(super) fn command(
@@ -80,10 +79,12 @@ pub(super) fn command(
             && container.members.len() >= members_min
             && container.members.iter().all(|member| disks.contains_key(member))
     });
+    let placer = Placer::new(replication, &usable, scm.config.min_free_space.get());
+    let (skipped, open): (Vec<_>, Vec<_>) = open.into_iter().partition(|it| placer.wastes_space(&it.members));
     // A large cluster reaches its target over several allocations, so a lightly used replication opens few containers.
     let missing = capacity.open_target().max(even).saturating_sub(open.len()).min(width.max(capacity.open_min));
     let members = open.iter().map(|container| &container.members[..]);
-    let placements = placements(scm, replication, usable, &disks, members, missing + SPARE_PLACEMENTS);
+    let placements = placements(scm, replication, placer, members, missing + SPARE_PLACEMENTS);
     Ok(Command::AllocateBlocks(core::AllocateBlocks {
         replication,
         count,
@@ -94,6 +95,7 @@ pub(super) fn command(
         stripe: width.min(count as usize),
         large_blocks,
         usable: disks.into_keys().collect(),
+        skipped: skipped.iter().map(|container| container.id).collect(),
     }))
 }
 
@@ -109,29 +111,24 @@ fn disk_count(volumes: &[DiskVolumeReport], media: Option<Media>) -> usize {
 fn placements<'a>(
     scm: &Scm,
     replication: Replication,
-    mut nodes: Vec<Candidate>,
-    disks: &BTreeMap<DatanodeId, usize>,
+    mut placer: Placer,
     open: impl Iterator<Item = &'a [DatanodeId]>,
     count: usize,
 ) -> Vec<Vec<DatanodeId>> {
     let data_count = replication.scheme().map_or(0, |scheme| scheme.code().data());
     let mut data_shards = BTreeMap::<DatanodeId, usize>::new();
-    let add_container = |nodes: &mut [Candidate], data_shards: &mut BTreeMap<_, _>, members: &[DatanodeId]| {
-        for (position, id) in members.iter().enumerate() {
-            if let Ok(index) = nodes.binary_search_by_key(id, |node| node.id) {
-                nodes[index].open_replicas += LOAD_SCALE / disks[id];
-            }
-            *data_shards.entry(*id).or_default() += usize::from(position < data_count);
-        }
+    let add_data_shards = |data_shards: &mut BTreeMap<_, usize>, members: &[DatanodeId]| {
+        members.iter().take(data_count).for_each(|id| *data_shards.entry(*id).or_default() += 1);
     };
-    // Reported replicas include those of other replications, and only break ties.
-    open.for_each(|members| add_container(&mut nodes, &mut data_shards, members));
-    let mut random_below = |n| scm.env.rng.below(n);
+    for members in open {
+        placer.add_open(members);
+        add_data_shards(&mut data_shards, members);
+    }
     let mut place_container = || {
-        let mut members = choose_members(replication, &nodes, &mut random_below);
+        let mut members = placer.place(&mut |n| scm.env.rng.below(n));
         // Reads use only the data shards, which come first.
         members.sort_by_key(|id| data_shards.get(id).copied().unwrap_or(0));
-        add_container(&mut nodes, &mut data_shards, &members);
+        add_data_shards(&mut data_shards, &members);
         members
     };
     (0..count).map(|_| place_container()).collect()
@@ -144,7 +141,7 @@ fn placements<'a>(
 /// | the SCM has just started and awaits datanodes | `Same` | set | waits until its deadline |
 /// | datanodes are excluded, or STALE but connected | `Same` | none | probes them, and waits briefly |
 /// | datanodes are down or would crowd the shards of erasure-coded blocks | `Same` | none | writes full replicas |
-/// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
+/// | datanodes or disks are down, or the cluster has too few | `Never` | none | fails at once |
 fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) -> Result<Error> {
     let mut error = Error::from(insufficient);
     if error.code != ErrorCode::InsufficientDatanodes {
@@ -161,13 +158,16 @@ fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) 
         return Ok(error);
     }
     error.retry_after_ms = None;
-    let InsufficientDatanodes { replication, needed, healthy, .. } = insufficient;
+    let InsufficientDatanodes { replication, needed, healthy, diskless, .. } = insufficient;
     if registered.len() < needed {
         error.message += "; add datanodes, or use a replication that needs fewer";
         return Ok(error.with_retry(RetryClass::Never));
     }
-    error.message += "; `ozone admin datanode list` shows their state";
+    error.message += match diskless {
+        0 => "; `ozone admin datanode list` shows their state",
+        _ => "; `ozone admin status` names the failed disks",
+    };
     // After a pause of the SCM itself, connected datanodes look STALE until their next heartbeat is processed.
-    let is_final = healthy.max(connected) < needed && replication.scheme().is_none();
+    let is_final = healthy.max(connected) - diskless < needed && replication.scheme().is_none();
     Ok(if is_final { error.with_retry(RetryClass::Never) } else { error })
 }

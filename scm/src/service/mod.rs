@@ -14,6 +14,8 @@ pub mod disks;
 mod drain_check;
 pub mod enrollment;
 #[cfg(test)]
+mod fill_test;
+#[cfg(test)]
 mod full_report_test;
 #[cfg(test)]
 mod fuzz_test;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ozone_common::Result;
+use ozone_common::media::Media;
 use ozone_common::replication::Replication;
 use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1 as wire;
@@ -55,7 +56,8 @@ pub(crate) async fn check(scm: &Scm, request: &wire::CheckReplication) -> Result
     writes(scm, replication)
 }
 
-fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteTolerance> {
+/// Returns what the cluster can do with new data of a replication.
+pub(crate) fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteTolerance> {
     let installed = scm.installed_domains()?;
     let too_few_datanodes = installed.len() < replication.min_replicas();
     let has_fallback = replication.scheme().is_some() && scm.registered_datanodes()?.len() >= replication.replicas();
@@ -73,22 +75,41 @@ fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteTolerance> {
     let mut healthy = scm.candidates(&[])?;
     healthy.retain(|node| node.healthy);
     let reserve = scm.config.min_free_space.get();
-    let space = |replication, bytes: &dyn Fn(&Candidate) -> u64| {
-        let spaces = healthy.iter().map(|node| (node.failure_domain, bytes(node).saturating_sub(reserve)));
-        usable_bytes(replication, spaces.collect())
-    };
     let media = Policy::current(replication, reserve, &healthy).media;
+    let space = |bytes: &dyn Fn(&Candidate) -> u64| {
+        let spaces = healthy.iter().map(|node| (node.failure_domain, bytes(node).saturating_sub(reserve)));
+        usable_bytes(written_as, spaces.collect())
+    };
+    let blocks = blocks_by_disk(scm, &healthy, media);
+    let without_blocks = |node: &Candidate| match node.capacity_of(media) {
+        0 => 0,
+        _ => node.free_space(media).saturating_add(blocks[&node.failure_domain]),
+    };
     Ok(wire::WriteTolerance {
         replication: replication.to_string(),
         survives: survival(written_as, domains),
-        usable_free: if usable.is_ok() { space(written_as, &|node| node.free_space(media)) } else { 0 },
-        usable_capacity: space(written_as, &|node| node.capacity_of(media)),
+        usable_free: if usable.is_ok() { space(&|node| node.free_space(media)) } else { 0 },
+        usable_capacity: space(&without_blocks),
         fallback: usable.is_ok() && written_as != replication,
         refusal: usable.err().map(|lack| lack.to_string()).unwrap_or_default(),
         warnings: warning(replication, &installed, &hosts(scm)?).into_iter().collect(),
         survives_when_healthy: survival(replication, if too_few_datanodes { Vec::new() } else { installed }),
         too_few_datanodes,
     })
+}
+
+/// Returns the bytes that would be available again on each disk of `nodes` if all its blocks on `media` were deleted.
+fn blocks_by_disk(scm: &Scm, nodes: &[Candidate], media: Option<Media>) -> BTreeMap<FailureDomain, u64> {
+    let (observed, mut disks) = (scm.observed.lock(), BTreeMap::<_, u64>::new());
+    for node in nodes {
+        let sum = disks.entry(node.failure_domain).or_default();
+        for volume in observed.nodes.get(node.id).into_iter().flat_map(|seen| &seen.volumes) {
+            if !volume.failed && !volume.is_draining && (media.is_none() || media == volume.media().into()) {
+                *sum = sum.saturating_add(volume.used.saturating_sub(volume.overfill));
+            }
+        }
+    }
+    disks
 }
 
 /// Returns what a cluster of the `installed` datanodes lacks for a replication.
