@@ -10,6 +10,7 @@ use http::{HeaderName, HeaderValue};
 use ozone_common::Error;
 use ozone_common::env::{Disk, Env};
 use ozone_common::peer::read_private;
+use ozone_common::text::{decode_key, decode_lossy, read_pem};
 use ozone_http_client::{BodyLimit, Client, ClientIdentity, TlsConfig};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -67,11 +68,12 @@ impl CredentialCache {
 
 fn read(files: &CredentialFiles, disk: &dyn Disk) -> Result<Credentials, Error> {
     let mut client = Client::new(TIMEOUT, BodyLimit::Reject(RESPONSE_MAX));
-    let ca = files.ca.as_ref().map(|path| read_pem(disk, "s3.kms_ca_file", path)).transpose()?;
+    let ca = files.ca.as_ref().map(|path| read_pem(disk, "s3.kms_ca_file", path, decode_lossy)).transpose()?;
     let identity = match &files.identity {
-        Some((certificate, key)) => {
-            Some((read_pem(disk, "s3.kms_client_certificate", certificate)?, read_pem(disk, "s3.kms_client_key", key)?))
-        }
+        Some((certificate, key)) => Some((
+            read_pem(disk, "s3.kms_client_certificate", certificate, decode_lossy)?,
+            read_pem(disk, "s3.kms_client_key", key, decode_key)?,
+        )),
         None => None,
     };
     if ca.is_some() || identity.is_some() {
@@ -81,11 +83,6 @@ fn read(files: &CredentialFiles, disk: &dyn Disk) -> Result<Credentials, Error> 
     }
     let header = files.token.as_ref().map(|(kind, path)| read_token(*kind, path)).transpose()?;
     Ok(Credentials { client, header })
-}
-
-fn read_pem(disk: &dyn Disk, setting: &str, path: &Path) -> Result<Vec<u8>, Error> {
-    let text = disk.read(path).and_then(|bytes| Ok(ozone_common::text::decode_lossy(&bytes)?));
-    text.map(String::into_bytes).map_err(|error| Error::invalid(format!("{setting} `{}`: {error}", path.display())))
 }
 
 fn read_token(kind: TokenKind, path: &Path) -> Result<(HeaderName, HeaderValue), Error> {

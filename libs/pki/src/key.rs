@@ -51,6 +51,7 @@ impl PrivateKey {
     /// # Errors
     /// `InvalidArgument` if the text is malformed or has no unencrypted private key.
     pub fn from_pem(text: &str) -> Result<Self, Error> {
+        ozone_common::text::check_unencrypted(text).map_err(|error| Error::invalid(error.to_string()))?;
         let key = pem_sections(text)?.into_iter().find_map(|section| {
             let encodings = [Encoding::Pkcs8, Encoding::Pkcs1, Encoding::Sec1];
             let encoding = encodings.into_iter().find(|encoding| encoding.pem_tag() == section.tag())?;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::Error;
 use ozone_common::env::Disk;
 use ozone_common::telemetry::{Collector, RateLimit};
+use ozone_common::{Error, text};
 use parking_lot::Mutex;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -143,14 +143,14 @@ pub(crate) const UNSUPPORTED_KEY: &str =
 /// # Errors
 /// `InvalidArgument` if the file is unreadable or is not text.
 pub fn read_pem(disk: &dyn Disk, name: &str, path: &Path) -> Result<Vec<u8>, Error> {
-    let text = disk.read(path).and_then(|bytes| Ok(ozone_common::text::decode_lossy(&bytes)?));
-    text.map(String::into_bytes).map_err(|error| Error::invalid(format!("{name} `{}`: {error}", path.display())))
+    text::read_pem(disk, name, path, text::decode_lossy)
 }
 
 impl Source {
     fn read(&self) -> Result<[Vec<u8>; 2], Error> {
-        let read = |name: &str, path: &Path| read_pem(&*self.disk, &format!("{}.{name}", self.section), path);
-        Ok([read("tls_certificate", &self.chain_path)?, read("tls_key", &self.key_path)?])
+        let Self { disk, section, chain_path, key_path, .. } = self;
+        let chain = read_pem(&**disk, &format!("{section}.tls_certificate"), chain_path)?;
+        Ok([chain, text::read_pem(&**disk, &format!("{section}.tls_key"), key_path, text::decode_key)?])
     }
 
     fn server_config(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<ServerConfig>, Error> {
@@ -164,7 +164,9 @@ impl Source {
         if chain.is_empty() {
             return Err(invalid_chain(&"the file contains no PEM certificate"));
         }
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("tls_key", key_path, &error))?;
+        // The parser's error may quote a line of the key, so it is not passed on.
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|_| invalid("tls_key", key_path, &"the file contains no valid PEM private key"))?;
         if crypto_provider().key_provider.load_private_key(key.clone_key()).is_err() {
             return Err(invalid("tls_key", key_path, &UNSUPPORTED_KEY));
         }

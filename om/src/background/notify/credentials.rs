@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::peer::{SecretFileError, read_private};
+use ozone_common::text::{decode_key, decode_lossy, read_pem};
 use ozone_http_client::{ClientIdentity, TlsConfig};
 
 use super::settings::Secret;
@@ -49,14 +50,13 @@ impl Credentials {
     }
 
     fn read(sources: Sources, env: &Env) -> Result<Self, Error> {
-        let read = |path: &Path| {
-            let text = env.disk.read(path).and_then(|bytes| Ok(ozone_common::text::decode_lossy(&bytes)?));
-            text.map(String::into_bytes)
-                .map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))
-        };
-        let ca = sources.ca_file.as_deref().map(read).transpose()?;
+        let disk = &*env.disk;
+        let ca = sources.ca_file.as_deref().map(|path| read_pem(disk, "ca_file", path, decode_lossy)).transpose()?;
         let identity = match &sources.identity_files {
-            Some((certificate, key)) => Some((read(certificate)?, read(key)?)),
+            Some((certificate, key)) => Some((
+                read_pem(disk, "certificate_file", certificate, decode_lossy)?,
+                read_pem(disk, "key_file", key, decode_key)?,
+            )),
             None => None,
         };
         let pems = identity.as_ref().map(|(certificate_pem, key_pem)| ClientIdentity { certificate_pem, key_pem });
