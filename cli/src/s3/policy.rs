@@ -52,6 +52,9 @@ pub enum Command {
         name: String,
     },
     /// Attach a policy to a user or group
+    ///
+    /// The built-in policies `readonly`, `writeonly` and `readwrite` are created when they are first attached, unless a
+    /// policy has that name already.
     Attach {
         /// Name of the policy
         name: String,

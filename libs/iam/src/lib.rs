@@ -19,6 +19,7 @@ mod acl;
 mod action;
 mod alias;
 mod authorize;
+mod built_in;
 mod condition;
 mod condition_key;
 mod date;
@@ -43,6 +44,7 @@ pub use authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
     explicit_deny,
 };
+pub use built_in::built_in_policy;
 pub use condition::{Assumption, EmptyContext, RequestContext};
 pub use condition_key::{ConditionKey, remaining_retention_days};
 pub use date::parse_zone;

@@ -1,9 +1,10 @@
 //! Plans the changes to policies, users, groups and access keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_client::proto::om::v1::{self as om, IdentityChange};
 use ozone_common::{ErrorCode, Result};
+use ozone_iam::built_in_policy;
 
 use super::Declarations;
 use super::plan::{Planner, Request, Subject};
@@ -26,6 +27,7 @@ impl Planner<'_> {
                 Some(_) => {}
             }
         }
+        self.built_in_policies(declarations).await?;
         for (name, user) in &declarations.users {
             let current = self.identity(name, false).await?;
             self.policies(("user", name), &current.policies, user.policies.as_deref(), &declarations.policies).await?;
@@ -44,6 +46,22 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Plans to create the built-in policies that are attached but missing. The OM would do so unasked, but the plan
+    /// should show it, and an OM of an earlier release does not.
+    async fn built_in_policies(&mut self, declarations: &Declarations) -> Result<()> {
+        let of_users = declarations.users.values().map(|user| &user.policies);
+        let lists = of_users.chain(declarations.groups.values().map(|group| &group.policies));
+        let attached: BTreeSet<&String> = lists.flatten().flatten().collect();
+        for name in attached {
+            let Some(document) = built_in_policy(name) else { continue };
+            if !declarations.policies.contains_key(name) && self.policy(name).await?.is_none() {
+                let request = Request::PutPolicy(om::PutPolicy { name: name.clone(), document: Some(document) });
+                self.create(("policy", name), "built in".to_owned(), request);
+            }
+        }
+        Ok(())
+    }
+
     async fn policies(
         &mut self,
         identity: Subject<'_>,
@@ -53,7 +71,8 @@ impl Planner<'_> {
     ) -> Result<()> {
         let Some(declared) = declared else { return Ok(()) };
         for name in declared {
-            if !documents.contains_key(name) && !current.contains(name) && self.policy(name).await?.is_none() {
+            let is_known = documents.contains_key(name) || current.contains(name) || built_in_policy(name).is_some();
+            if !is_known && self.policy(name).await?.is_none() {
                 self.refuse(identity, format!("policy `{name}` is not declared and does not exist"));
             }
         }

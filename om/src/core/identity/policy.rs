@@ -30,6 +30,16 @@ fn entity_not_found(message: String) -> CoreError {
     Error::new(ErrorCode::EntityNotFound, message).into()
 }
 
+/// Returns the stored policy, or else the first row of the built-in policy with that name.
+fn stored_or_built_in(tx: &Tx<'_>, name: &str) -> Result<PolicyRow, CoreError> {
+    match ozone_iam::built_in_policy(name) {
+        Some(document) if identity::policy(tx.view, name)?.is_none() => {
+            Ok(PolicyRow { document, created_ms: tx.stamp.now_ms, modified_ms: tx.stamp.now_ms, attached: 0 })
+        }
+        _ => find_policy(tx.view, name),
+    }
+}
+
 fn find_policy(view: &dyn Read, name: &str) -> Result<PolicyRow, CoreError> {
     identity::policy(view, name)?.ok_or_else(|| entity_not_found(format!("policy `{name}` does not exist")))
 }
@@ -106,7 +116,7 @@ pub(crate) fn change(
     let mut row = identity::get(tx.view, kind, name)?;
     match change {
         IdentityChange::Attach(policy) => {
-            let found = find_policy(tx.view, policy)?;
+            let found = stored_or_built_in(tx, policy)?;
             if add_name(&mut row.policies, policy, PER_IDENTITY_MAX, "attached policies")? {
                 put_policy_row(tx, policy, &PolicyRow { attached: found.attached + 1, ..found });
             }
@@ -317,6 +327,22 @@ mod tests {
         assert_eq!(users.identities, [], "an empty identity is not listed");
         let groups = list(&fixture.store, &om::ListIdentities { groups: true, ..Default::default() }).unwrap();
         assert_eq!(groups.identities.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["ops"]);
+    }
+
+    #[test]
+    fn a_built_in_policy_is_stored_when_attached_unless_its_name_is_taken() {
+        let mut fixture = CoreFixture::new(1);
+        fixture.run(put_policy("readwrite", Some("own"))).unwrap();
+        for (kind, name) in [(IdentityKind::User, "bob"), (IdentityKind::Group, "dev")] {
+            for policy in ["readonly", "readwrite"] {
+                fixture.run(change(kind, name, IdentityChange::Attach(policy.into()))).unwrap();
+            }
+        }
+        let readonly = ozone_iam::built_in_policy("readonly").unwrap();
+        assert_eq!(documents_of(&mut fixture, "bob", &[]), [&readonly, "own"]);
+        let stored = list_policies(&fixture.store, &om::ListPolicies::default()).unwrap().policies;
+        let counts: Vec<_> = stored.iter().map(|policy| (&*policy.name, policy.attached)).collect();
+        assert_eq!(counts, [("readonly", 2), ("readwrite", 2)]);
     }
 
     #[test]
