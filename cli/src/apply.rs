@@ -48,6 +48,19 @@ async fn storage_classes(cluster: &ClusterArgs, connection: &Connection) -> Resu
     Ok(own.with_received(stored).settings.s3.storage_classes)
 }
 
+/// Warns of the buckets that need a KMS, unless this host's settings name one.
+fn warn_without_kms(cluster: &ClusterArgs, changes: &[Change]) {
+    let warnings: Vec<String> = changes.iter().filter_map(Change::kms_warning).collect();
+    if warnings.is_empty() {
+        return;
+    }
+    match Settings::load(&Sources::of_process(cluster.settings_file())) {
+        Ok(own) if !own.s3.kms.is_empty() => {}
+        Ok(_) => warnings.iter().for_each(|warning| print_stderr(format_args!("warning: {warning}"))),
+        Err(error) => print_stderr(format_args!("warning: failed to check whether `s3.kms` is set: {error}")),
+    }
+}
+
 impl Apply {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
@@ -67,9 +80,10 @@ impl Apply {
                 true => changes = declarations.plan(target).await?,
                 false => declarations.apply(target, |change| changes.push(change)).await?,
             }
-            for replication in changes.iter().filter_map(Change::replication).collect::<BTreeSet<_>>() {
-                crate::sh::replication::warn(&connection, replication).await;
+            for replication in changes.iter().flat_map(Change::replications).collect::<BTreeSet<_>>() {
+                crate::sh::replication::warn(&connection, &replication).await;
             }
+            warn_without_kms(&self.cluster, &changes);
             Ok(())
         });
         // After a failure, the changes that were made before it are still printed.

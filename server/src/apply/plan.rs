@@ -3,8 +3,9 @@
 use std::fmt;
 
 use ozone_client::CallContext;
-use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::om::v1::{self as om, SettingKind};
 use ozone_common::{Error, Result};
+use prost::Message;
 use serde::Serialize;
 
 use super::Target;
@@ -37,15 +38,37 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns the replication that the change declares for a bucket, if it declares one.
-    pub fn replication(&self) -> Option<&str> {
-        match &self.request {
+    /// Returns the replications that the change declares for a bucket, and for the transitions of its lifecycle rules.
+    pub fn replications(&self) -> Vec<String> {
+        let own = match &self.request {
             Request::CreateBucket(om::CreateBucket { replication, .. })
-            | Request::SetReplication(om::SetBucketReplication { replication, .. }) => {
-                Some(replication.as_str()).filter(|replication| !replication.is_empty())
-            }
+            | Request::SetReplication(om::SetBucketReplication { replication, .. }) => Some(replication.clone()),
             _ => None,
-        }
+        };
+        let rules = self.document::<om::Lifecycle>(SettingKind::Lifecycle).unwrap_or_default().rules;
+        let transitions = rules.into_iter().flat_map(|rule| [rule.transitions, rule.noncurrent_transitions].concat());
+        let all = own.into_iter().chain(transitions.map(|transition| transition.replication));
+        all.filter(|replication| !replication.is_empty()).collect()
+    }
+
+    /// Returns the warning for a host without `s3.kms`, if the change makes a bucket depend on a KMS.
+    pub fn kms_warning(&self) -> Option<String> {
+        self.document::<om::DefaultEncryption>(SettingKind::Encryption).filter(|it| it.algorithm == "aws:kms")?;
+        Some(format!(
+            "bucket {} encrypts with SSE-KMS, but this host's settings have no `s3.kms`; uploads fail unless the S3 \
+             gateways and the OMs have it",
+            self.name
+        ))
+    }
+
+    /// Returns the bucket setting of one kind that the change stores.
+    fn document<M: Message + Default>(&self, kind: SettingKind) -> Option<M> {
+        let document = match &self.request {
+            Request::CreateBucket(request) => &request.settings.iter().find(|it| it.kind == kind as i32)?.document,
+            Request::PutSetting(request) if request.kind == kind as i32 => &request.document,
+            _ => return None,
+        };
+        Some(M::decode(document.clone()?).expect("the planner has encoded the document from this type"))
     }
 }
 

@@ -35,6 +35,7 @@ pub struct Startup {
     root: Option<(String, String)>,
     file: Option<Declarations>,
     storage_classes: BTreeMap<String, String>,
+    has_kms: bool,
 }
 
 /// Returns the value of a variable, or the contents of the file that its `_FILE` form names. Empty means unset.
@@ -78,7 +79,12 @@ impl Startup {
         }
         let file = settings.cluster.apply.as_deref().map(Declarations::load).transpose();
         let file = file.map_err(|error| invalid(error.context("cluster.apply")))?;
-        Ok(Self { root, file, storage_classes: settings.s3.storage_classes.clone() })
+        Ok(Self {
+            root,
+            file,
+            storage_classes: settings.s3.storage_classes.clone(),
+            has_kms: !settings.s3.kms.is_empty(),
+        })
     }
 
     /// Applies the declarations once. `admin` gets the root credentials, and the volumes and buckets without an owner.
@@ -88,7 +94,12 @@ impl Startup {
     pub async fn apply(&self, client: &Client, admin: &str) -> Result<()> {
         let context = || CallContext::new("apply", None, REQUEST_TIMEOUT);
         let target = Target { client, context: &context, default_owner: admin, storage_classes: &self.storage_classes };
-        let report = |change: super::Change| tracing::info!(%change, "applied a declaration");
+        let report = |change: super::Change| {
+            tracing::info!(%change, "applied a declaration");
+            if let Some(warning) = change.kms_warning().filter(|_| !self.has_kms) {
+                tracing::warn!("{warning}");
+            }
+        };
         // The root credentials are separate, so that the admin can use them if the file cannot be applied.
         if let Some(root) = self.root.clone() {
             let declarations = Declarations { access_keys: vec![root_key(admin, root)], ..Declarations::default() };
