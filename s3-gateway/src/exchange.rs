@@ -23,11 +23,12 @@ use crate::body::{Algorithm, Body, BodyClaims, NetworkBody, is_checksum_of_empty
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
+use crate::minio::health::Check;
 use crate::op::{self, Admission, Backend, CrossOrigin, Request};
 use crate::proxy::{AddressRange, Forwarded, read_forwarded};
 use crate::response::{Payload, Response};
 use crate::route::{self, Op, Query, Target};
-use crate::{catalog, sts};
+use crate::{catalog, minio, sts};
 
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 static ID_2: HeaderName = HeaderName::from_static("x-amz-id-2");
@@ -99,10 +100,16 @@ pub(crate) async fn handle_request<B: Backend>(
     connection: ConnectionHandle,
 ) -> http::Response<Payload> {
     let started = gateway.env.clock.boot();
-    let mut span = Span::root("s3g", || request.headers().get("traceparent").map(HeaderValue::as_bytes));
-    let id = span.request_id().unwrap_or_else(|| gateway.request_ids.next());
     let (mut parts, incoming) = request.into_parts();
     let forwarded = identify_client(&gateway.config.trusted_proxies, &mut parts, peer);
+    // A probe needs no permit, because a busy gateway is healthy. Its 503 must not count as a failed request.
+    if let Some(check) = Check::of(&parts, &gateway.config).filter(|_| forwarded.is_ok())
+        && let Some(response) = Box::pin(check.respond(&gateway)).await
+    {
+        return into_http(response);
+    }
+    let mut span = Span::root("s3g", || parts.headers.get("traceparent").map(HeaderValue::as_bytes));
+    let id = span.request_id().unwrap_or_else(|| gateway.request_ids.next());
     let peer = forwarded.as_ref().map_or(peer, |forwarded| forwarded.peer);
     let (uri, is_head) = (parts.uri.clone(), parts.method == Method::HEAD);
     let expects_continue = parts.headers.contains_key(header::EXPECT);
@@ -111,6 +118,7 @@ pub(crate) async fn handle_request<B: Backend>(
     let cross_origin = CrossOrigin::from_request(&parts.method, &parts.headers);
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
+    let outcome = outcome.map_err(|error| minio::explain(error, uri.path(), info.is_virtual_hosted));
     audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.config.audit_reads);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
@@ -179,6 +187,10 @@ pub(crate) async fn handle_request<B: Backend>(
     let id = HeaderValue::from_str(&id).expect("hex digits are a valid header value");
     response.headers.insert(&REQUEST_ID, id);
     response.headers.insert(&ID_2, gateway.request_ids.gateway_id.clone());
+    into_http(response)
+}
+
+fn into_http(mut response: Response) -> http::Response<Payload> {
     response.headers.insert(header::SERVER, SERVER);
     let mut http_response = http::Response::new(response.body);
     *http_response.status_mut() = response.status;
@@ -243,6 +255,7 @@ async fn serve<B: Backend>(
     if let Some(path) = catalog::path_of(&head) {
         return Ok(op::boxed(|| catalog::serve(gateway, (head, path), network_body, peer, id)).await);
     }
+    minio::refuse_extensions(&head, target.as_ref().ok())?;
     if sts::is_sts_request(&head) {
         info.is_sts = true;
         return sts::serve(gateway, head, network_body, id, peer.client, &mut info.identity).await;

@@ -20,6 +20,7 @@ use crate::encryption::Keyring;
 use crate::exchange::RequestIds;
 use crate::http2::RequestExecutor;
 use crate::metrics::Metrics;
+use crate::minio::health::Health;
 use crate::op::BucketCache;
 use crate::sts::OidcProviders;
 
@@ -65,6 +66,8 @@ pub(crate) struct Gateway<B = Client> {
     pub keyring: Keyring,
     /// The cache of bucket metadata and settings.
     pub buckets: BucketCache,
+    /// The state behind MinIO's health URLs.
+    pub health: Health,
 }
 
 impl<B> Gateway<B> {
@@ -109,6 +112,7 @@ impl<B> Gateway<B> {
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &token_key),
             keyring,
             buckets: BucketCache::new(env.clock.clone()),
+            health: Health::default(),
             client,
             env,
             config,

@@ -28,6 +28,7 @@ mod expect;
 mod gateway;
 mod http2;
 mod metrics;
+mod minio;
 mod object_meta;
 mod op;
 mod proxy;

@@ -123,6 +123,7 @@ async fn start_services(
     let keyring = Keyring::new(credentials.keys().clone(), kms, env.rng.clone());
     let client = ozone_client::Config {
         tuning: config.client.clone(),
+        scm_addresses: config.scm_addresses.clone(),
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
     let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;

@@ -32,7 +32,15 @@ def test_mc(directory, environment, endpoint):
     print(next(executable.parents[1].glob("conda-meta/minio-client-*.json")).stem)
 
     mc("alias", "set", "o3", endpoint, environment["AWS_ACCESS_KEY_ID"], environment["AWS_SECRET_ACCESS_KEY"])
+    assert "is ready" in mc("ready", "o3") and "is ready" in mc("ready", "--cluster-read", "o3")
     mc("mb", remote)
+    for arguments, page in [
+        (["admin", "info", "o3"], "migration.md"),
+        (["admin", "user", "add", "o3", "bob", "secret-of-bob"], "migration.md"),
+        (["watch", remote], "not supported"),
+    ]:
+        result = attempt([executable, "--config-dir", directory / "config", *arguments], {"MC_UPDATE": "off"})
+        assert page in result.stderr, result
     mc("mirror", source, f"{remote}/tree")
     assert mc("diff", source, f"{remote}/tree") == ""
     mc("mirror", f"{remote}/tree", directory / "back")

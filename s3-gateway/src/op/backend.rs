@@ -12,6 +12,7 @@ use ozone_client::upload::{Cluster, Sink};
 use ozone_client::{CallContext, Client, KeyReader, KeyWriter, Written};
 use ozone_common::Error;
 
+use crate::minio::health::{self, Service};
 use crate::response::ByteStream;
 
 /// Writes the data of one object or part. Dropping the writer before `finish` discards the data.
@@ -53,6 +54,10 @@ macro_rules! backend {
             ) -> impl Future<Output = Result<(), Error>> + Send {
                 std::future::ready(Ok(()))
             }
+            /// Returns what the cluster can do with data.
+            fn service(&self, _ctx: &CallContext) -> impl Future<Output = Service> + Send {
+                std::future::ready(Service { can_read: true, can_write: true })
+            }
             /// See `Client::stored_writer`.
             fn writer(
                 &self,
@@ -89,6 +94,9 @@ macro_rules! backend {
                 size_hint: Option<u64>,
             ) -> impl Future<Output = Result<(), Error>> + Send {
                 Client::await_placement(self, ctx, bucket, size_hint)
+            }
+            fn service(&self, ctx: &CallContext) -> impl Future<Output = Service> + Send {
+                health::service(self, ctx)
             }
             fn writer(
                 &self,
