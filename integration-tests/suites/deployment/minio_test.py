@@ -101,7 +101,7 @@ def test_built_in_policies_and_the_equivalents_of_mc_admin(directory):
         output(ozone("tenant create acme"))
         output(ozone("tenant user assign bob --tenant acme"))
         output(ozone("s3 policy attach readwrite -u acme$bob"))
-        bob = client(endpoint, exported(output(ozone("tenant user getsecret acme$bob"))))
+        bob = client(endpoint, exported(output(ozone("tenant user getsecret -e acme$bob"))))
         assert bob.list_buckets()["Buckets"] == []
         bob.create_bucket(Bucket="own")
         bob.put_object(Bucket="own", Key="key", Body=b"text")
