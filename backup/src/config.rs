@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ozone_common::config::{ByteSize, TimeSpan};
-use ozone_common::{Error, Result};
+use ozone_common::{Error, Result, check_ranges};
 use serde::{Deserialize, Serialize};
 
 use crate::s3;
@@ -76,9 +76,7 @@ impl Config {
     /// `InvalidArgument` with a message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
         let (interval_ms, retention_ms) = (self.interval.as_millis(), self.retention.as_millis());
-        if retention_ms == 0 {
-            return Err(Error::invalid("backup.retention must be greater than 0"));
-        }
+        check_ranges!("backup.", self; retention: TimeSpan::millis(1)..,)?;
         if self.is_scheduled() && !(1..=RETAINED_MAX).contains(&(retention_ms / interval_ms)) {
             let text = format!("backup.retention must be between 1 and {RETAINED_MAX} times backup.interval");
             return Err(Error::invalid(text));

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use http::Uri;
-use ozone_common::Error;
 use ozone_common::config::TimeSpan;
+use ozone_common::{Error, check_ranges};
 use ozone_rpc::address_range::AddressRange;
 use serde::{Deserialize, Serialize};
 
@@ -161,20 +161,14 @@ impl Config {
                 )));
             }
         }
-        if self.connections_max == 0 {
-            return Err(Error::invalid("console.connections_max: must be at least 1"));
-        }
-        for (name, timeout) in [
-            ("session_idle_timeout", self.session_idle_timeout),
-            ("session_lifetime", self.session_lifetime),
-            ("head_timeout", self.head_timeout),
-            ("body_timeout", self.body_timeout),
-            ("request_timeout", self.request_timeout),
-        ] {
-            if timeout < TimeSpan::secs(1) {
-                return Err(Error::invalid(format!("console.{name}: must be at least 1s")));
-            }
-        }
+        check_ranges!("console.", self;
+            connections_max: 1..,
+            session_idle_timeout: TimeSpan::secs(1)..,
+            session_lifetime: TimeSpan::secs(1)..,
+            head_timeout: TimeSpan::secs(1)..,
+            body_timeout: TimeSpan::secs(1)..,
+            request_timeout: TimeSpan::secs(1)..,
+        )?;
         self.oidc.validate().map_err(|reason| Error::invalid(format!("console.oidc.{reason}")))
     }
 }

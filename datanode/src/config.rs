@@ -3,9 +3,9 @@
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use ozone_common::config::{ByteSize, TimeSpan, Updates, list};
+use ozone_common::config::{ByteSize, TimeSpan, Updates, check_range, list};
 use ozone_common::limits::FRAME_PAYLOAD_MAX;
-use ozone_common::{Error, Result};
+use ozone_common::{Error, Result, check_ranges};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::types::INDEX_BYTES_MIN;
@@ -18,7 +18,7 @@ const HOST_MAX: usize = 253;
 /// Valid range of the disk balancer's threshold, as a fraction of a disk volume's capacity.
 const BALANCER_THRESHOLDS: std::ops::RangeInclusive<f64> = 0.01..=1.0;
 /// Minimum number of in-flight bytes that a block's writer needs to keep a disk busy: two full frames.
-const WINDOW_MIN: u64 = 2 * FRAME_PAYLOAD_MAX as u64;
+const WINDOW_MIN: ByteSize = ByteSize(2 * FRAME_PAYLOAD_MAX as u64);
 
 /// The `datanode` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,6 +90,9 @@ pub struct Config {
     /// The number of datanodes on this host, if it runs one per disk.
     #[serde(skip)] // Set from `cluster.disks`.
     pub datanodes_per_host: Option<NonZeroUsize>,
+    /// The directories in which this host may have an OM or an SCM, except those inside a disk volume.
+    #[serde(skip)] // Set from `om.data` and `scm.data`.
+    pub manager_directories: Vec<PathBuf>,
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
@@ -132,6 +135,7 @@ impl Default for Config {
             balancer_threshold: 0.1,
             security_enabled: false,
             datanodes_per_host: None,
+            manager_directories: Vec::new(),
             updates: Updates::default(),
         }
     }
@@ -162,23 +166,22 @@ impl Config {
         check(paths().all(|path| path != self.data), "volumes: must not contain the `data` directory itself")?;
         let is_printable = |path: &Path| path.to_str().is_some_and(|text| !text.chars().any(char::is_control));
         check(paths().all(is_printable), "volumes: paths must be UTF-8 without control characters")?;
-        check(self.copy_bandwidth.is_none_or(|it| it.get() >= 1 << 20), "copy_bandwidth: must be at least 1MiB")?;
-        check(self.compact_after >= TimeSpan::mins(1), "compact_after: must be at least 1min")?;
-        check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: must be at least 1s")?;
-        check(
-            BALANCER_THRESHOLDS.contains(&self.balancer_threshold),
-            "balancer_threshold: must be between 0.01 and 1",
-        )?;
-        check(self.connections > 0, "connections: must be at least 1")?;
-        check(
-            (1..=65_536).contains(&self.open_blocks_per_connection),
-            "open_blocks_per_connection: must be between 1 and 65536",
-        )?;
-        check(self.idle_timeout.as_millis() >= 1000, "idle_timeout: must be at least 1s")?;
-        check(self.in_flight_per_connection.get() >= WINDOW_MIN, "in_flight_per_connection: must be at least 8MiB")?;
-        check(self.queued_per_connection.get() >= 64 << 10, "queued_per_connection: must be at least 64KiB")?;
-        check(self.index_memory.as_usize() >= INDEX_BYTES_MIN, "index_memory: must be at least 32MiB")?;
-        check(self.open_blocks_memory.get() >= WINDOW_MIN, "open_blocks_memory: must be at least 8MiB")
+        if let Some(bandwidth) = &self.copy_bandwidth {
+            check_range("datanode.copy_bandwidth", bandwidth, ByteSize::mib(1).., "")?;
+        }
+        check_ranges!("datanode.", self;
+            reserved: ..=ByteSize::SETTING_MAX,
+            connections: 3.. => "each client needs three",
+            idle_timeout: TimeSpan::secs(1)..,
+            open_blocks_per_connection: 1..=65_536,
+            in_flight_per_connection: WINDOW_MIN..,
+            queued_per_connection: ByteSize::kib(64)..,
+            open_blocks_memory: WINDOW_MIN..=ByteSize::SETTING_MAX,
+            index_memory: ByteSize(INDEX_BYTES_MIN as u64)..,
+            disk_timeout: TimeSpan::secs(1)..,
+            compact_after: TimeSpan::mins(1)..,
+            balancer_threshold: BALANCER_THRESHOLDS,
+        )
     }
 
     /// Returns the directories of the disk volumes, or the default directory if none is configured.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ozone_client::Tuning;
 use ozone_client::fs::path::Root;
-use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan, Updates};
+use ozone_common::{Error, check_ranges};
 use ozone_rpc::address_range::AddressRange;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
@@ -224,7 +224,7 @@ impl Config {
     /// # Errors
     /// `InvalidArgument`, with a message that names the setting and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
-        self.client.validate().map_err(|error| error.context("fs.client"))?;
+        self.client.validate().map_err(|error| Error::invalid(format!("fs.client.{}", error.message)))?;
         self.root()?;
         self.root_mode()?;
         if !self.host.is_empty() {
@@ -246,30 +246,27 @@ impl Config {
         if self.rpc_protection.is_empty() {
             return Err(Error::invalid("fs.rpc_protection: must contain at least one level"));
         }
-        if self.connections_max == 0 {
-            return Err(Error::invalid("fs.connections_max: must be at least 1"));
-        }
-        if self.memory_max < ByteSize::mib(16) {
-            return Err(Error::invalid("fs.memory_max: must be at least 16MiB, to fit one stream in each direction"));
-        }
-        if self.unsynced_max < ByteSize::mib(1) {
-            return Err(Error::invalid("fs.unsynced_max: must be at least 1MiB"));
-        }
         for peer in &self.peer_gateways {
             let port = peer.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
                 return Err(Error::invalid(format!("fs.peer_gateways: `{peer}` is not a valid host:port address")));
             }
         }
-        if self.group_commit_delay > TimeSpan::millis(100) {
-            return Err(Error::invalid("fs.group_commit_delay: must be at most 100ms"));
-        }
-        for (name, timeout) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
-            if timeout < TimeSpan::secs(1) {
-                return Err(Error::invalid(format!("fs.{name}: must be at least 1s")));
-            }
-        }
-        Ok(())
+        check_ranges!("fs.", self;
+            connections_max: 1..,
+            memory_max: ByteSize::mib(16).. => "it must fit one stream in each direction",
+            unsynced_max: ByteSize::mib(1)..,
+            stall_timeout: TimeSpan::secs(1)..,
+            request_timeout: TimeSpan::secs(1)..,
+            group_commit_delay: ..=TimeSpan::millis(100),
+        )
+    }
+
+    /// Returns a message for each valid setting that does not do what it suggests.
+    pub fn warnings(&self) -> Vec<String> {
+        let text = "fs.kerberos.keytab is set, but the cluster is not secure, so clients need no ticket and can claim \
+                    any user name; set `cluster.data` or `cluster.certificates`, or run `ozone dev --secure`";
+        Vec::from_iter((self.kerberos.is_enabled() && !self.security_enabled).then(|| text.to_owned()))
     }
 
     /// Returns the permission bits of the `root_mode` setting.

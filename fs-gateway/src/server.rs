@@ -97,6 +97,9 @@ async fn start_services(
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
     config.validate()?;
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
     let kerberos = load_keytab(&config)?;
     install_metrics();
     let secure = config.security_enabled;

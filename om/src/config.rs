@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan, Updates};
-use ozone_common::limits::{CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
+use ozone_common::limits::{ALLOCATED_BLOCKS_MAX, CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
 use ozone_common::replication::Replication;
+use ozone_common::{Error, check_ranges};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_rpc::address::MemberAddress;
 use ozone_rpc::rate_limit::Limits;
@@ -15,11 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::background::notify::settings::{self as targets, KafkaTopic, Webhook};
 use crate::core::Settings;
 
-/// Minimum of `lease_soft_limit`: three times the interval at which writers renew their leases.
-const LEASE_LIMIT_MIN_MS: u64 = 60_000;
-
 /// LIMIT: minimum of `store_memory`. With less, the store would flush a new file every few hundred changes.
-const STORE_MEMORY_MIN: u64 = 16 << 20;
+const STORE_MEMORY_MIN: ByteSize = ByteSize::mib(16);
 
 /// Settings of the Ozone Manager (OM), in the section `om`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -257,30 +254,19 @@ impl Config {
     /// `InvalidArgument`, with a message that names the invalid setting and its allowed values.
     pub fn validate(&self) -> Result<(), Error> {
         check_address("om", self.member_address())?;
-        if self.grant_ttl.as_millis() < 2 * CLOCK_SKEW_MS {
-            return Err(Error::invalid("om.grant_ttl: must be at least 60s, because write tokens expire 30s earlier"));
-        }
-        if self.uncommitted_max < ByteSize::gib(4) {
-            return Err(Error::invalid("om.uncommitted_max: must be at least 4GiB, to fit the grants of one client"));
-        }
-        if self.read_token_ttl.as_millis() < 1000 {
-            return Err(Error::invalid("om.read_token_ttl: must be at least 1s"));
-        }
-        if self.lease_soft_limit.as_millis() < LEASE_LIMIT_MIN_MS {
-            return Err(Error::invalid("om.lease_soft_limit: must be at least 60s, because writers renew every 20s"));
-        }
-        if self.lease_hard_limit < self.lease_soft_limit {
-            return Err(Error::invalid("om.lease_hard_limit: must be at least om.lease_soft_limit"));
-        }
-        if self.store_memory.get() < STORE_MEMORY_MIN {
-            return Err(Error::invalid("om.store_memory: must be at least 16MiB"));
-        }
-        if self.inline_max.get() > INLINE_LENGTH_MAX as u64 {
-            return Err(Error::invalid(format!("om.inline_max: must be at most {INLINE_LENGTH_MAX} bytes")));
-        }
-        if self.pool_small_blocks == 0 || self.pool_large_blocks == 0 {
-            return Err(Error::invalid("om.pool_small_blocks and om.pool_large_blocks: must be at least 1"));
-        }
+        check_ranges!("om.", self;
+            grant_ttl: TimeSpan::millis(2 * CLOCK_SKEW_MS).. => "write tokens expire 30s earlier",
+            uncommitted_max: ByteSize::gib(4).. => "it must fit the grants of one client",
+            pool_small_blocks: 1..=ALLOCATED_BLOCKS_MAX,
+            pool_large_blocks: 1..=ALLOCATED_BLOCKS_MAX,
+            pool_ttl: TimeSpan::millis(1).. => "every block ID passes through the pool",
+            read_token_ttl: TimeSpan::secs(1)..,
+            inline_max: ..=ByteSize(INLINE_LENGTH_MAX as u64),
+            store_memory: STORE_MEMORY_MIN..,
+            disk_reserve: ..=ByteSize::SETTING_MAX,
+            lease_soft_limit: TimeSpan::secs(60).. => "writers renew their leases every 20s",
+            lease_hard_limit: self.lease_soft_limit.. => "that is om.lease_soft_limit",
+        )?;
         if let Err(error) = self.bucket_replication("") {
             return Err(error.context("om.replication"));
         }

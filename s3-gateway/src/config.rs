@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use ozone_client::Tuning;
-use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::replication::Replication;
+use ozone_common::{Error, check_ranges};
 pub use ozone_kms::Impersonation as KmsImpersonation;
 use ozone_kms::Source as KmsSource;
 use ozone_rpc::rate_limit::Limits;
@@ -65,7 +65,7 @@ pub struct Config {
     /// Addresses of the OMs.
     #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]
     pub om_addresses: Vec<String>,
-    /// Addresses of the SCMs, from which the gateway gets its certificate and keys. Unused without certificates.
+    /// Addresses of the SCMs, from which the gateway gets its certificate, its keys and the health of the cluster.
     #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
     pub scm_addresses: Vec<String>,
     /// Maximum number of concurrent connections per endpoint (HTTP and HTTPS). Further connections replace idle ones,
@@ -248,7 +248,7 @@ impl Config {
     /// # Errors
     /// `InvalidArgument`, with a message that names the setting and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
-        self.client.validate().map_err(|error| error.context("s3.client"))?;
+        self.client.validate().map_err(|error| Error::invalid(format!("s3.client.{}", error.message)))?;
         if self.om_addresses.is_empty() {
             return Err(Error::invalid("s3.om_addresses: must contain at least one address"));
         }
@@ -285,28 +285,17 @@ impl Config {
         if !self.plain && self.tls_certificate.is_none() {
             return Err(Error::invalid("s3.plain: can be false only if s3.tls_certificate and s3.tls_key are set"));
         }
-        for (name, limit) in [("connections_max", self.connections_max), ("requests_max", self.requests_max)] {
-            if limit == 0 {
-                return Err(Error::invalid(format!("s3.{name}: must be at least 1")));
-            }
-        }
         KmsSource::new(&self.kms_settings())?;
         self.validate_oidc()?;
-        if self.memory_max < ByteSize::mib(16) {
-            return Err(Error::invalid(
-                "s3.memory_max: must be at least 16MiB, to fit the buffers of one large object",
-            ));
-        }
-        for (name, timeout) in [
-            ("head_timeout", self.head_timeout),
-            ("body_timeout", self.body_timeout),
-            ("request_timeout", self.request_timeout),
-        ] {
-            if timeout < TimeSpan::secs(1) {
-                return Err(Error::invalid(format!("s3.{name}: must be at least 1s")));
-            }
-        }
-        Ok(())
+        check_ranges!("s3.", self;
+            connections_max: 1..,
+            requests_max: 1..,
+            memory_max: ByteSize::mib(16).. => "it must fit the buffers of one large object",
+            uncommitted_max: ByteSize::mib(1).. => "it also limits the size of each upload",
+            head_timeout: TimeSpan::secs(1)..,
+            body_timeout: TimeSpan::secs(1)..,
+            request_timeout: TimeSpan::secs(1)..,
+        )
     }
 }
 

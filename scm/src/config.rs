@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use ozone_common::config::{ByteSize, TimeSpan, Updates};
-use ozone_common::{Error, Result};
+use ozone_common::{Error, Result, check_ranges};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_proto::scm::v1::AuthoritySeed;
 use ozone_rpc::address::MemberAddress;
@@ -177,38 +177,36 @@ impl Config {
     /// `InvalidArgument` with a one-line message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
         check_address("scm", self.member_address())?;
-        let check =
-            |is_valid: bool, text: &str| if is_valid { Ok(()) } else { Err(Error::invalid(format!("scm: {text}"))) };
-        check(self.heartbeat.as_millis() > 0, "heartbeat must be greater than 0")?;
-        check(
-            self.stale_after.as_millis() >= 3 * self.heartbeat.as_millis(),
-            "stale_after must be at least 3 times the heartbeat interval",
+        check_ranges!("scm.", self;
+            certificate_lifetime: TimeSpan::secs(3)..,
+            admin_certificate_lifetime: TimeSpan::secs(3)..,
+            key_rotation_interval: TimeSpan::secs(1)..,
+            key_retention: TimeSpan::mins(1)..,
+            rotation_grace: TimeSpan::secs(1)..,
+            cache: ByteSize::mib(4)..,
+            disk_reserve: ..=ByteSize::SETTING_MAX,
+            heartbeat: TimeSpan::millis(1)..,
+            stale_after: TimeSpan::millis(60).. => "a datanode sends at most one heartbeat in 20ms",
+            container_size: ByteSize::mib(1)..,
+            open_containers: 1..=64,
+            min_free_space: ..=ByteSize::SETTING_MAX,
+            balancer_threshold: BALANCER_THRESHOLDS,
+            replication_interval: TimeSpan::millis(1)..,
+            replication_tasks_max: 1..,
+            rack_replication_tasks_max: 1..,
+            safemode_container_threshold: 0.0..=1.0,
         )?;
-        check(self.dead_after > self.stale_after, "dead_after must be longer than stale_after")?;
-        check(self.container_size.get() >= 1 << 20, "container_size must be at least 1MiB")?;
-        check(self.replication_interval.as_millis() > 0, "replication_interval must be greater than 0")?;
-        check(
-            self.replication_tasks_max.min(self.rack_replication_tasks_max) > 0,
-            "replication_tasks_max and rack_replication_tasks_max must be at least 1",
-        )?;
-        check((1..=64).contains(&self.open_containers), "open_containers must be between 1 and 64")?;
-        check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold must be between 0.01 and 1")?;
-        check(
-            self.topology_table.is_none() || self.topology_script.is_none(),
-            "topology_table and topology_script cannot both be set",
-        )?;
-        check(
-            (0.0..=1.0).contains(&self.safemode_container_threshold),
-            "safemode_container_threshold must be between 0 and 1",
-        )?;
-        check(
-            self.certificate_lifetime.min(self.admin_certificate_lifetime) >= TimeSpan::secs(3),
-            "certificate_lifetime and admin_certificate_lifetime must be at least 3s",
-        )?;
-        check(self.key_rotation_interval >= TimeSpan::secs(1), "key_rotation_interval must be at least 1s")?;
-        check(self.key_retention >= TimeSpan::mins(1), "key_retention must be at least 1min")?;
-        check(self.rotation_grace >= TimeSpan::secs(1), "rotation_grace must be at least 1s")?;
-        check(self.cache.get() >= 4 << 20, "cache must be at least 4MiB")
+        let Self { heartbeat, stale_after, dead_after, .. } = *self;
+        let conflict = if stale_after.as_millis() < 3 * heartbeat.as_millis() {
+            format!("scm.stale_after: must be at least 3 times scm.heartbeat ({heartbeat})")
+        } else if dead_after <= stale_after {
+            format!("scm.dead_after: must be longer than scm.stale_after ({stale_after})")
+        } else if self.topology_table.is_some() && self.topology_script.is_some() {
+            "scm.topology_table and scm.topology_script cannot both be set".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(conflict))
     }
 }
 
@@ -238,7 +236,7 @@ mod tests {
         for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
-            assert!(config.validate().unwrap_err().message.starts_with("scm: "));
+            assert!(config.validate().unwrap_err().message.starts_with("scm."));
         }
     }
 }

@@ -57,7 +57,7 @@ pub struct Settings {
     pub client: ClientConfig,
     /// The layout that `ozone dev` saves between starts. The roles ignore this section.
     pub dev: DevConfig,
-    /// Messages about paths that [`Settings::load`] accepted with an outdated meaning.
+    /// Messages about paths that [`Settings::load`] accepted with an outdated meaning, and variables that it ignored.
     #[serde(skip)]
     pub warnings: Vec<String>,
     /// The settings that [`Settings::load`] derived from another one, each with the name of its source.
@@ -251,6 +251,7 @@ impl Settings {
         let origins = crate::Origins::load(sources)?;
         settings.derive_addresses(&origins)?;
         settings.resolve_paths(sources.file.as_deref())?;
+        settings.warnings.extend(crate::check::ignored_variables(std::env::vars_os().map(|(name, _)| name)));
         settings.derive_directories(sources)?;
         settings.derive_disks(env)?;
         settings.share_memory(&origins)?;
@@ -377,18 +378,14 @@ impl Settings {
         self.fs.validate().map_err(invalid)?;
         self.console.validate().map_err(invalid)?;
         self.backup.validate().map_err(invalid)?;
-        for (name, count) in [("dev.oms", self.dev.oms), ("dev.scms", self.dev.scms)] {
-            if !(1..=MANAGERS_MAX).contains(&count) {
-                return Err(Error::Settings(format!("{name} must be between 1 and {MANAGERS_MAX}")));
-            }
-        }
-        if !(1..=DATANODES_MAX).contains(&self.dev.datanodes) {
-            return Err(Error::Settings(format!("dev.datanodes must be between 1 and {DATANODES_MAX}")));
-        }
-        if !(1..=VOLUMES_MAX).contains(&self.dev.volumes) {
-            return Err(Error::Settings(format!("dev.volumes must be between 1 and {VOLUMES_MAX}")));
-        }
-        Ok(())
+        self.client.tuning.validate().map_err(|error| Error::Settings(format!("client.tuning.{}", error.message)))?;
+        let checked = ozone_common::check_ranges!("dev.", self.dev;
+            oms: 1..=MANAGERS_MAX,
+            scms: 1..=MANAGERS_MAX,
+            datanodes: 1..=DATANODES_MAX,
+            volumes: 1..=VOLUMES_MAX,
+        );
+        checked.map_err(invalid)
     }
 
     /// Returns the settings of OM `n` in the development cluster whose directory is `home`. In a group of several, a

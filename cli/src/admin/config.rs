@@ -5,8 +5,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use ozone_client::proto::scm::v1::{
-    ChangeSetting, DifferenceKind, ListSettings, SettingDifference, SettingsReport, StoredSetting,
+    ChangeSetting, DifferenceKind, ListNodes, ListSettings, SettingDifference, SettingsReport, StoredSetting,
 };
+use ozone_client::proto::space::Space;
+use ozone_common::config::ByteSize;
 use ozone_common::replication::Replication;
 use ozone_common::telemetry::print_stderr;
 use ozone_server::{Origin, is_cluster_setting, is_reloadable, resolve_cluster_setting};
@@ -86,6 +88,9 @@ impl Command {
                     if let Some(replication) = &replication {
                         crate::sh::replication::warn(&connection, replication).await;
                     }
+                    if let Err(error) = warn_of_datanodes(&connection, &name, &report).await {
+                        print_stderr(format_args!("warning: failed to compare {name} with the datanodes: {error}"));
+                    }
                     return Ok(report);
                 }
                 sleep(POLL_INTERVAL).await;
@@ -105,6 +110,33 @@ fn check_replication(name: &str, value: &str) -> Result<()> {
     ensure!(!value.is_empty(), "the value of `{name}` is empty; to remove it, run `ozone admin config unset {name}`");
     if value.parse().is_ok_and(|replication: Replication| replication.replicas() == 1) {
         print_stderr(format_args!("warning: data that is written with {value} survives no failure"));
+    }
+    Ok(())
+}
+
+/// Warns if the stored value of `name` asks more of the datanodes than they have.
+async fn warn_of_datanodes(connection: &Connection, name: &str, report: &SettingsReport) -> Result<()> {
+    let is_about_datanodes = matches!(name, "scm.min_free_space" | "scm.safemode_min_datanodes");
+    let Some(setting) = stored(report).iter().find(|setting| is_about_datanodes && setting.name == name) else {
+        return Ok(());
+    };
+    let value = setting.value.trim_matches('"');
+    let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), ListNodes::default()).await?.nodes;
+    nodes.retain(|node| node.health != "DEAD");
+    let count = nodes.len();
+    if name == "scm.min_free_space" {
+        let needed: ByteSize = value.parse()?;
+        let short = nodes.iter().filter(|node| Space::of(node).available < needed.get()).count();
+        if short > 0 {
+            print_stderr(format_args!(
+                "warning: {short} of {count} datanodes have less than {needed} free, and will get no new data once the \
+                 SCMs restart"
+            ));
+        }
+    } else if value.parse::<usize>()? > count {
+        print_stderr(format_args!(
+            "warning: the cluster has only {count} datanodes, so it will accept no writes once the SCMs restart"
+        ));
     }
     Ok(())
 }
@@ -156,7 +188,7 @@ impl From<&SettingDifference> for Difference {
             DifferenceKind::Overridden => "is also set on these hosts, to no effect; remove it from their settings",
             DifferenceKind::Disagreement => "differs between hosts; store one value with `ozone admin config set`",
             DifferenceKind::NeedsRestart => "keeps its earlier value on these hosts until you restart them",
-            DifferenceKind::Rejected => "is ignored on these hosts, because it conflicts with their own settings",
+            DifferenceKind::Rejected => "is ignored on these hosts, because it is invalid there",
             DifferenceKind::Unspecified => "differs on these hosts",
         };
         let hosts = difference.hosts.iter().map(|one| HostValue { host: one.host.clone(), value: one.value.clone() });

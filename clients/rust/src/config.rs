@@ -1,9 +1,9 @@
 //! Client configuration: the cluster's addresses, the client's identity and tuning settings.
 
-use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_MAX};
 use ozone_common::peer::ClusterSecret;
+use ozone_common::{Error, check_ranges};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::UserCredential;
 use ozone_rpc::tls::Tls;
@@ -157,27 +157,25 @@ impl Tuning {
     /// # Errors
     /// `InvalidArgument` with a message that names the setting and its valid range.
     pub fn validate(&self) -> Result<(), Error> {
-        let window = BYTES_PER_CHECKSUM as u64;
-        let chunk = self.chunk_size.get();
-        if chunk == 0 || chunk > FRAME_PAYLOAD_MAX as u64 || !chunk.is_multiple_of(window) {
-            return Err(Error::invalid("chunk_size: must be a multiple of 16 KiB between 16 KiB and 4 MiB"));
+        check_ranges!("", self;
+            chunk_size: ByteSize::kib(16)..=ByteSize(FRAME_PAYLOAD_MAX as u64),
+            read_size: ByteSize::kib(16)..=ByteSize::mib(64),
+            prefetch: 1..=64,
+            lease_blocks_max: 1..=1024,
+            step_timeout: TimeSpan::millis(10).. => "a step includes a request to the OM or a sync of a disk",
+            connect_timeout: TimeSpan::millis(1)..,
+        )?;
+        for (name, size) in [("chunk_size", self.chunk_size), ("read_size", self.read_size)] {
+            if !size.get().is_multiple_of(BYTES_PER_CHECKSUM as u64) {
+                return Err(Error::invalid(format!("{name}: must be a multiple of 16KiB")));
+            }
         }
-        let read = self.read_size.get();
-        if read == 0 || read > 64 << 20 || !read.is_multiple_of(window) {
-            return Err(Error::invalid("read_size: must be a multiple of 16 KiB between 16 KiB and 64 MiB"));
-        }
-        let block = self.block_size.get();
+        let (block, chunk) = (self.block_size.get(), self.chunk_size.get());
         if block < chunk || block > BLOCK_LENGTH_MAX || !block.is_multiple_of(chunk) {
             return Err(Error::invalid("block_size: must be a multiple of chunk_size and at most 256 MiB"));
         }
-        if self.prefetch == 0 || self.prefetch > 64 {
-            return Err(Error::invalid("prefetch: must be between 1 and 64"));
-        }
-        if self.lease_blocks_max == 0 || self.lease_blocks_max > 1024 {
-            return Err(Error::invalid("lease_blocks_max: must be between 1 and 1024"));
-        }
         if self.hedge_min > self.hedge_max {
-            return Err(Error::invalid("hedge_min: must be at most hedge_max"));
+            return Err(Error::invalid(format!("hedge_min: must be at most hedge_max ({})", self.hedge_max)));
         }
         Ok(())
     }

@@ -78,7 +78,8 @@ def test_hosts_that_disagree_are_reported_and_then_share_one_value(servers):
 
     h1.fails("admin config set om.replicaton ONE", "did you mean `om.replication`?")
     h1.fails("admin config set om.data /tmp", "not a cluster setting")
-    h1.fails("admin config set scm.dead_after 1s", "dead_after must be longer than stale_after")
+    h1.fails("admin config set scm.dead_after 1s", "scm.dead_after: must be longer than scm.stale_after (")
+    h1.fails("admin config set scm.open_containers 0", "scm.open_containers: must be between 1 and 64")
     h1.fails("admin config set om.admins []", "lock every admin out")
 
     # Only the SCM of h2 has a heartbeat that is too long for this value.
@@ -100,7 +101,7 @@ def test_hosts_that_disagree_are_reported_and_then_share_one_value(servers):
     h4.start()
     h4.wait_until_ready()
     assert region(h4) == "eu-north-1"
-    rejected = {h2.address: "scm: stale_after must be at least 3 times the heartbeat interval"}
+    rejected = {h2.address: "scm.stale_after: must be at least 3 times scm.heartbeat (2s)"}
     wait_for_differences(h1, heartbeats | {("scm.stale_after", "REJECTED"): rejected})
 
     h1.run("admin config unset s3.region")

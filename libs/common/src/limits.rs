@@ -14,6 +14,8 @@ pub const NAME_LENGTH_MAX: usize = 63;
 pub const NAME_LENGTH_MIN: usize = 3;
 /// Maximum length of a user name, in bytes.
 pub const USER_LENGTH_MAX: usize = 255;
+/// Maximum number of blocks that the SCM allocates in one call.
+pub const ALLOCATED_BLOCKS_MAX: u32 = 1 << 16;
 /// Maximum number of keys in one `DeleteKeys` call (S3's `DeleteObjects`).
 pub const DELETE_KEYS_MAX: usize = 1000;
 /// Maximum number of keys in one `StatKeys` call.

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;
-use ozone_common::limits::BLOCK_LENGTH_MAX;
+use ozone_common::limits::{ALLOCATED_BLOCKS_MAX, BLOCK_LENGTH_MAX};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::{container_id, datanode_id};
@@ -16,8 +16,6 @@ use crate::plan::placement::RETRY_AFTER_MS;
 use crate::scm::Scm;
 use crate::tables::deleted_block::Range;
 
-/// LIMIT: maximum number of blocks in one allocation.
-const BLOCKS_MAX: u32 = 1 << 16;
 /// LIMIT: maximum number of datanodes in one request.
 const NODES_MAX: usize = 1024;
 /// LIMIT: maximum number of containers and ranges in one delete request. It is more than one OM command can free.
@@ -56,9 +54,9 @@ fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command
             "cannot allocate blocks with replication `{replication}`, which is only used for packing"
         )));
     }
-    if !(1..=BLOCKS_MAX).contains(&request.count) {
+    if !(1..=ALLOCATED_BLOCKS_MAX).contains(&request.count) {
         return Err(Error::invalid(format!(
-            "cannot allocate {} blocks; the count must be between 1 and {BLOCKS_MAX}",
+            "cannot allocate {} blocks; the count must be between 1 and {ALLOCATED_BLOCKS_MAX}",
             request.count
         )));
     }

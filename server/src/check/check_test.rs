@@ -44,6 +44,8 @@ async fn settings_that_cannot_work_are_errors() {
         ("s3.tls_certificate = 'missing'\ns3.tls_key = 'missing'", "s3.tls_"),
         ("fs.tls_certificate = 'empty'\nfs.tls_key = 'empty'", "fs.tls_"),
         ("fs.kerberos = { keytab = '/missing/keytab', principal = 'nn/h1@A' }", "cannot read the keytab"),
+        ("om.disk_reserve = '900PiB'", "om.disk_reserve: must be at most "),
+        ("datanode.reserved = '900PiB'", "which is half of the file system of"),
         ("om.metrics_token_file = 'missing'", "om.metrics_token_file: "),
         ("om.webhooks.a = { url = 'http://localhost/', token_file = 'missing' }", "om.webhooks.a"),
     ] {
@@ -64,6 +66,11 @@ async fn settings_that_work_get_at_most_a_warning() {
         ("cluster.certificates = 'new'\ns3.http_bind = '0.0.0.0:1'\nfs.http_bind = '0.0.0.0:1'", "cannot share a host"),
         ("datanode.volumes = ['empty', 'new']", "datanode.volumes: cannot write to"),
         ("scm.topology_table = 'empty'", "lists no datanodes"),
+        ("scm.min_free_space = '900PiB'", "exceeds the size of this host's largest disk"),
+        (
+            "cluster.roles = ['om']\nfs.kerberos = { keytab = '/keytab', principal = 'nn/h1@A' }",
+            "the cluster is not secure",
+        ),
         ("om.grant_ttl = '1h'", "scm.allocated_close_after (30min) should be longer"),
         ("cluster.memory = '1GiB'\nom.store_memory = '1GiB'", "but the host has 1024 MiB"),
     ] {

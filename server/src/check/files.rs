@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use ozone_backup::{Key, Target};
+use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_scm::observe::topology::Table;
@@ -14,7 +15,7 @@ use crate::apply::Startup;
 use crate::certificates::check_site_files;
 use crate::paths::may_exist;
 use crate::permissions::data_directories;
-use crate::{Role, Settings, as_owner};
+use crate::{Role, Settings, VolumeFolder, as_owner};
 
 /// Checks that `path` is a writable directory, or could be created as one.
 fn check_directory(path: &Path) -> io::Result<()> {
@@ -58,7 +59,7 @@ impl Check<'_> {
         }
     }
 
-    pub(super) fn directories(&mut self) {
+    pub(super) fn directories(&mut self, env: &Env) {
         let Settings { cluster, telemetry, .. } = self.settings;
         // A host with `cluster.disks` starts without any one of them.
         let is_on_disk = |role: Role| role.is_manager() && self.settings.disk_for(role).is_some();
@@ -70,13 +71,13 @@ impl Check<'_> {
                 Role::Scm(_) => ("scm.data", &scm.data),
                 Role::Datanode(_) => {
                     // A datanode starts as long as one of its volumes is usable.
-                    let is_fatal = datanode.volumes.iter().all(|volume| check_directory(&volume.path).is_err());
-                    let (name, is_fatal) = if self.settings.has_disks() {
-                        ("cluster.disks", false)
-                    } else {
-                        ("datanode.volumes", is_fatal)
+                    let is_usable = |volume: &VolumeFolder| check_directory(&volume.path).is_ok();
+                    let (name, is_fatal) = match self.settings.has_disks() {
+                        true => ("cluster.disks", false),
+                        false => ("datanode.volumes", !datanode.volumes.iter().any(is_usable)),
                     };
-                    for volume in &datanode.volumes {
+                    let hangs = |path: &Path| env.disk.space(path).is_err_and(|it| it.kind() == ErrorKind::TimedOut);
+                    for volume in datanode.volumes.iter().filter(|volume| !hangs(&volume.path)) {
                         self.writable(name, &volume.path, check_directory(&volume.path), is_fatal);
                     }
                     ("datanode.data", &datanode.data)
@@ -97,6 +98,52 @@ impl Check<'_> {
             if let Some(path) = path {
                 self.writable(name, path, check_log_file(path), true);
             }
+        }
+    }
+
+    /// Checks the settings that keep space free against the size of the disks.
+    pub(super) fn reserves(&mut self, env: &Env) {
+        // `directories` reports a path that cannot be examined.
+        let capacity = |path: &Path| {
+            let mut spaces = path.ancestors().map(|ancestor| env.disk.space(ancestor));
+            let existing = spaces.find(|space| !space.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound))?;
+            existing.ok().map(|space| space.capacity)
+        };
+        let rounded = |bytes: u64| ByteSize(bytes >> 20 << 20);
+        let mut largest_volume = None;
+        for role in self.roles.clone() {
+            let Settings { om, scm, datanode, .. } = self.settings.for_role(role);
+            let (name, reserve, paths) = match role {
+                Role::Om(_) => ("om.disk_reserve", om.disk_reserve, vec![om.data]),
+                Role::Scm(_) => ("scm.disk_reserve", scm.disk_reserve, vec![scm.data]),
+                Role::Datanode(_) => {
+                    let volumes = datanode.volumes.iter().map(|volume| volume.path.clone());
+                    let default = datanode.volumes.is_empty().then_some(datanode.data);
+                    ("datanode.reserved", datanode.reserved, volumes.chain(default).collect())
+                }
+                Role::S3g | Role::Httpfs | Role::Console => continue,
+            };
+            let disks: Vec<_> = paths.iter().filter_map(|path| Some((path, capacity(path)?))).collect();
+            // A disk accepts writes only while the reserve is allocated and as much again is free.
+            let too_small: Vec<_> = disks.iter().filter(|(_, capacity)| reserve.get() > capacity / 2).collect();
+            // One small disk leaves the others usable.
+            let is_fatal = too_small.len() == paths.len() && !self.settings.has_disks();
+            for (path, capacity) in too_small {
+                let (max, path) = (rounded(capacity / 2), path.display());
+                let text = format!("{name}: must be at most {max}, which is half of the file system of `{path}`");
+                self.findings.add(is_fatal, text);
+            }
+            if !role.is_manager() {
+                largest_volume = largest_volume.max(disks.iter().map(|(_, capacity)| *capacity).max());
+            }
+        }
+        let needed = self.settings.scm.min_free_space;
+        // The datanodes of other hosts may have larger disks.
+        if let Some(largest) = largest_volume.filter(|largest| needed.get() > *largest) {
+            let largest = rounded(largest);
+            let text =
+                format!("scm.min_free_space ({needed}) exceeds the size of this host's largest disk ({largest})");
+            self.findings.add(false, text);
         }
     }
 

@@ -7,9 +7,13 @@
 mod check_test;
 mod files;
 mod listeners;
+#[cfg(test)]
+mod range_test;
+mod variables;
 
 use ozone_common::env::Env;
 
+pub(crate) use self::variables::ignored_variables;
 use crate::{Role, Settings};
 
 /// Selects what [`Settings::check`] examines.
@@ -75,9 +79,11 @@ impl Settings {
         check.listeners();
         check.distinct_directories();
         if !options.is_other_host {
-            check.findings.errors.extend(self.disk_errors(env));
-            check.findings.warnings.extend(self.disk_warnings(env));
-            check.directories();
+            let timed = self.with_disk_timeout(crate::DISK_WAIT_MAX, env);
+            check.findings.errors.extend(self.disk_errors(&timed));
+            check.findings.warnings.extend(self.disk_warnings(&timed));
+            check.directories(&timed);
+            check.reserves(&timed);
             check.files(env).await;
         }
         if !options.is_other_host || cluster.memory.is_some() {
@@ -89,8 +95,9 @@ impl Settings {
     /// Returns the warnings that depend neither on the machine nor on the host's roles.
     fn advice(&self) -> Vec<String> {
         let filter = self.log_filter().map(|filter| filter.warnings).unwrap_or_default();
-        let mut warnings = [self.warnings.clone(), filter, self.s3.warnings(), self.security_warnings()].concat();
-        let Self { om, scm, .. } = self;
+        let Self { om, scm, s3, fs, .. } = self;
+        let mut warnings =
+            [self.warnings.clone(), filter, s3.warnings(), fs.warnings(), self.security_warnings()].concat();
         for (name, value) in
             [("key_retention", scm.key_retention), ("allocated_close_after", scm.allocated_close_after)]
         {

@@ -60,6 +60,12 @@ fn a_host_leaves_out_only_the_values_that_are_invalid_on_it() {
     for (flags, values, rejected) in [
         ("", together.to_owned(), ""),
         ("", format!("{together} scm.open_containers=0 s3.region=7"), "s3.region scm.open_containers"),
+        // Release 0.2.0 has stored these.
+        (
+            "",
+            "scm.min_free_space='15EB' scm.heartbeat='1ms' scm.stale_after='3ms'".to_owned(),
+            "scm.min_free_space scm.stale_after",
+        ),
         ("scm.heartbeat=4s", "scm.stale_after='5s' scm.dead_after='1h'".to_owned(), "scm.stale_after"),
         (
             "backup.target=/b",
@@ -85,9 +91,10 @@ fn a_change_is_normalized_or_refused_with_its_cause() {
         ("om.admins", Some("a, b"), r#"om.admins = Some("[\"a\", \"b\"]")"#),
         ("scm.copies", Some("7"), r#"scm.replication_tasks_max = Some("7")"#),
         ("scm.dead_after", None, "scm.dead_after = None"),
-        ("scm.stale_after", None, "dead_after must be longer than stale_after"),
-        ("scm.stale_after", Some("1h"), "dead_after must be longer than stale_after"),
+        ("scm.stale_after", None, "must be longer than scm.stale_after"),
+        ("scm.stale_after", Some("1h"), "must be longer than scm.stale_after"),
         ("scm.heartbeat", Some("soon"), "scm.heartbeat: invalid duration"),
+        ("scm.container_size", Some("0"), "scm.container_size: must be at least 1MiB"),
         ("backup.interval", Some("40d"), "backup.retention must be between"),
         ("om.replication", Some("many"), "om.replication: "),
         ("s3.region", Some("a\"\nom.data = \"/x"), "s3.region"),

@@ -8,12 +8,14 @@ mod alias;
 pub mod list;
 mod load;
 mod quantity;
+mod range;
 mod render;
 mod units;
 mod updates;
 
 pub use alias::{ALIASES, Alias, current_name};
 pub use load::{ConfigError, Sources, load, nearest, parse};
+pub use range::check_range;
 pub use render::{Definition, render};
 pub use units::{ByteSize, TimeSpan};
 pub use updates::{UpdateSender, Updates};

@@ -21,6 +21,9 @@ const SIZE_UNITS: [(&str, u64); 6] =
 const SIZE_HELP: &str = "a number with an optional unit (B, KiB, MiB, GiB, TiB or PiB), such as `256MiB`";
 
 impl ByteSize {
+    /// LIMIT: the maximum of a setting that is added to or multiplied. No disk or memory is as large.
+    pub const SETTING_MAX: Self = Self(1 << 60);
+
     /// Returns a size of `n` KiB.
     pub const fn kib(n: u64) -> Self {
         Self(n << 10)
