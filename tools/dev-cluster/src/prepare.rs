@@ -52,9 +52,10 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
     let is_restart = file.is_some();
     let is_initialized = is_restart && lock.is_some();
     let mut settings = load_settings(file, spec, &home)?;
+    let had_tls = [&settings.s3.tls_certificate, &settings.fs.tls_certificate].map(Option::is_some);
     apply_spec(&mut settings, spec, &home, is_restart)?;
     let declared = Startup::load(&settings)?;
-    let reservations = reserve_ports(&mut settings, spec, is_restart, env)?;
+    let reservations = reserve_ports(&mut settings, spec, is_restart, had_tls, env)?;
     share_addresses(&mut settings);
     settings.validate()?;
 
@@ -150,14 +151,28 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
         (s3.tls_certificate, s3.tls_key) = (Some(certificate.clone()), Some(key.clone()));
     }
     let (ports, defaults) = (&spec.ports, Settings::default());
-    for (own_certificate, own_key, bind, default_bind, plain_port) in [
-        (&mut s3.tls_certificate, &mut s3.tls_key, &mut s3.tls_bind, defaults.s3.tls_bind, ports.s3),
-        (&mut fs.tls_certificate, &mut fs.tls_key, &mut fs.tls_bind, defaults.fs.tls_bind, ports.webhdfs),
+    let has_default_port =
+        |bind: &String, default: &String, requested: Option<u16>| requested.is_none() && bind == default;
+    for (own_certificate, own_key, bind, default_bind, is_default) in [
+        (
+            &mut s3.tls_certificate,
+            &mut s3.tls_key,
+            &mut s3.tls_bind,
+            &defaults.s3.tls_bind,
+            has_default_port(&s3.bind, &defaults.s3.bind, ports.s3),
+        ),
+        (
+            &mut fs.tls_certificate,
+            &mut fs.tls_key,
+            &mut fs.tls_bind,
+            &defaults.fs.tls_bind,
+            has_default_port(&fs.bind, &defaults.fs.bind, ports.webhdfs),
+        ),
     ] {
         if spec.secure && own_certificate.is_none() {
             (*own_certificate, *own_key) = (Some(certificate.clone()), Some(key.clone()));
             // Leave the default port to the cluster that has the other default ports.
-            if *bind == default_bind && (is_restart || plain_port.is_some()) {
+            if bind == default_bind && !is_default {
                 *bind = "127.0.0.1:0".into();
             }
         }
@@ -172,16 +187,19 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
 }
 
 /// Chooses and reserves every port. A flag takes precedence over the port of the previous start. At the first start,
-/// the S3 gateway requires its default port, and the other listeners use theirs if they are free.
+/// the S3 gateway requires its default port, and the other listeners use theirs if they are free. `had_tls` says
+/// whether S3 and WebHDFS had a certificate before this start.
 fn reserve_ports<'a>(
     settings: &'a mut Settings,
     spec: &ClusterSpec,
     is_restart: bool,
+    had_tls: [bool; 2],
     env: &Env,
 ) -> Result<Vec<Reservation>, Error> {
-    // A cluster that was created without a console has no port for it, and another cluster may have the default one.
-    let default_console = Settings::default().console;
-    let is_console_default = |bind: &String| [&default_console.bind, &default_console.http_bind].contains(&bind);
+    // A cluster that was created without a console or TLS has no port for it, and another may have the default one.
+    let Settings { console, s3, fs, .. } = Settings::default();
+    let new_tls = [s3.tls_bind, fs.tls_bind].into_iter().zip(had_tls).filter(|(_, had)| !had).map(|(bind, _)| bind);
+    let unclaimed: Vec<String> = new_tls.chain([console.bind, console.http_bind]).collect();
     let (mut requests, mut targets) = (Vec::new(), Vec::new());
     let mut add_request =
         |bind: &'a mut String, requested: Option<u16>, requires_default: bool, listener: String, flag: &'static str| {
@@ -189,7 +207,9 @@ fn reserve_ports<'a>(
             let choice = match (requested, address.port()) {
                 (Some(0), _) | (None, 0) => PortChoice::Any,
                 (Some(port), _) => PortChoice::Fixed(port),
-                (None, port) if requires_default || is_restart && !is_console_default(bind) => PortChoice::Fixed(port),
+                (None, port) if requires_default || is_restart && !unclaimed.contains(&*bind) => {
+                    PortChoice::Fixed(port)
+                }
                 (None, port) => PortChoice::Preferred(port),
             };
             requests.push(PortRequest { address, choice, purpose: Purpose { listener, flag } });
@@ -449,6 +469,19 @@ mod tests {
         assert_eq!(read(), pair);
     }
 
+    #[test]
+    fn a_cluster_that_becomes_secure_has_the_default_tls_ports_if_it_has_the_other_defaults() {
+        let root = tempfile::tempdir().unwrap();
+        let (home, _) = Home::inspect(&root.path().join("ozone"), &Env::system()).unwrap();
+        let secure = ClusterSpec { secure: true, ..ClusterSpec::default() };
+        for (plain, tls) in [("127.0.0.1:9878", "127.0.0.1:9879"), ("127.0.0.1:20000", "127.0.0.1:0")] {
+            let mut settings = Settings::default();
+            settings.s3.bind = plain.into();
+            apply_spec(&mut settings, &secure, &home, true).unwrap();
+            assert_eq!([settings.s3.tls_bind, settings.fs.tls_bind], [tls, "127.0.0.1:14001"]);
+        }
+    }
+
     #[tokio::test]
     async fn secure_start_migrates_once_and_never_falls_back() {
         let root = tempfile::tempdir().unwrap();
@@ -491,14 +524,14 @@ mod tests {
             (ClusterSpec { ports, ..spec(data.clone()) }, format!("port {port} (the S3 gateway) is in use")),
             (
                 ClusterSpec { datanodes: Some(65), ..spec(data.clone()) },
-                "dev.datanodes must be between 1 and 64".into(),
+                "dev.datanodes: must be between 1 and 64".into(),
             ),
             (
                 ClusterSpec { ports: Ports { datanode: Some(65534), ..Ports::ANY }, ..spec(data.clone()) },
                 "exceed 65535".into(),
             ),
             (set("om.grant_tt", "1s"), "did you mean `grant_ttl`?".into()),
-            (set("scm.stale_after", "1s"), "stale_after must be".into()),
+            (set("scm.stale_after", "1s"), "scm.stale_after: must be".into()),
             (set("s3.bind", "nonsense"), "expected host:port".into()),
         ] {
             let error = prepare_error(&spec);
