@@ -121,6 +121,8 @@ async fn start_services(
     let volume_settings = follow_volume_settings(disks.clone(), config.updates.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(volume_settings));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(disks.clone().watch()));
+    let managers = disks.clone().watch_managers(config.manager_directories.clone());
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(managers));
     let new_limiter =
         |direction| BandwidthLimiter::following(copy_bandwidth.clone()).yielding_to(foreground.clone(), direction);
     let copier = Replicator::new(&disks, &credentials, datanode, env.clone(), new_limiter(Direction::Inbound));
@@ -143,7 +145,7 @@ async fn start_services(
     let presence =
         NodeInstance { datanode, incarnation, host, data_port: data_address.port(), http_port: http_address.port() };
     let metrics = Arc::new(HeartbeatMetrics::new());
-    let hub = ReportHub::new(store.clone(), copier.clone());
+    let hub = ReportHub::new(disks.clone(), copier.clone());
     let command_handler =
         CommandExecutor::new(disks, copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
     let reporter = Reporter::new(presence, credentials.clone(), env, hub.clone(), command_handler, metrics);

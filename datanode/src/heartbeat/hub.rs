@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::pending::{PendingReport, REPLICAS_MAX};
+use crate::disks::Disks;
 use crate::replication::Replicator;
 use crate::store::{Store, VolumeReport};
 
@@ -38,15 +39,17 @@ struct State {
 /// Passes the store's changes to all heartbeat streams.
 pub(crate) struct ReportHub {
     store: Arc<Store>,
+    disks: Arc<Disks>,
     replicator: Arc<Replicator>,
     state: Mutex<State>,
 }
 
 impl ReportHub {
     /// Creates a hub without subscribers.
-    pub fn new(store: Arc<Store>, replicator: Arc<Replicator>) -> Arc<Self> {
+    pub fn new(disks: Arc<Disks>, replicator: Arc<Replicator>) -> Arc<Self> {
         Arc::new(Self {
-            store,
+            store: disks.store.clone(),
+            disks,
             replicator,
             state: Mutex::new(State { subscribers: Vec::new(), corrupt: BTreeMap::new() }),
         })
@@ -134,13 +137,19 @@ impl Subscription {
             self.subscriber.changed.notify_one();
         }
         drop(pending);
-        let volumes =
-            VolumeReport::share_space(self.hub.store.usage()).into_iter().map(|volume| wire::DiskVolumeReport {
+        let volumes = VolumeReport::share_space(self.hub.store.usage()).into_iter().map(|volume| {
+            let devices = self.hub.disks.devices(&volume.path);
+            wire::DiskVolumeReport {
+                hardware: devices.hardware,
+                backing: devices.backing.into(),
+                is_draining: self.hub.disks.is_draining(&volume.path),
                 volume: Bytes::copy_from_slice(volume.id.as_bytes()),
                 capacity: volume.capacity_bytes,
                 used: volume.used_bytes,
                 available: volume.available_bytes,
                 repack_space: volume.repack_bytes,
+                manager_space: volume.manager_bytes,
+                overfill: volume.overfill_bytes,
                 failed: volume.failed.is_some(),
                 media: Media::from(volume.media) as i32,
                 path: volume.path.display().to_string(),
@@ -149,7 +158,8 @@ impl Subscription {
                 device: volume.device.map_or(0, |device| device.physical),
                 file_system: volume.device.map_or(0, |device| device.file_system),
                 failure: volume.failed.unwrap_or_default(),
-            });
+            }
+        });
         NodeReport {
             volumes: volumes.collect(),
             disk_results,

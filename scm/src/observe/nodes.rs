@@ -85,9 +85,13 @@ impl ObservedNode {
     }
 }
 
-/// Returns the known devices of the volumes that have not failed.
+/// Returns the known devices of the volumes that have not failed, and the whole disks below them. Two arrays or logical
+/// volumes are different devices, but fail together if they share a disk.
 fn devices(volumes: &[DiskVolumeReport]) -> impl Iterator<Item = u64> {
-    volumes.iter().filter(|volume| !volume.failed && volume.device != 0).map(|volume| volume.device)
+    volumes.iter().filter(|volume| !volume.failed && volume.device != 0).flat_map(|volume| {
+        let disks = volume.hardware.iter().map(|disk| u64::from(ozone_common::checksum::crc32c(disk.name.as_bytes())));
+        std::iter::once(volume.device).chain(disks)
+    })
 }
 
 /// The reason why a datanode's registration is rejected.
@@ -289,7 +293,8 @@ impl Nodes {
         count_open: impl Fn(DatanodeId) -> usize,
     ) -> Vec<Candidate> {
         let to_candidate = |(id, node): (&DatanodeId, &ObservedNode)| {
-            let Usage { available, available_on, capacity, capacity_on, .. } = Usage::from_volumes(&node.volumes);
+            let Usage { available, available_on, capacity, capacity_on, overfill, .. } =
+                Usage::from_volumes(&node.volumes);
             Candidate {
                 id: *id,
                 healthy: node.health(now, timeouts) == NodeHealth::Healthy,
@@ -299,6 +304,7 @@ impl Nodes {
                 available_on,
                 capacity,
                 capacity_on,
+                overfill,
                 failure_domain: node.failure_domain,
                 open_replicas: count_open(*id),
             }
