@@ -19,7 +19,7 @@ use crate::render::{self, Output};
 /// The list of exit codes at the end of `--help`.
 const EXIT_CODES: &str = "\
 Exit codes, as for a Nagios check:
-  0: OK.
+  0: OK: nothing needs action.
   1: WARNING: redundancy is reduced, or a component needs attention.
   2: CRITICAL: data or service is unavailable. An invalid command line also exits with 2, but prints no status.
   3: UNKNOWN: the state could not be determined, or the command failed.";
@@ -118,9 +118,14 @@ fn describe(status: &Status) -> String {
     let hosts = status.hosts.map(|all| format!("{} of {} up", all.up, all.total));
     rows.push(("Hosts", hosts.unwrap_or_else(unknown)));
     let datanodes = status.datanodes.as_ref().map(|all| {
-        let others = nonzero(&[(all.stale, "stale"), (all.dead, "dead"), (all.out_of_service, "out of service")]);
-        let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed")]));
-        format!("{} of {} healthy{others}; {disks}{failed}", all.healthy, all.total)
+        let others = nonzero(&[
+            (all.without_disk, "without a working disk"),
+            (all.stale, "stale"),
+            (all.dead, "dead"),
+            (all.out_of_service, "out of service"),
+        ]);
+        let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed or missing")]));
+        format!("{} of {} healthy{others}; {disks}{failed}", all.healthy - all.without_disk, all.total)
     });
     rows.push(("Datanodes", datanodes.unwrap_or_else(unknown)));
     rows.extend([("OM", describe_group(&status.om)), ("SCM", describe_group(&status.scm))]);

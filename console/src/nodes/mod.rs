@@ -5,9 +5,11 @@ mod stop;
 
 use bytes::Bytes;
 use ozone_client::proto::common::v1::NodeAddress;
-use ozone_client::proto::scm::v1::NodeInfo;
+use ozone_client::proto::scm::v1::{DiskHardware, NodeInfo};
 pub use ozone_client::proto::space::Space;
 use ozone_common::id::DatanodeId;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 pub use self::stop::StopCheck;
 
@@ -16,6 +18,31 @@ pub use self::stop::StopCheck;
 pub fn percent_done(node: &NodeInfo) -> Option<u64> {
     let total = node.bytes_at_first.max(node.bytes_left);
     (total > 0).then(|| (total - node.bytes_left) * 100 / total)
+}
+
+/// Names the disks below a volume, as in `sdb (serial number Z1), sdc`. Returns `None` if they are unknown.
+pub fn describe_hardware(hardware: &[DiskHardware]) -> Option<String> {
+    let describe = |DiskHardware { name, serial }: &DiskHardware| match serial.is_empty() {
+        true => name.clone(),
+        false => format!("{name} (serial number {serial})"),
+    };
+    (!hardware.is_empty()).then(|| hardware.iter().map(describe).collect::<Vec<_>>().join(", "))
+}
+
+/// A whole disk that stores a disk volume, or stored it when the volume was last in use.
+#[derive(Serialize, ToSchema)]
+pub struct DiskDevice {
+    /// The kernel's name, such as `sda`. Another disk may have it after a reboot.
+    name: String,
+    /// The serial number, if it is known.
+    #[schema(required = true)]
+    serial: Option<String>,
+}
+
+impl From<&DiskHardware> for DiskDevice {
+    fn from(DiskHardware { name, serial }: &DiskHardware) -> Self {
+        Self { name: name.clone(), serial: (!serial.is_empty()).then(|| serial.clone()) }
+    }
 }
 
 /// Formats the ID of a datanode or a disk volume.

@@ -14,7 +14,7 @@ use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level
 use super::problem::{Problem, ProblemCode as Code, Severity};
 use super::storage::{self, report};
 use super::text::count;
-use super::{hosts, setup, sites, space, survival, work};
+use super::{disks, hosts, setup, sites, space, survival, work};
 use crate::time::Time;
 
 /// A gateway's requests count as failing from this share of server errors, if there is at least one per second.
@@ -52,16 +52,17 @@ pub fn assess(evidence: &Evidence) -> Status {
         check_https(overview, problems);
         setup::check_settings(overview, problems);
         setup::check_replications(overview, problems);
-        if let Ok(space) = &evidence.space {
-            setup::check_backup(overview, space, &om, problems);
-        }
+        setup::check_backup(overview, evidence.space.as_ref().ok(), &om, problems);
     }
     let hosts = overview.and_then(|overview| hosts::assess(overview, [&om, &scm], repair.as_ref(), problems));
     let activity = overview.and_then(|overview| overview.activity.as_ref());
     let gateways = activity.map(|activity| check_activity(activity, problems)).unwrap_or_default();
     check_upgrade([&om, &scm], overview, &gateways, problems);
     let data = verdict(evidence, [&om, &scm], containers.as_ref());
-    let survives = survival::assess(overview, [&om, &scm], data.state, problems);
+    let survives = survival::assess(overview, [&om, &scm], data.state, space.as_ref(), problems);
+    if let Some((overview, domain)) = overview.zip(survives.overall) {
+        disks::check_backing(overview, domain, problems);
+    }
     found.sort_by_key(|problem| Reverse(problem.severity));
     let level = match found.first().map(|problem| problem.severity) {
         Some(Severity::Critical) => Level::Critical,
@@ -154,7 +155,6 @@ fn check_scm(overview: &Overview, problems: &mut Vec<Problem>) {
         (Code::SafeMode, "The SCM is in safe mode and allocates no blocks: ", safe_mode.as_str()),
         (Code::WritesRefused, "New blocks cannot be placed: ", refusal),
         (Code::RepackingBlocked, "Deleted small objects keep their space: ", repack_obstacles.as_str()),
-        (Code::BackupOverdue, "Metadata ", overview.backup_warning.as_str()),
         (Code::TopologyOutdated, "The topology is not current: ", overview.topology_warning.as_str()),
     ] {
         if !detail.is_empty() {
@@ -260,6 +260,8 @@ fn check_upgrade(
         let versions: Vec<String> = versions.into_iter().map(str::to_owned).collect();
         report(problems, Code::VersionsDiffer, &versions, "version", "are running");
     } else if groups.iter().any(|group| group.can_finalize) {
-        problems.push(Code::UpgradeNotFinalized.with("The upgrade is not finalized, so some features are off."));
+        let text = "The upgrade is not finalized, so some features are off. Once you no longer want to go back to the \
+                    earlier release, run `ozone admin upgrade finalize`.";
+        problems.push(Code::UpgradeNotFinalized.with(text));
     }
 }

@@ -7,9 +7,10 @@ use ozone_client::proto::om::v1::{
     WorkProgress, WorkSummary,
 };
 use ozone_client::proto::scm::v1::{
-    ActiveRole, Activity, BackupSchedule, CapacitySample, DifferenceKind, DiskVolumeReport, ExpiringCertificate,
-    HostInfo, HostRole, HostState, NodeInfo, Overview, RefusedDatanode, RepairProgress, ReplicationReport, RoleAlert,
-    ServiceRates, SettingDifference, StoredTolerance, Survival, Tolerance, Wait, WriteTolerance,
+    ActiveRole, Activity, BackupSchedule, CapacitySample, DifferenceKind, DiskBacking, DiskVolumeReport,
+    ExpiringCertificate, HostInfo, HostRole, HostState, NodeInfo, Overview, RefusedDatanode, RepairProgress,
+    ReplicationReport, RoleAlert, ServiceRates, SettingDifference, StoredTolerance, Survival, Tolerance, Wait,
+    WriteTolerance,
 };
 use ozone_common::{Error, ErrorCode};
 
@@ -298,6 +299,14 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| host(e).set_state(HostState::Replacing), Safe, "HOST_REPLACING"),
     (|e| host(e).roles[1].is_up = false, Safe, "GATEWAY_DOWN"),
     (|e| host(e).roles.push(HostRole { has_never_run: true, ..Default::default() }), Safe, "ROLE_NOT_STARTED"),
+    (|e| host(e).restarting.push("om2".into()), Safe, "ROLE_RESTARTING"),
+    (|e| host(e).roles.push(HostRole { is_outside_group: true, ..Default::default() }), Safe, "MANAGER_OUTSIDE_GROUP"),
+    (|e| host(e).unused_disks.push("`/a` is not mounted".into()), Safe, "UNUSED_DISK"),
+    (|e| node(e).volumes[0].set_backing(DiskBacking::Memory), Safe, "DEVICES_IN_MEMORY"),
+    (|e| node(e).volumes[0].set_backing(DiskBacking::Unknown), Safe, "DEVICES_UNKNOWN"),
+    (|e| (node(e).volumes[0].is_draining, node(e).volumes[0].available) = (true, 0), Safe, ""),
+    (|e| scm(e).backups.get_or_insert_default().failure = "x".into(), Safe, "BACKUP_FAILING"),
+    (|e| e.work.as_mut().unwrap().total.get_or_insert_default().is_counting = true, Safe, "REPLICATION_UNCHECKED"),
     (share_device, Safe, "DEVICE_SHARED"),
     (|e| tolerance(e).stored.as_mut().unwrap().survives = Some(Survival::default()), Safe, "NO_REDUNDANCY"),
     (|e| tolerance(e).unwritable.push(unwritable()), Safe, "REPLICATION_UNWRITABLE"),
@@ -339,6 +348,7 @@ fn each_fault_has_its_verdict_and_problems() {
             () => Level::Ok,
         };
         assert_eq!(status.level, level, "case {index}");
+        assert!(level != Level::Ok || status.problems.iter().all(|problem| !problem.needs_action), "case {index}");
     }
 }
 
@@ -362,6 +372,26 @@ fn a_second_fault_never_improves_the_verdict() {
 fn only_an_older_om_may_fail_to_report_its_buckets() {
     for (code, level) in [(ErrorCode::NotSupported, Level::Ok), (ErrorCode::DeadlineExceeded, Level::Unknown)] {
         assert_eq!(assess(&Evidence { work: Err(Error::new(code, "x")), ..healthy() }).level, level);
+    }
+}
+
+#[test]
+fn delayed_expiry_needs_no_action_and_hides_no_wrong_clock() {
+    let mut evidence = healthy();
+    let time = Time { state: "DELAYED".into(), problem: "data expires late".into(), ..Time::default() };
+    evidence.om_views.iter_mut().for_each(|(_, group)| group.as_mut().unwrap().time = Some(time.clone()));
+    let status = assess(&evidence);
+    assert_eq!((status.level, status.problems[0].code, status.problems[0].needs_action), (Level::Ok, "OM_TIME", false));
+    bad_clock(evidence.om_views[2].1.as_mut().unwrap());
+    assert_eq!(assess(&evidence).level, Level::Warning);
+}
+
+#[test]
+fn only_a_maintenance_without_an_end_needs_a_person() {
+    for (until_ms, level) in [(0, Level::Warning), (1, Level::Ok)] {
+        let mut evidence = changed(|e| switch_off(e, "IN_MAINTENANCE"));
+        node(&mut evidence).until_ms = until_ms;
+        assert_eq!(assess(&evidence).level, level);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Assesses what clusters of several shapes survive, and how their failures are reported.
 
 use ozone_client::proto::om::v1::{ConversionState, PinSpace};
-use ozone_client::proto::scm::v1::{ContainerHealth, HostInfo, HostState, Survival};
+use ozone_client::proto::scm::v1::{ContainerHealth, DiskBacking, DiskHardware, HostInfo, HostState, Survival};
 
 use super::FailureDomain::{Disk, Host, Nothing, Rack};
 use super::assess_test::{
@@ -157,7 +157,10 @@ fn the_headline_names_the_worst_problem_before_the_state_of_the_data() {
     place_managers(&mut evidence, [("h0", 2); 3]);
     assert!(assess(&evidence).headline().ends_with("No redundancy: one disk failure could make data unreadable."));
     scm(&mut evidence).nodes[..2].iter_mut().for_each(|node| node.volumes[0].failed = true);
-    assert!(assess(&evidence).headline().ends_with("The status lists 1 more problem."));
+    report(&mut evidence).stopped = true;
+    let headline = assess(&evidence).headline();
+    assert!(headline.starts_with("2 of 5 disks have failed or are missing. "), "{headline}");
+    assert!(headline.ends_with("The status lists 1 more problem."), "{headline}");
     let without_quorum = assess(&changed(|e| stop_oms(e, 2))).headline();
     assert!(without_quorum.contains("unknown") && !without_quorum.contains("readable"), "{without_quorum}");
 }
@@ -202,17 +205,52 @@ fn a_failed_disk_is_one_warning_with_its_managers() {
     degrade(&mut evidence, wait("QUEUED", false));
     scm(&mut evidence).nodes[2].volumes[0].failed = true;
     scm(&mut evidence).nodes[2].volumes[0].failure = "disk volume `/disk 2`: unmounted".into();
-    let expected = "Disk /disk 2 on h0 has failed or is missing. Reason: unmounted. The host has also lost an OM and \
-                    an SCM. Repair is running. To replace it, mount an empty disk, create that directory for the \
-                    server's user, and run `ozone admin datanode disk replace h0 '/disk 2'`.";
+    scm(&mut evidence).nodes[2].volumes[0].hardware = vec![DiskHardware { name: "sdc".into(), serial: "Z1".into() }];
+    let expected = "Disk /disk 2 on h0 has failed or is missing. It was last seen as sdc (serial number Z1). Reason: \
+                    unmounted. The host has also lost an OM and an SCM. Repair is running. If it does not work any \
+                    more, mount an empty disk, create that directory for the server's user, and run \
+                    `ozone admin datanode disk replace h0 '/disk 2'`.";
     assert_eq!(warnings(&assess(&evidence)), [expected]);
 
-    // Either disk may have held the managers, so they become problems of their own.
+    // The managers are named once, whichever disk held them.
     scm(&mut evidence).nodes[0].volumes[0].failed = true;
     let status = assess(&evidence);
-    assert!(status.problems.iter().all(|problem| !problem.message.contains("has also lost")));
-    let unreachable = status.problems.iter().filter(|problem| problem.code.ends_with("MEMBER_UNREACHABLE"));
-    assert_eq!(unreachable.map(|problem| problem.caused_by).collect::<Vec<_>>(), [None, None]);
+    assert_eq!(Vec::from_iter(warnings(&status).iter().map(|text| text.contains("has also lost"))), [true, false]);
+    assert_eq!(status.datanodes.map(|all| [all.healthy, all.without_disk, all.failed_disks]), Some([5, 2, 2]));
+
+    report(&mut evidence).missing = 1;
+    let status = assess(&evidence);
+    assert!(warnings(&status).iter().all(|text| !text.contains("replace")), "{status:#?}");
+    assert!(warnings(&status)[1].ends_with("do not erase it, and bring it back if you can."), "{status:#?}");
+}
+
+#[test]
+fn devices_that_share_a_disk_count_as_one() {
+    let mut evidence = changed(one_machine);
+    for (node, names) in scm(&mut evidence).nodes.iter_mut().zip(["a b", "c", "b d", "d"]) {
+        let disk = |name: &str| DiskHardware { name: name.into(), ..DiskHardware::default() };
+        node.volumes[0].hardware = names.split(' ').map(disk).collect();
+    }
+    assert!(warnings(&assess(&evidence))[0].ends_with("count as one: /disk 0, /disk 2, /disk 3 on h0."));
+}
+
+#[test]
+fn disks_in_memory_are_a_note_on_a_promise_of_redundancy() {
+    let mut evidence = changed(one_machine);
+    node(&mut evidence).volumes[0].set_backing(DiskBacking::Memory);
+    let status = assess(&evidence);
+    assert!(status.level == Level::Ok && status.problems[0].message.ends_with(": /disk 0 on h0."), "{status:#?}");
+    data_survives(&mut evidence, 0, 0, 0);
+    assert_eq!(Vec::from_iter(assess(&evidence).problems.iter().map(|problem| problem.code)), ["NO_REDUNDANCY"]);
+}
+
+#[test]
+fn converted_data_is_named_as_a_cause_of_no_redundancy_until_it_is_freed() {
+    for deleting in [0, 1] {
+        let mut evidence = changed(|e| data_survives(e, 0, 0, 0));
+        evidence.space.as_mut().unwrap().deleting = deleting;
+        assert_eq!(assess(&evidence).problems[0].message.contains("until their space is freed"), deleting > 0);
+    }
 }
 
 #[test]

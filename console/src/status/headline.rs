@@ -1,7 +1,7 @@
 //! Sums up a status in one line, which is all that a monitoring check shows.
 
 use super::model::{DataState, Status, Survival};
-use super::problem::{ProblemCode as Code, Severity};
+use super::problem::{Problem, ProblemCode as Code, Severity};
 use super::text::count;
 
 impl Status {
@@ -10,8 +10,14 @@ impl Status {
         // The verdict on the data already describes the containers that cannot be read.
         let is_in_verdict = |code| [Code::ContainersMissing, Code::ContainersUnhealthy].map(Code::name).contains(&code);
         let mut problems = self.problems.iter().filter(|it| it.severity != Severity::Info && !is_in_verdict(it.code));
-        let mut sentences = Vec::from_iter(problems.next().map(|worst| split_first_sentence(&worst.message).0));
-        let others = problems.count() as u64;
+        let worst = problems.next();
+        // Each failed disk is a problem of its own, but the headline must not suggest that there is only one.
+        let is_disk = |problem: &Problem| problem.code == Code::DiskFailed.name();
+        let disks = self.datanodes.as_ref().filter(|all| all.failed_disks > 1 && worst.is_some_and(is_disk));
+        let disks = disks.map(|all| format!("{} of {} disks have failed or are missing.", all.failed_disks, all.disks));
+        let first = disks.as_deref().or_else(|| worst.map(|worst| split_first_sentence(&worst.message).0));
+        let mut sentences = Vec::from_iter(first);
+        let others = problems.filter(|problem| disks.is_none() || !is_disk(problem)).count() as u64;
         let more = format!("The status lists {}.", count(others, "more problem"));
         match self.data.state {
             DataState::Safe | DataState::Degraded => {

@@ -1,18 +1,19 @@
 //! Reports hosts, gateways and disks that have failed. Each failure is one problem, and the problems that it causes
 //! refer to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use ozone_client::proto::scm::v1::{DiskVolumeReport, HostInfo, HostRole, HostState, NodeInfo, Overview};
+use ozone_client::proto::scm::v1::{HostInfo, HostRole, HostState, NodeInfo, Overview};
 
+use super::disks;
 use super::managers::{Assessed, UNREACHABLE};
 use super::model::{HostTotals, RepairStatus};
 use super::problem::{Problem, ProblemCode as Code};
-use super::storage::{address, is_needed, report, working_devices};
+use super::storage::{address, is_needed, report};
 use super::text::{count, list, names, quoted};
 
 /// LIMIT: maximum number of hosts, and of disks, that are each a problem of their own. More are listed in one.
-const SEPARATE_MAX: usize = 5;
+pub(super) const SEPARATE_MAX: usize = 5;
 
 /// Finds the host, the machine and the rack of a role.
 pub(super) struct Locator<'a> {
@@ -39,7 +40,7 @@ impl<'a> Locator<'a> {
         self.hosts.get(address).copied().unwrap_or_else(unlisted)
     }
 
-    fn host_of_node(&self, node: &'a NodeInfo) -> &'a str {
+    pub fn host_of_node(&self, node: &'a NodeInfo) -> &'a str {
         let unlisted = node.address.as_ref().map_or("", |address| address.host.as_str());
         self.hosts.get(address(node).as_str()).copied().unwrap_or(unlisted)
     }
@@ -85,7 +86,7 @@ pub(super) fn role_name(service: &str) -> (&str, &'static str) {
 }
 
 /// Lists services, as in `an OM and 4 datanodes`.
-fn describe_roles<'a>(services: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn describe_roles<'a>(services: impl IntoIterator<Item = &'a str>) -> String {
     let mut counts: Vec<(&str, u64)> = Vec::new();
     for service in services {
         match counts.iter_mut().find(|(counted, _)| *counted == service) {
@@ -101,9 +102,9 @@ fn describe_roles<'a>(services: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// An unreachable OM or SCM.
-struct LostManager<'a> {
-    service: &'static str,
-    host: &'a str,
+pub(super) struct LostManager<'a> {
+    pub service: &'static str,
+    pub host: &'a str,
 }
 
 /// Reports the failures, and returns the hosts' totals. `problems` must already contain those of the managers, the
@@ -131,7 +132,7 @@ pub(super) fn assess(
     if lost.len() < unreachable {
         manager_failure = host_failure;
     }
-    failures.extend(check_disks(overview, &locator, &mut lost, &next));
+    failures.extend(disks::check_failed(overview, &locator, &mut lost, &next));
     let any_failure = failures.first().map(|problem| problem.code);
     let manager_failure = manager_failure.or_else(|| failures.last().map(|problem| problem.code));
 
@@ -159,7 +160,8 @@ pub(super) fn assess(
         }
     }
     check_roles(overview, &mut failures);
-    check_devices(overview, &locator, &mut failures);
+    disks::check_unused(overview, &mut failures);
+    disks::check_shared(overview, &locator, &mut failures);
     problems.splice(0..0, failures);
 
     let number = |test: fn(&HostInfo) -> bool| overview.hosts.iter().filter(|host| test(host)).count() as u64;
@@ -202,94 +204,34 @@ fn check_hosts(overview: &Overview, next: &str) -> Vec<Problem> {
     problems
 }
 
-/// Returns the problems of the failed disks, and takes the managers that stopped with them out of `lost`.
-fn check_disks(
-    overview: &Overview,
-    locator: &Locator<'_>,
-    lost: &mut Vec<LostManager<'_>>,
-    next: &str,
-) -> Vec<Problem> {
-    let needed = || overview.nodes.iter().filter(|node| is_needed(node));
-    let with_host = |node| (locator.host_of_node(node), node);
-    let failed: Vec<(&str, &NodeInfo, &DiskVolumeReport)> = needed()
-        .map(with_host)
-        .flat_map(|(host, node)| node.volumes.iter().filter(|disk| disk.failed).map(move |disk| (host, node, disk)))
-        .collect();
-    let mut problems = Vec::new();
-    if failed.len() > SEPARATE_MAX {
-        let listed: Vec<String> = failed.iter().map(|(host, _, disk)| format!("{} on {host}", disk.path)).collect();
-        let text = format!("{} disks have failed or are missing: {}.{next}", listed.len(), names(&listed));
-        return vec![Code::DiskFailed.with(text)];
-    }
-    // With fewer lost managers than failed disks, it is unknown which of the disks held them.
-    let is_on_each_disk = |host: &str, service: &str| {
-        let managers = lost.iter().filter(|manager| manager.host == host && manager.service == service);
-        managers.count() >= failed.iter().filter(|(other, ..)| *other == host).count()
-    };
-    let certain: BTreeSet<_> =
-        lost.iter().map(|it| (it.host, it.service)).filter(|(host, service)| is_on_each_disk(host, service)).collect();
-    for (host, node, DiskVolumeReport { path, failure, .. }) in failed {
-        if path.is_empty() {
-            problems.push(Code::DiskFailed.with(format!("A disk of the datanode {} has failed.{next}", address(node))));
-            continue;
-        }
-        // An unreachable manager cannot report its disk. With a datanode for each disk, a disk holds one of each kind.
-        let has_own_datanode = node.volumes.len() == 1 && needed().filter(|it| with_host(it).0 == host).count() > 1;
-        let stopped: Vec<&str> = ["om", "scm"]
-            .into_iter()
-            .filter(|service| has_own_datanode && certain.contains(&(host, *service)))
-            .filter(|service| {
-                let index = lost.iter().position(|manager| manager.host == host && manager.service == *service);
-                index.map(|index| lost.remove(index)).is_some()
-            })
-            .collect();
-        let managers = match stopped.is_empty() {
-            true => String::new(),
-            false => format!(" The host has also lost {}.", describe_roles(stopped)),
-        };
-        let failure = failure.strip_prefix(&format!("disk volume `{path}`: ")).unwrap_or(failure);
-        let cause = if failure.is_empty() { String::new() } else { format!(" Reason: {failure}.") };
-        problems.push(Code::DiskFailed.with(format!(
-            "Disk {path} on {host} has failed or is missing.{cause}{managers}{next} To replace it, mount an empty \
-             disk, create that directory for the server's user, and run `ozone admin datanode disk replace {} {}`.",
-            quoted(host),
-            quoted(path)
-        )));
-    }
-    problems
-}
-
-/// Reports the roles that are down on running hosts, and that no group and no list of datanodes accounts for.
+/// Reports the roles of running hosts that keep restarting, or that are missing without a group or the list of
+/// datanodes accounting for them.
 fn check_roles(overview: &Overview, problems: &mut Vec<Problem>) {
     let is_gateway = |role: &HostRole| matches!(role.service.as_str(), "s3" | "fs" | "console");
-    let (mut gateways, mut others) = (Vec::new(), Vec::new());
+    let (mut gateways, mut others, mut restarting) = (Vec::new(), Vec::new(), Vec::new());
     for host in overview.hosts.iter().filter(|host| is_expected(host) && is_up(host)) {
+        let name = &host.name;
         for role in host.roles.iter().filter(|role| !role.is_up && (is_gateway(role) || role.has_never_run)) {
-            let name = format!("the {} on {}", role_name(&role.service).0, host.name);
-            if is_gateway(role) { gateways.push(name) } else { others.push(name) }
+            let kind = role_name(&role.service).0;
+            match is_gateway(role) {
+                true => gateways.push(format!("the {kind} on {name}")),
+                false if role.address == *name => others.push(format!("the {kind} on {name}")),
+                false => others.push(format!("the {kind} at {}", role.address)),
+            }
+        }
+        restarting.extend(host.restarting.iter().map(|process| format!("{process} on {name}")));
+        let outside: Vec<&str> = host.roles.iter().filter(|it| it.is_outside_group).map(|it| &*it.service).collect();
+        if !outside.is_empty() {
+            let state = if outside.len() == 1 { "is not in its group" } else { "are not in their groups" };
+            problems.push(Code::ManagerOutsideGroup.with(format!(
+                "The metadata has fewer copies than {name} is set up for, because {} there {state}. If this lasts, \
+                 `ozone health` and the log on {name} name the cause.",
+                describe_roles(outside)
+            )));
         }
     }
     report(problems, Code::GatewayDown, &gateways, "gateway", if gateways.len() == 1 { "is down" } else { "are down" });
     report(problems, Code::RoleNotStarted, &others, "role", "did not start");
-}
-
-/// Reports disk volumes that are on the same device.
-fn check_devices(overview: &Overview, locator: &Locator<'_>, problems: &mut Vec<Problem>) {
-    let mut devices = BTreeMap::<(&str, u64), (Vec<String>, BTreeSet<String>)>::new();
-    for node in overview.nodes.iter().filter(|node| is_needed(node) && node.health == "HEALTHY") {
-        for disk in node.volumes.iter().filter(|disk| !disk.failed && disk.device != 0) {
-            let (paths, nodes) = devices.entry((locator.host_of_node(node), disk.device)).or_default();
-            paths.push(disk.path.clone());
-            nodes.insert(address(node));
-        }
-    }
-    // Several datanodes on the only disk are a test setup, which `NO_REDUNDANCY` describes.
-    let has_one_disk = working_devices(overview) == 1;
-    let shared =
-        devices.into_iter().filter(|(_, (paths, nodes))| paths.len() > if has_one_disk { nodes.len() } else { 1 });
-    let listed: Vec<String> = shared.map(|((host, _), (paths, _))| format!("{} on {host}", names(&paths))).collect();
-    if !listed.is_empty() {
-        let text = format!("Disk volumes share a device, so they fail together and count as one: {}.", names(&listed));
-        problems.push(Code::DeviceShared.with(text));
-    }
+    let predicate = if restarting.len() == 1 { "keeps crashing" } else { "keep crashing" };
+    report(problems, Code::RoleRestarting, &restarting, "role", predicate);
 }

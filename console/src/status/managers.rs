@@ -101,7 +101,12 @@ pub(super) fn assess(
     let (total, up) = (voters().count(), voters().filter(|(_, status)| status.health != UNREACHABLE).count());
     let mut obstacle = None;
     if !has_quorum && up <= total / 2 {
-        let text = format!("The {name} has no quorum: {up} of {total} voters respond. Unreachable: {}.", names(&down));
+        let text = format!(
+            "The {name} has no quorum: {up} of {total} voters respond. Unreachable: {}. On their hosts, `ozone health` \
+             names the cause, such as a disk that is not mounted. Bring them back if you can, because `ozone recover` \
+             may lose the latest changes.",
+            names(&down)
+        );
         problems.push(kind.no_quorum.with(text));
         obstacle = Some(format!("the {name} has no quorum"));
     } else {
@@ -124,9 +129,14 @@ pub(super) fn assess(
     }
     let time_problem = |(address, group): &(String, Result<Group, Error>)| {
         let time = group.as_ref().ok()?.time.as_ref().filter(|time| !time.problem.is_empty())?;
-        Some(kind.time.with(format!("The {name} at {address} has a time problem: {}.", time.problem)))
+        let is_delay = time.state == "DELAYED";
+        let text = match is_delay {
+            true => format!("For now, {}.", time.problem),
+            false => format!("The {name} at {address} has a time problem: {}.", time.problem),
+        };
+        Some(kind.time.with(text).informational_if(is_delay))
     };
-    problems.extend(views.iter().find_map(time_problem));
+    problems.extend(views.iter().filter_map(time_problem).min_by_key(|problem| !problem.needs_action));
     check_disks(name, best.members.iter().zip(&members), &groups, problems);
     let locate = |(member, status): (&Member, &ManagerStatus)| Voter {
         address: status.address.clone(),
@@ -212,11 +222,12 @@ fn check_disks<'a>(
             nearly_full.push(format!("{address} ({percent} %)"));
         }
     }
-    for (code, state, listed) in
-        [(Code::ManagerDiskFull, "full", full), (Code::ManagerDiskNearlyFull, "nearly full", nearly_full)]
-    {
+    for (code, state, listed) in [
+        (Code::ManagerDiskFull, "has too little free space", full),
+        (Code::ManagerDiskNearlyFull, "is nearly full", nearly_full),
+    ] {
         if !listed.is_empty() {
-            problems.push(code.with(format!("The metadata disk of the {name} is {state} at {}.", names(&listed))));
+            problems.push(code.with(format!("The metadata disk of the {name} {state} at {}.", names(&listed))));
         }
     }
 }

@@ -9,6 +9,7 @@
 mod assess;
 #[cfg(test)]
 mod assess_test;
+mod disks;
 #[cfg(test)]
 mod failures_test;
 mod gather;

@@ -60,7 +60,7 @@ pub struct Status {
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[schema(as = StatusLevel)]
 pub enum Level {
-    /// There is no problem, or only one of the severity `INFO`.
+    /// Nothing needs action. Any problems have the severity `INFO`.
     Ok,
     /// Redundancy is reduced, or a component needs attention.
     Warning,
@@ -328,9 +328,11 @@ pub struct DatanodeTotals {
     pub dead: u64,
     /// Datanodes that are decommissioned or in maintenance, whatever their health.
     pub out_of_service: u64,
+    /// The healthy datanodes that store nothing, because all their disks have failed or are missing.
+    pub without_disk: u64,
     /// The disks of the datanodes that are not out of service.
     pub disks: u64,
-    /// The failed ones among them.
+    /// Those of them that have failed or are missing.
     pub failed_disks: u64,
 }
 

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[schema(as = StatusSeverity)]
 pub enum Severity {
-    /// Nothing is wrong.
+    /// Nothing needs action.
     Info,
     /// Redundancy is reduced, or a component needs attention.
     Warning,
@@ -52,7 +52,7 @@ impl Problem {
     }
 }
 
-/// Whether a problem lasts until a person acts.
+/// Whether a problem lasts until a person acts. Such a problem is never `Info`, which leaves the level OK.
 const ACT: bool = true;
 const WAIT: bool = false;
 
@@ -109,16 +109,24 @@ codes! {
     HostReplacing "HOST_REPLACING" Warning ACT "ozone admin host list";
     GatewayDown "GATEWAY_DOWN" Warning ACT "ozone admin host list";
     RoleNotStarted "ROLE_NOT_STARTED" Warning ACT "ozone admin host list";
+    RoleRestarting "ROLE_RESTARTING" Warning ACT "ozone admin host list";
+    ManagerOutsideGroup "MANAGER_OUTSIDE_GROUP" Warning ACT "ozone admin host list";
+    UnusedDisk "UNUSED_DISK" Warning ACT "ozone config check";
     DeviceShared "DEVICE_SHARED" Warning ACT "ozone admin datanode list --json";
     DataBelowReplication "DATA_BELOW_REPLICATION" Warning ACT "ozone admin status --json";
+    ReplicationUnchecked "REPLICATION_UNCHECKED" Warning WAIT "ozone admin status --json";
     ConversionFailing "CONVERSION_FAILING" Warning ACT "ozone admin status --json";
     ConversionStalled "CONVERSION_STALLED" Warning ACT "ozone admin status --json";
     JobStopped "JOB_STOPPED" Warning ACT "ozone s3 user list";
     SiteFailing "SITE_FAILING" Warning ACT "ozone site status";
     SiteLagging "SITE_LAGGING" Warning WAIT "ozone site status";
     SiteFenced "SITE_FENCED" Warning ACT "ozone site status";
+    SiteChangesKept "SITE_CHANGES_KEPT" Warning ACT "ozone site status";
     ReplicationUnwritable "REPLICATION_UNWRITABLE" Warning ACT "ozone admin datanode list";
     SettingsDiffer "SETTINGS_DIFFER" Warning ACT "ozone admin config list";
+    RestartNeeded "RESTART_NEEDED" Warning ACT "ozone admin config list";
+    VersionsDiffer "VERSIONS_DIFFER" Warning ACT "ozone admin upgrade status";
+    UpgradeNotFinalized "UPGRADE_NOT_FINALIZED" Warning ACT "ozone admin upgrade status";
     ContainersUnderReplicated "CONTAINERS_UNDER_REPLICATED" Warning WAIT "ozone admin container report";
     ContainersMisReplicated "CONTAINERS_MIS_REPLICATED" Warning WAIT "ozone admin container report";
     RepairStopped "REPAIR_STOPPED" Warning ACT "ozone admin replicationmanager status";
@@ -128,6 +136,7 @@ codes! {
     DatanodeStale "DATANODE_STALE" Warning ACT "ozone admin datanode list --node-state STALE";
     DatanodeRefused "DATANODE_REFUSED" Warning ACT "ozone admin datanode list";
     DatanodeOlderState "DATANODE_OLDER_STATE" Warning ACT "ozone admin rollback status";
+    DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Warning ACT "ozone admin datanode status maintenance";
     DiskFailed "DISK_FAILED" Warning ACT "ozone admin datanode list --nodes-with-failed-volumes";
     ScanBehind "SCAN_BEHIND" Warning ACT "ozone config show --all";
     DiskNearlyFull "DISK_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
@@ -145,6 +154,7 @@ codes! {
     ScmTime "SCM_TIME" Warning ACT "ozone admin scm time";
     RestoreHold "RESTORE_HOLD" Warning ACT "ozone admin restore status";
     BackupOverdue "BACKUP_OVERDUE" Warning ACT "ozone admin backup list";
+    BackupFailing "BACKUP_FAILING" Warning ACT "ozone admin backup list";
     BackupMissing "BACKUP_MISSING" Warning ACT "ozone config show --all";
     HttpsCertificateExpiring "HTTPS_CERTIFICATE_EXPIRING" Warning ACT "ozone config check";
     CertificateExpiring "CERTIFICATE_EXPIRING" Warning ACT "ozone admin cert list";
@@ -155,11 +165,8 @@ codes! {
     NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show";
 
     NoRedundancy "NO_REDUNDANCY" Info WAIT "ozone admin host list";
-    SiteChangesKept "SITE_CHANGES_KEPT" Info ACT "ozone site status";
-    RestartNeeded "RESTART_NEEDED" Info ACT "ozone admin config list";
-    DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
+    DevicesInMemory "DEVICES_IN_MEMORY" Info WAIT "ozone admin datanode list --json";
+    DevicesUnknown "DEVICES_UNKNOWN" Info WAIT "ozone admin datanode list --json";
     CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";
-    PlaintextClients "PLAINTEXT_CLIENTS" Info ACT "ozone config check";
-    VersionsDiffer "VERSIONS_DIFFER" Info ACT "ozone admin upgrade status";
-    UpgradeNotFinalized "UPGRADE_NOT_FINALIZED" Info ACT "ozone admin upgrade status";
+    PlaintextClients "PLAINTEXT_CLIENTS" Info WAIT "ozone config check";
 }

@@ -48,11 +48,17 @@ pub(super) fn check_replications(overview: &Overview, problems: &mut Vec<Problem
         .extend(causes.iter().map(|(cause, origin)| Code::ReplicationUnwritable.with(format!("{origin}: {cause}."))));
 }
 
-pub(super) fn check_backup(overview: &Overview, space: &Space, om: &Assessed, problems: &mut Vec<Problem>) {
+pub(super) fn check_backup(overview: &Overview, space: Option<&Space>, om: &Assessed, problems: &mut Vec<Problem>) {
+    if !overview.backup_warning.is_empty() {
+        return problems.push(Code::BackupOverdue.with(format!("Metadata {}.", overview.backup_warning)));
+    }
+    let Some(schedule) = &overview.backups else { return };
+    if !schedule.failure.is_empty() {
+        let text = format!("The backup schedule has failed, and will try again. Reason: {}.", schedule.failure);
+        return problems.push(Code::BackupFailing.with(text));
+    }
     // A pin shows that an admin or a script has made a backup within `backup.retention`.
-    let Some(schedule) = overview.backups.as_ref().filter(|it| it.target.is_empty() && space.pins.is_empty()) else {
-        return;
-    };
+    let Some(space) = space.filter(|space| schedule.target.is_empty() && space.pins.is_empty()) else { return };
     let locator = Locator::new(Some(overview));
     let machines: BTreeSet<&str> =
         om.voters.iter().map(|voter| locator.machine(locator.host(&voter.address))).collect();
@@ -67,5 +73,6 @@ pub(super) fn check_backup(overview: &Overview, space: &Space, om: &Assessed, pr
             "No backup of the metadata is scheduled. To get one, set `backup.target` in each manager's settings file."
         }
     };
-    problems.push(Code::BackupMissing.with(text).informational_if(!is_exposed));
+    let interval = if schedule.interval_ms == 0 { " The schedule also needs a `backup.interval` above 0." } else { "" };
+    problems.push(Code::BackupMissing.with(format!("{text}{interval}")).informational_if(!is_exposed));
 }

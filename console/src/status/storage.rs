@@ -86,16 +86,27 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     let corrupt: Vec<String> = needed().filter(|node| node.corrupt_blocks > 0).map(address).collect();
     report(problems, Code::CorruptBlocks, &corrupt, "datanode", "found corrupt blocks in the last day");
     let paused: Vec<String> = overview.nodes.iter().filter(|n| n.operation == "IN_MAINTENANCE").map(address).collect();
-    report(problems, Code::DatanodeInMaintenance, &paused, "datanode", "went into maintenance");
+    if !paused.is_empty() {
+        let (number, listed) = (count(paused.len() as u64, "datanode"), names(&paused));
+        let ends = overview.nodes.iter().all(|node| node.operation != "IN_MAINTENANCE" || node.until_ms != 0);
+        let end = if ends { "" } else { " It lasts until you run `ozone admin datanode recommission`." };
+        let text = format!("{number} went into maintenance: {listed}.{end}");
+        problems.push(Code::DatanodeInMaintenance.with(text).informational_if(ends));
+    }
     DatanodeTotals {
         total: overview.nodes.len() as u64,
         healthy: (needed().count() - stale.len() - dead.len()) as u64,
         stale: stale.len() as u64,
         dead: dead.len() as u64,
         out_of_service: (overview.nodes.len() - needed().count()) as u64,
+        without_disk: needed().filter(|node| node.health == "HEALTHY" && has_lost_all_disks(node)).count() as u64,
         disks: needed().map(|node| node.volumes.len() as u64).sum(),
         failed_disks: needed().flat_map(|node| &node.volumes).filter(|disk| disk.failed).count() as u64,
     }
+}
+
+fn has_lost_all_disks(node: &NodeInfo) -> bool {
+    !node.volumes.is_empty() && node.volumes.iter().all(|disk| disk.failed)
 }
 
 fn disk_name(node: &NodeInfo, disk: &DiskVolumeReport) -> String {
@@ -201,7 +212,7 @@ pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option
 fn lacks_spare_datanode(overview: &Overview, report: &ReplicationReport) -> bool {
     let works = |node: &&NodeInfo| node.health == "HEALTHY" && node.volumes.iter().any(|disk| !disk.failed);
     let working = overview.nodes.iter().filter(works).count();
-    let is_down = |node: &NodeInfo| is_needed(node) && node.health != "HEALTHY";
+    let is_down = |node: &NodeInfo| is_needed(node) && (node.health != "HEALTHY" || has_lost_all_disks(node));
     let mut degraded = report.worst.iter().filter(|container| container.health == "UNDER_REPLICATED").peekable();
     overview.nodes.iter().any(is_down) && degraded.peek().is_some() && degraded.all(|it| it.copies as usize >= working)
 }
@@ -216,7 +227,7 @@ pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Opti
     let current = overview.capacity.last()?;
     let (mut nodes, mut full_disks) = (Vec::new(), Vec::new());
     for node in overview.nodes.iter().filter(|node| has_capacity(node)) {
-        let disks = node.volumes.iter().filter(|disk| !disk.failed && disk.capacity > 0);
+        let disks = node.volumes.iter().filter(|disk| !disk.failed && !disk.is_draining && disk.capacity > 0);
         let full = disks.filter(|disk| percent_full(disk.capacity, disk.available) >= NEARLY_FULL_PERCENT);
         full_disks.extend(full.map(|disk| disk_name(node, disk)));
         let Space { capacity: total, available, .. } = Space::of(node);

@@ -6,7 +6,7 @@ use ozone_client::proto::scm::v1::{self as scm, Overview};
 
 use super::hosts::Locator;
 use super::managers::Assessed;
-use super::model::{DataState, FailureDomain, Survival};
+use super::model::{DataState, FailureDomain, SpaceStatus, Survival};
 use super::problem::{Problem, ProblemCode as Code};
 use super::storage::is_needed;
 use super::text::count;
@@ -102,6 +102,7 @@ pub(super) fn assess(
     overview: Option<&Overview>,
     groups: [&Assessed; 2],
     state: DataState,
+    space: Option<&SpaceStatus>,
     problems: &mut Vec<Problem>,
 ) -> Survival {
     let locator = Locator::new(overview);
@@ -109,7 +110,7 @@ pub(super) fn assess(
     let (data, metadata) = (of_data(overview, state), both(om, scm));
     let overall = both(data, metadata);
     if let Some(overview) = overview.filter(|_| state == DataState::Safe && overall == Some(Margin::default())) {
-        problems.push(Code::NoRedundancy.with(explain(overview, data, metadata)));
+        problems.push(Code::NoRedundancy.with(explain(overview, data, metadata, space)));
     }
     let subject = if overview.is_some_and(|overview| overview.hosts.len() == 1) { "server" } else { "cluster" };
     let outlook = match overall.map(Margin::describe) {
@@ -176,7 +177,7 @@ fn describe_limit(data: Option<Margin>, metadata: Option<Margin>) -> Option<Stri
 }
 
 /// Says why a cluster without a fault has no redundancy.
-fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>) -> String {
+fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>, space: Option<&SpaceStatus>) -> String {
     if is_on_one_disk(overview, &[]) {
         return "All data is on one disk, and would be lost with it. Add disks or hosts for redundancy.".to_owned();
     }
@@ -194,6 +195,11 @@ fn explain(overview: &Overview, data: Option<Margin>, metadata: Option<Margin>) 
                 format!("With the default replication {}, the loss of one disk can lose data.", writes.replication)
             }),
         });
+        // The SCM cannot tell live blocks from those that the OM has yet to free.
+        if tolerance.stored.is_some() && space.is_some_and(|space| space.reclaimable > 0 || space.pins > 0) {
+            let text = "Deleted objects, and the old copies of converted ones, count until their space is freed.";
+            sentences.push(text.to_owned());
+        }
     }
     if metadata == Some(Margin::default()) {
         sentences

@@ -59,6 +59,13 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         problems.push(Problem { needs_action: false, ..Code::DataBelowReplication.with(text) });
     }
 
+    // After a change of a bucket's replication, the counters start from zero.
+    let is_counting = summary.total.is_some_and(|total| total.is_counting) && !summary.needs_finalization;
+    if is_counting && idle.is_empty() && converting.is_empty() {
+        let text = "The OM is still checking whether all objects have the redundancy of their bucket's replication.";
+        problems.push(Code::ReplicationUnchecked.with(text));
+    }
+
     let failing: Vec<_> = having(|it| it.failed).collect();
     let failures = || failing.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts > 0);
     if !failing.is_empty() {

@@ -23,8 +23,8 @@ SHORT_TIMERS = {
 # Inline, small, striped, and in several stripes.
 SIZES = [100, 30_000, 2_000_000, 7_000_000]
 VERSIONED = "photos"
-# The cluster of this test has neither HTTPS nor a backup.
-STANDING_PROBLEMS = {"PLAINTEXT_CLIENTS", "BACKUP_MISSING"}
+# The cluster of this test has neither HTTPS nor a backup, and its disks are tmpfs mounts.
+STANDING_PROBLEMS = {"PLAINTEXT_CLIENTS", "BACKUP_MISSING", "DEVICES_IN_MEMORY"}
 # Patterns for all that the status says about the next failure.
 METADATA_LIMIT = "The metadata has less redundancy than the data, which can tolerate the loss of any"
 DISK = rf"The server can tolerate the loss of any one disk\. {METADATA_LIMIT} 2 disks\."
@@ -155,8 +155,9 @@ class Journey:
         self.replace_disk(disk, survives_meanwhile=DISK)
 
     def replace_metadata_disk(self):
-        self.replace_disk(self.metadata_disks()[0], survives_meanwhile=NO_SPARE_MANAGER)
-        wait_for("the new disk has an OM", lambda: len(self.metadata_disks()), expected=3)
+        # With short timers, the copy of the metadata is rebuilt on another disk before the admin comes.
+        self.replace_disk(self.metadata_disks()[0], survives_meanwhile=NO_SPARE_MANAGER if self.is_long else DISK)
+        wait_for("three disks have an OM", lambda: len(self.metadata_disks()), expected=3)
 
     def replace_disk(self, disk, survives_meanwhile):
         self.admin.shell(f"umount --lazy {disk}")

@@ -9,6 +9,7 @@ use ozone_client::proto::scm::v1::{
     ContainerSample, DiskAction, DiskInfo, DiskReport, DiskState, ManageDisk, NodeInfo,
 };
 use ozone_common::id::DiskVolumeId;
+use ozone_console::nodes::{DiskDevice, describe_hardware};
 use serde::Serialize;
 
 use super::wait::Waiter;
@@ -201,7 +202,10 @@ pub(super) fn describe_loss(report: &DiskReport) -> Option<String> {
 }
 
 fn state_name(disk: &DiskInfo) -> &'static str {
-    disk.state().as_str_name().trim_start_matches("DISK_STATE_")
+    match disk.state() {
+        DiskState::Unspecified => "UNKNOWN",
+        state => state.as_str_name().trim_start_matches("DISK_STATE_"),
+    }
 }
 
 fn media_name(disk: &DiskInfo) -> &'static str {
@@ -221,6 +225,7 @@ fn describe(disks: &[DiskInfo]) -> String {
         Column::Number("USED"),
         Column::Number("FREE"),
         Column::Number("CAPACITY"),
+        Column::Text("DEVICE"),
     ];
     let row = |disk: &DiskInfo| {
         let path = render::name(disk.path.as_bytes()).to_string();
@@ -229,7 +234,8 @@ fn describe(disks: &[DiskInfo]) -> String {
             row.push(disk.replicas.to_string());
             row.extend([disk.used, disk.available, disk.capacity].map(render::bytes));
         }
-        row.resize(columns.len(), "-".to_owned());
+        row.resize(columns.len() - 1, "-".to_owned());
+        row.push(describe_hardware(&disk.hardware).map_or_else(|| "-".into(), |text| render::name(text.as_bytes())));
         row
     };
     let mut text = render::table(&columns, disks.iter().map(row));
@@ -250,6 +256,7 @@ struct DiskJson {
     used: u64,
     available: u64,
     capacity: u64,
+    devices: Vec<DiskDevice>,
 }
 
 impl From<&DiskInfo> for DiskJson {
@@ -264,6 +271,7 @@ impl From<&DiskInfo> for DiskJson {
             used: disk.used,
             available: disk.available,
             capacity: disk.capacity,
+            devices: disk.hardware.iter().map(DiskDevice::from).collect(),
         }
     }
 }

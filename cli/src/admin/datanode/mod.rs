@@ -12,11 +12,11 @@ mod wait;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use ozone_client::proto::common::v1::Media;
-use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, SetNodeOperation};
+use ozone_client::proto::scm::v1::{DiskBacking, ListNodes, NodeInfo, SetNodeOperation};
 use ozone_common::config::TimeSpan;
 use ozone_common::env::{Clock, SystemClock};
 use ozone_common::id::DatanodeId;
-use ozone_console::nodes::{host_and_port, node_address, percent_done, uuid, wire_id};
+use ozone_console::nodes::{DiskDevice, describe_hardware, host_and_port, node_address, percent_done, uuid, wire_id};
 use serde::Serialize;
 
 pub(super) use self::drain::{refuse_obstacles, wait_until_decommissioned};
@@ -395,7 +395,7 @@ fn describe(nodes: &[NodeInfo]) -> String {
         Column::Number("DISKS"),
         Column::Number("CORRUPT"),
     ];
-    render::table(
+    let mut text = render::table(
         &columns,
         nodes.iter().map(|node| {
             let sum = |field: fn(&ozone_client::proto::scm::v1::DiskVolumeReport) -> u64| {
@@ -414,7 +414,15 @@ fn describe(nodes: &[NodeInfo]) -> String {
                 node.corrupt_blocks.to_string(),
             ]
         }),
-    )
+    );
+    for (node, disk) in nodes.iter().flat_map(|node| node.volumes.iter().map(move |disk| (node, disk))) {
+        if disk.failed && !disk.path.is_empty() {
+            let device = describe_hardware(&disk.hardware).map(|it| format!(", last seen as {it}")).unwrap_or_default();
+            let line = format!("{}: {} has failed or is missing{device}", node_address(node), disk.path);
+            text += &format!("{}\n", render::name(line.as_bytes()));
+        }
+    }
+    text
 }
 
 /// Formats the number of a datanode's disk volumes by media type, such as `1 SSD, 4 HDD (1 failed)`.
@@ -471,6 +479,9 @@ struct VolumeJson {
     failed: bool,
     /// `SSD` or `HDD`.
     media: &'static str,
+    devices: Vec<DiskDevice>,
+    /// `DISKS`, `MEMORY` or `UNKNOWN`.
+    backing: &'static str,
 }
 
 impl From<&NodeInfo> for NodeJson {
@@ -488,6 +499,12 @@ impl From<&NodeInfo> for NodeJson {
                 Media::Ssd => "SSD",
                 Media::Hdd => "HDD",
                 Media::Unspecified => "",
+            },
+            devices: volume.hardware.iter().map(DiskDevice::from).collect(),
+            backing: match volume.backing() {
+                DiskBacking::Disks => "DISKS",
+                DiskBacking::Memory => "MEMORY",
+                DiskBacking::Unknown | DiskBacking::Unspecified => "UNKNOWN",
             },
         });
         Self {

@@ -47,7 +47,9 @@ pub(super) async fn list(connection: &Connection, nodes: &[NodeInfo], name: &str
         disks.extend(node.volumes.iter().map(|volume| DiskInfo {
             path: volume.path.clone(),
             volume: volume.volume.clone(),
-            state: DiskState::Failed.into(),
+            // A datanode that is down says nothing about its disk.
+            state: if volume.failed { DiskState::Failed } else { DiskState::Unspecified }.into(),
+            hardware: volume.hardware.clone(),
             detail: format!("its datanode {} is {}", node_address(node), node.health),
             ..DiskInfo::default()
         }));

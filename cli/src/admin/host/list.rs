@@ -9,11 +9,14 @@ use crate::render::{self, Column};
 
 /// The JSON output for a host.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct HostJson {
     name: String,
     state: &'static str,
     roles: Vec<RoleJson>,
     certificates: Vec<String>,
+    unused_disks: Vec<String>,
+    restarting: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -28,6 +31,7 @@ struct RoleJson {
     id: Option<String>,
     replaced: bool,
     never_ran: bool,
+    outside_group: bool,
 }
 
 impl From<&HostInfo> for HostJson {
@@ -40,9 +44,11 @@ impl From<&HostInfo> for HostJson {
             id: DatanodeId::from_slice(&role.datanode).ok().map(|id| id.to_string()),
             replaced: role.is_replaced,
             never_ran: role.has_never_run,
+            outside_group: role.is_outside_group,
         };
         let (roles, certificates) = (host.roles.iter().map(role).collect(), host.certificates.clone());
-        Self { name: host.name.clone(), state: state_name(host), roles, certificates }
+        let (unused_disks, restarting) = (host.unused_disks.clone(), host.restarting.clone());
+        Self { name: host.name.clone(), state: state_name(host), roles, certificates, unused_disks, restarting }
     }
 }
 
@@ -64,5 +70,15 @@ pub(super) fn describe(hosts: &[HostInfo]) -> String {
         let down = summarize(host, |role| !role.is_up && !role.is_replaced);
         vec![host.name.clone(), state_name(host).to_owned(), up, down, summarize(host, |role| role.is_replaced)]
     };
-    render::table(&["HOST", "STATE", "UP", "DOWN", "REBUILDING"].map(Column::Text), hosts.iter().map(row))
+    let mut text =
+        render::table(&["HOST", "STATE", "UP", "DOWN", "REBUILDING"].map(Column::Text), hosts.iter().map(row));
+    for host in hosts {
+        let outside = host.roles.iter().filter(|role| role.is_outside_group);
+        let notes = outside.map(|role| format!("the {} at {} is not in its group", role.service, role.address));
+        let notes = notes.chain(host.restarting.iter().map(|name| format!("{name} keeps crashing; see the log")));
+        for note in notes.chain(host.unused_disks.iter().cloned()) {
+            text += &format!("{}\n", render::name(format!("{}: {note}", host.name).as_bytes()));
+        }
+    }
+    text
 }
