@@ -33,7 +33,7 @@ test("the backups page shows the error, and then the backup and its pin", async 
   directory,
 }) => {
   await logIn("/backups");
-  const failure = page.getByText("The last attempt failed");
+  const failure = page.getByText("The last attempt failed, and will be repeated");
   await expect(failure).toBeVisible();
   await expect(page.getByRole("region", { name: "Schedule" })).toContainText("None yet");
 

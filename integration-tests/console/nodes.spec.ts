@@ -158,6 +158,14 @@ test("a blocked decommission says why, and damage leads to the keys", async ({ p
   await page.goto(`/nodes/${victim.id}`);
   await click(page, "Decommission");
   await expect(page.getByRole("dialog")).toContainText("The other datanodes cannot replace this one");
+  await expect(page.getByRole("dialog").getByRole("button", { name: "Decommission" })).toBeDisabled();
+  const change = (body: object) => callApi(cluster, cluster.admin, `PUT /nodes/${victim.id}/state`, body);
+  expect((await change({ state: "DECOMMISSIONING" })).status).toBe(409);
+  expect(await stateOf(cluster, victim.id)).toBe("IN_SERVICE");
+  await page.getByLabel("Decommission it anyway").check();
+  await click(page, "Decommission");
+  await expect.poll(() => stateOf(cluster, victim.id)).toBe("DECOMMISSIONING");
+  expect((await change({ state: "IN_SERVICE" })).status).toBe(200);
 
   await cluster.kill(cluster.roles.find(({ address }) => address === victim.address)?.role ?? victim.address);
   await page.goto(`/nodes/${victim.id}`);

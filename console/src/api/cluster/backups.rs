@@ -24,6 +24,9 @@ struct Backups {
     /// Null if no backups are scheduled.
     #[schema(required = true)]
     schedule: Option<BackupSchedule>,
+    /// Why the backups are overdue or have stopped. Null if neither is the case.
+    #[schema(required = true)]
+    warning: Option<String>,
     /// The newest 1,000 backups in the schedule's target, newest first. The SCM lists it at least every 10 minutes.
     backups: Vec<StoredBackup>,
     /// The pins of all backups, including those in other targets, oldest first.
@@ -102,5 +105,5 @@ async fn get_backups(state: State, admin: Admin) -> Result<Json<Backups>, ApiErr
         warnings: backup.warnings,
     });
     let pins = space.pins.into_iter().map(|PinSpace { backup, bytes }| BackupPin { backup, bytes });
-    Ok(Json(Backups { schedule, backups: backups.collect(), pins: pins.collect() }))
+    Ok(Json(Backups { schedule, warning: non_empty(list.warning), backups: backups.collect(), pins: pins.collect() }))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ozone_client::proto::common::v1::Media;
-use ozone_client::proto::scm::v1::{DiskAction, DiskInfo, DiskState, DiskVolumeReport, ManageDisk};
+use ozone_client::proto::scm::v1::{DiskAction, DiskInfo, DiskState, DiskVolumeReport, ManageDisk, NodeInfo};
 use ozone_common::ErrorCode;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -15,7 +15,7 @@ use super::non_empty;
 use crate::auth::Admin;
 use crate::error::ApiError;
 use crate::extract::{Json, Path};
-use crate::nodes::wire_id;
+use crate::nodes::{DiskDevice, wire_id};
 use crate::state::State;
 
 /// How long a datanode has to list its disks, before its last heartbeat is used instead.
@@ -38,8 +38,11 @@ struct DatanodeDisks {
 #[derive(Serialize, ToSchema)]
 pub(super) struct DatanodeDisk {
     path: String,
-    /// `HEALTHY`, `DRAINING`, `FAILED` or `REMOVED`.
+    /// `HEALTHY`, `DRAINING`, `FAILED` or `REMOVED`. A disk that is not mounted is also `FAILED`. In the list of a host,
+    /// a disk is `UNKNOWN` while its datanode is down.
     state: String,
+    /// The disks that stored the volume when it was last in use. Empty if they are unknown.
+    devices: Vec<DiskDevice>,
     /// Why the disk has failed, or what its drain is waiting for.
     detail: Option<String>,
     /// `SSD` or `HDD`, if known.
@@ -50,6 +53,23 @@ pub(super) struct DatanodeDisk {
     available: u64,
     /// The number of container replicas, if the datanode has responded.
     replicas: Option<u64>,
+}
+
+impl DatanodeDisk {
+    /// Returns the disks of a datanode as of its last heartbeat, which says nothing about them once it is down.
+    pub(super) fn all_of(node: &NodeInfo) -> impl Iterator<Item = Self> {
+        node.volumes.iter().map(|volume| match Self::from(volume.clone()) {
+            disk if volume.failed || node.health == "HEALTHY" => disk,
+            disk => Self { state: "UNKNOWN".to_owned(), ..disk },
+        })
+    }
+}
+
+/// Converts the disks, and puts the failed ones first.
+pub(super) fn failed_first<Disk: Into<DatanodeDisk>>(disks: impl IntoIterator<Item = Disk>) -> Vec<DatanodeDisk> {
+    let mut disks: Vec<DatanodeDisk> = disks.into_iter().map(Into::into).collect();
+    disks.sort_by_cached_key(|disk| disk.state != state_name(DiskState::Failed));
+    disks
 }
 
 fn media_name(media: Media) -> Option<String> {
@@ -67,23 +87,27 @@ fn state_name(state: DiskState) -> String {
 impl From<DiskInfo> for DatanodeDisk {
     fn from(disk: DiskInfo) -> Self {
         let (state, media) = (state_name(disk.state()), media_name(disk.media()));
-        let DiskInfo { path, detail, capacity, used, available, replicas, .. } = disk;
-        Self { path, state, detail: non_empty(detail), media, capacity, used, available, replicas: Some(replicas) }
+        let DiskInfo { path, detail, capacity, used, available, replicas, hardware, .. } = disk;
+        let (detail, devices) = (non_empty(detail), hardware.iter().map(DiskDevice::from).collect());
+        Self { path, state, devices, detail, media, capacity, used, available, replicas: Some(replicas) }
     }
 }
 
 impl From<DiskVolumeReport> for DatanodeDisk {
     fn from(disk: DiskVolumeReport) -> Self {
-        let state = state_name(if disk.failed { DiskState::Failed } else { DiskState::Healthy });
+        let working = if disk.is_draining { DiskState::Draining } else { DiskState::Healthy };
+        let state = state_name(if disk.failed { DiskState::Failed } else { working });
         let media = media_name(disk.media());
-        let DiskVolumeReport { path, capacity, used, available, failure, .. } = disk;
-        Self { path, state, detail: non_empty(failure), media, capacity, used, available, replicas: None }
+        let DiskVolumeReport { path, capacity, used, available, failure, hardware, .. } = disk;
+        let devices = hardware.iter().map(DiskDevice::from).collect();
+        Self { path, state, devices, detail: non_empty(failure), media, capacity, used, available, replicas: None }
     }
 }
 
 /// List the disks of a datanode
 ///
-/// The figures come from the datanode itself or, if it does not respond, from its last heartbeat.
+/// Failed disks come first. The figures come from the datanode itself or, if it does not respond, from its last
+/// heartbeat.
 #[utoipa::path(get, path = "/nodes/{id}/disks", tag = "cluster", params(NodePath), security(("admin" = [])),
     responses((status = 200, description = "The disk volumes", body = DatanodeDisks)))]
 async fn list_datanode_disks(
@@ -96,13 +120,10 @@ async fn list_datanode_disks(
     if node.health == "HEALTHY" {
         let request = ManageDisk { datanode: wire_id(&node), action: DiskAction::List.into(), ..ManageDisk::default() };
         match state.client.scm()?.manage_disk(&admin.context().renewed(LIST_TIMEOUT), request).await {
-            Ok(report) => {
-                let disks = report.disks.into_iter().map(DatanodeDisk::from).collect();
-                return Ok(Json(DatanodeDisks { is_live: true, disks }));
-            }
+            Ok(report) => return Ok(Json(DatanodeDisks { is_live: true, disks: failed_first(report.disks) })),
             Err(error) if matches!(error.code, Unavailable | DeadlineExceeded | NotSupported) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Json(DatanodeDisks { is_live: false, disks: node.volumes.into_iter().map(DatanodeDisk::from).collect() }))
+    Ok(Json(DatanodeDisks { is_live: false, disks: failed_first(node.volumes) }))
 }

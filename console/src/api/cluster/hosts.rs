@@ -5,14 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use http::StatusCode;
 use ozone_client::proto::scm::v1::{self as scm, ListHosts, ListNodes, NodeInfo};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::disks::DatanodeDisk;
+use super::disks::{DatanodeDisk, failed_first};
 use super::nodes::DrainVerdict;
 use super::non_empty;
 use crate::auth::Admin;
@@ -40,6 +39,7 @@ struct HostPath {
 
 /// A host.
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 struct Host {
     name: String,
     /// `UP`, `DEGRADED`, `DOWN`, `DRAINING`, `DRAINED`, `MAINTENANCE` or `REPLACING`.
@@ -49,8 +49,12 @@ struct Host {
     rack: Option<String>,
     /// Every role that is expected on the host.
     roles: Vec<HostRole>,
-    /// The disk volumes of its datanodes, as of their last heartbeats.
+    /// The disk volumes of its datanodes, as of their last heartbeats. Failed ones come first.
     disks: Vec<DatanodeDisk>,
+    /// The path of each entry of `cluster.disks` that the host does not use, with the reason.
+    unused_disks: Vec<String>,
+    /// The names of the processes that keep crashing, as in the log.
+    restarting: Vec<String>,
     /// The size of the disks that have not failed.
     capacity: u64,
     available: u64,
@@ -67,6 +71,8 @@ struct HostRole {
     /// `HOST:PORT`, or only the host if the port is unknown.
     address: String,
     is_up: bool,
+    /// Whether it is an OM or an SCM that the host is set up to run, but that is no member of its group.
+    is_outside_group: bool,
     /// Since when it is down, if that is known.
     #[schema(required = true)]
     down_since: Option<Time>,
@@ -95,6 +101,7 @@ impl Datanodes {
                 service: role.service.clone(),
                 address: role.address.clone(),
                 is_up: role.is_up,
+                is_outside_group: role.is_outside_group,
                 down_since: (role.down_since_ms != 0).then_some(Time(role.down_since_ms)),
                 datanode: node.map(uuid),
                 operation: node.map(|node| node.operation.clone()),
@@ -106,7 +113,9 @@ impl Datanodes {
             state: hosts::state_name(host).to_owned(),
             rack: nodes.iter().find_map(|node| non_empty(node.rack.clone())),
             roles: host.roles.iter().map(describe_role).collect(),
-            disks: nodes.iter().flat_map(|node| &node.volumes).cloned().map(DatanodeDisk::from).collect(),
+            disks: failed_first(nodes.iter().copied().flat_map(DatanodeDisk::all_of)),
+            unused_disks: host.unused_disks.clone(),
+            restarting: host.restarting.clone(),
             capacity: space.capacity,
             available: space.available,
             certificates: host.certificates.clone(),
@@ -174,12 +183,8 @@ async fn set_host_drain(
 ) -> Result<Json<Host>, ApiError> {
     let host = hosts::find(&state.client, &admin.context(), &path.name).await?;
     if draining && force != Some(true) {
-        let obstacles = hosts::check_drain(&state.client, &admin.context(), &hosts::datanodes(&host)).await?;
-        if !obstacles.is_empty() {
-            let reasons: Vec<String> = obstacles.into_iter().map(|obstacle| obstacle.text).collect();
-            let text = format!("the host `{}` cannot be drained: {}", host.name, reasons.join("; "));
-            return Err(ApiError::new(StatusCode::CONFLICT, "DRAIN_REFUSED", text));
-        }
+        let verdict = DrainVerdict::fetch(&state, &admin, &hosts::datanodes(&host)).await?;
+        verdict.require(&format!("drain {}", host.name))?;
     }
     hosts::set_draining(&state.client, &admin.context(), &host, draining).await?;
     get_host(state, admin, Path(path)).await

@@ -1,6 +1,7 @@
 //! Lists datanodes, and takes them out of service or back into it.
 
 use bytes::Bytes;
+use http::StatusCode;
 use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, SetNodeOperation, StopObstacle, Wait};
 use ozone_common::id::DatanodeId;
 use serde::{Deserialize, Serialize};
@@ -249,6 +250,8 @@ struct NodeStateChange {
     /// How long the maintenance lasts. Without it, the maintenance lasts until the datanode is returned to service.
     #[schema(minimum = 1, maximum = 31536000, example = 14400)]
     maintenance_seconds: Option<u32>,
+    /// Starts a decommission although its check gives reasons against it.
+    force: Option<bool>,
 }
 
 /// Whether a host or a datanode can be drained.
@@ -262,6 +265,15 @@ impl DrainVerdict {
     pub(super) async fn fetch(state: &State, admin: &Admin, nodes: &[Bytes]) -> Result<Self, ApiError> {
         let obstacles = hosts::check_drain(&state.client, &admin.context(), nodes).await?;
         Ok(Self { reasons: obstacles.into_iter().map(StopReason::from).collect() })
+    }
+
+    /// Fails if there is a reason against the drain. `action` names the request's purpose.
+    pub(super) fn require(self, action: &str) -> Result<(), ApiError> {
+        if self.reasons.is_empty() {
+            return Ok(());
+        }
+        let reasons: Vec<String> = self.reasons.into_iter().map(|reason| reason.text).collect();
+        Err(ApiError::new(StatusCode::CONFLICT, "DRAIN_REFUSED", format!("cannot {action}: {}", reasons.join("; "))))
     }
 }
 
@@ -282,7 +294,8 @@ async fn check_datanode_drain(
 /// Decommission a datanode, start its maintenance, or return it to service
 ///
 /// The request returns at once. The SCM first copies the containers that need the datanode, and only then reports it as
-/// `DECOMMISSIONED` or `IN_MAINTENANCE`. Do not stop the datanode before that.
+/// `DECOMMISSIONED` or `IN_MAINTENANCE`. Do not stop the datanode before that. Without `force`, a decommission fails
+/// with `DRAIN_REFUSED` if its check gives a reason against it.
 #[utoipa::path(put, path = "/nodes/{id}/state", tag = "cluster", params(NodePath), request_body = NodeStateChange,
     security(("admin" = [])), responses((status = 200, description = "The datanode", body = Datanode)))]
 async fn set_datanode_state(
@@ -307,7 +320,11 @@ async fn set_datanode_state(
         RequestedNodeState::Decommissioning => "DECOMMISSIONING",
         RequestedNodeState::EnteringMaintenance => "ENTERING_MAINTENANCE",
     };
-    let nodes = vec![wire_id(&find(&state, &admin, &path.id, false).await?)];
+    let node = find(&state, &admin, &path.id, false).await?;
+    let nodes = vec![wire_id(&node)];
+    if change.state == RequestedNodeState::Decommissioning && change.force != Some(true) {
+        DrainVerdict::fetch(&state, &admin, &nodes).await?.require(&format!("decommission {}", node_address(&node)))?;
+    }
     let request = SetNodeOperation { nodes, operation: operation.to_owned(), until_ms };
     state.client.scm()?.set_node_operation(&admin.context(), request).await?;
     Ok(Json(Datanode::from(&find(&state, &admin, &path.id, false).await?)))

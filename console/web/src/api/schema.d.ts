@@ -547,6 +547,7 @@ export interface components {
       backups: components["schemas"]["StoredBackup"][];
       pins: components["schemas"]["BackupPin"][];
       schedule: components["schemas"]["BackupSchedule"] | null;
+      warning: string | null;
     };
     Balancer: {
       datanodes: number;
@@ -749,6 +750,7 @@ export interface components {
       available: number;
       capacity: number;
       detail?: string | null;
+      devices: components["schemas"]["DiskDevice"][];
       media?: string | null;
       path: string;
       replicas?: number | null;
@@ -771,6 +773,7 @@ export interface components {
       outOfService: number;
       stale: number;
       total: number;
+      withoutDisk: number;
     };
     DeleteFailure: {
       code: string;
@@ -794,6 +797,10 @@ export interface components {
     };
     DeleteTargets: {
       objects: components["schemas"]["DeleteTarget"][];
+    };
+    DiskDevice: {
+      name: string;
+      serial: string | null;
     };
     DrainProgress: {
       bytesLeft: number;
@@ -846,8 +853,10 @@ export interface components {
       disks: components["schemas"]["DatanodeDisk"][];
       name: string;
       rack: string | null;
+      restarting: string[];
       roles: components["schemas"]["HostRole"][];
       state: string;
+      unusedDisks: string[];
     };
     HostDrain: {
       draining: boolean;
@@ -857,6 +866,7 @@ export interface components {
       address: string;
       datanode: string | null;
       downSince: components["schemas"]["Time"] | null;
+      isOutsideGroup: boolean;
       isUp: boolean;
       operation: string | null;
       service: string;
@@ -1000,6 +1010,7 @@ export interface components {
       quotaBytes?: number | null;
     };
     NodeStateChange: {
+      force?: boolean | null;
       maintenanceSeconds?: number | null;
       state: components["schemas"]["RequestedNodeState"];
     };
@@ -1128,8 +1139,10 @@ export interface components {
         disks: components["schemas"]["DatanodeDisk"][];
         name: string;
         rack: string | null;
+        restarting: string[];
         roles: components["schemas"]["HostRole"][];
         state: string;
+        unusedDisks: string[];
       }[];
       next: string | null;
     };

@@ -10,9 +10,14 @@ export function BackupsPage() {
   return (
     <Page title="Backups" description="A backup has the namespace and the cluster's keys, but not the objects' data.">
       <Loaded resource={resource}>
-        {({ schedule, backups, pins }) => (
+        {({ schedule, warning, backups, pins }) => (
           <>
-            {schedule ? <Schedule {...schedule} /> : <NoSchedule />}
+            {warning !== null && (
+              <Notice tone="warning">
+                <Message text={`Metadata ${warning}.`} />
+              </Notice>
+            )}
+            {schedule ? <Schedule {...schedule} /> : warning === null && <NoSchedule />}
             {schedule && <List backups={backups} />}
             <Pins pins={pins} />
           </>

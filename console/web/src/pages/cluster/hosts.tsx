@@ -17,6 +17,7 @@ import {
   PagedTable,
 } from "../../kit";
 import { plural, Table, Time, useGet, usePaged, useParams, type Schema } from "../../kit";
+import { Devices, DiskFill, DiskState, FailedDisks } from "./disks";
 import { Fill, Reasons, State } from "./parts";
 
 type Host = Schema["Host"];
@@ -56,13 +57,14 @@ function Roles({ roles }: Host) {
 
 function diskCount({ disks }: Host): string {
   const failed = disks.filter(({ state }) => state === "FAILED").length;
-  return failed > 0 ? `${disks.length}, ${failed} failed` : String(disks.length);
+  return failed > 0 ? `${disks.length}, ${failed} failed or missing` : String(disks.length);
 }
 
 export function HostsPage() {
   const list = usePaged("/hosts", {}, { every: 2000 });
   return (
     <Page title="Hosts" description="The machines of the cluster, and the roles that each should run.">
+      <FailedDisks />
       <Card flush>
         <PagedTable
           label="Hosts"
@@ -109,8 +111,9 @@ export function HostPage() {
         {(host) => (
           <>
             <Advice host={host} />
-            <RoleTable {...host} />
+            <Warnings {...host} />
             <Disks {...host} />
+            <RoleTable {...host} />
             <Certificates {...host} />
           </>
         )}
@@ -135,6 +138,22 @@ function Advice({ host }: { host: Host }) {
         <Command verb="replace" host={host} />
       </div>
     </Notice>
+  );
+}
+
+function Warnings({ restarting, unusedDisks }: Host) {
+  const texts = [
+    ...restarting.map((name) => `The role \`${name}\` keeps crashing. Its log names the cause.`),
+    ...unusedDisks.map((reason) => `A disk of \`cluster.disks\` is not in use: ${reason}`),
+  ];
+  return (
+    <>
+      {texts.map((text) => (
+        <Notice key={text} tone="warning">
+          <Message text={text} />
+        </Notice>
+      ))}
+    </>
   );
 }
 
@@ -236,9 +255,10 @@ function RoleTable({ roles }: Host) {
           },
           {
             header: "State",
-            cell: ({ isUp, operation }) => (
+            cell: ({ isUp, isOutsideGroup, operation }) => (
               <span class="node-state">
                 <State value={isUp ? "UP" : "DOWN"} />
+                {isOutsideGroup && <State value="NOT_IN_GROUP" />}
                 {operation !== null && operation !== "IN_SERVICE" && <State value={operation} />}
               </span>
             ),
@@ -263,13 +283,14 @@ function Disks({ disks }: Host) {
           { header: "Path", cell: ({ path }) => <Name value={path} /> },
           {
             header: "State",
-            cell: ({ state, detail }) => (
+            cell: (disk) => (
               <div>
-                <State value={state} /> {detail && <Message text={detail} />}
+                <DiskState {...disk} /> {disk.detail && <Message text={disk.detail} />}
               </div>
             ),
           },
-          { header: "Disk usage", cell: (disk) => <Fill label={disk.path} {...disk} /> },
+          { header: "Device", cell: (disk) => <Devices {...disk} /> },
+          { header: "Disk usage", cell: (disk) => <DiskFill {...disk} /> },
           { header: "Stored", kind: "number", cell: ({ used }) => formatBytes(used) },
         ]}
       />

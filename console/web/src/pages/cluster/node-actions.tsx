@@ -1,7 +1,7 @@
 // The dialogs that take a datanode out of service and back into it.
 
 import { useState } from "preact/hooks";
-import { api, confirm, ErrorNotice, formatBytes, FormDialog, Loading, Notice, openDialog } from "../../kit";
+import { api, Checkbox, confirm, ErrorNotice, formatBytes, FormDialog, Loading, Notice, openDialog } from "../../kit";
 import { plural, Select, useGet, type Schema } from "../../kit";
 import { isUsable, Reasons } from "./parts";
 
@@ -41,37 +41,42 @@ function Destination({ node }: { node: Datanode }) {
   return <Notice tone="info">This leaves {plural(others.length, "datanode")} in service.</Notice>;
 }
 
-/** Says why the decommission could not finish, or would leave data less protected. */
-function DrainCheck({ node }: { node: Datanode }) {
+function Decommission({ node, onClose }: { node: Datanode; onClose: () => void }) {
   const { data, error } = useGet("/nodes/{id}/drain-check", { path: { id: node.id } }, { every: 0 });
-  if (data === undefined) return error ? <ErrorNotice error={error} /> : <Loading />;
-  if (data.reasons.length === 0) return null;
+  const [force, setForce] = useState(false);
+  const reasons = data?.reasons ?? [];
   return (
-    <Notice tone="warning">
-      <b>The other datanodes cannot replace this one.</b>
-      <Reasons reasons={data.reasons} />
-    </Notice>
+    <FormDialog
+      title={`Decommission ${node.address}?`}
+      submit="Decommission"
+      danger
+      disabled={data === undefined || (reasons.length > 0 && !force)}
+      onSubmit={() => setState(node, { state: "DECOMMISSIONING", force })}
+      onClose={onClose}
+    >
+      <p>
+        The datanode gets no new data. The SCM copies its {plural(node.containers, "container")} (
+        {formatBytes(node.used)}) to other datanodes, and then reports it as decommissioned. Keep it running until then.
+        You can return it to service at any time.
+      </p>
+      <Destination node={node} />
+      <StopCheck node={node} host={false} />
+      {data === undefined && (error ? <ErrorNotice error={error} /> : <Loading />)}
+      {reasons.length > 0 && (
+        <>
+          <Notice tone="warning">
+            <b>The other datanodes cannot replace this one.</b>
+            <Reasons reasons={reasons} />
+          </Notice>
+          <Checkbox label="Decommission it anyway" value={force} onChange={setForce} />
+        </>
+      )}
+    </FormDialog>
   );
 }
 
 export function decommission(node: Datanode) {
-  confirm({
-    title: `Decommission ${node.address}?`,
-    body: (
-      <>
-        <p>
-          The datanode gets no new data. The SCM copies its {plural(node.containers, "container")} (
-          {formatBytes(node.used)}) to other datanodes, and then reports it as decommissioned. Keep it running until
-          then. You can return it to service at any time.
-        </p>
-        <Destination node={node} />
-        <DrainCheck node={node} />
-        <StopCheck node={node} host={false} />
-      </>
-    ),
-    submit: "Decommission",
-    onSubmit: () => setState(node, { state: "DECOMMISSIONING" }),
-  });
+  openDialog((close) => <Decommission node={node} onClose={close} />);
 }
 
 function Maintenance({ node, onClose }: { node: Datanode; onClose: () => void }) {

@@ -4,8 +4,9 @@ import { LogOut, Play, Wrench } from "lucide-preact";
 import { Button, Card, Copyable, Empty, Facts, formatBytes, formatCount, formatDuration, Loaded } from "../../kit";
 import { Message, Name, Notice, Page, plural, Progress, Table, Time, useGet, useParams } from "../../kit";
 import type { Schema } from "../../kit";
+import { Devices, DiskFill, DiskState } from "./disks";
 import { decommission, returnToService, startMaintenance } from "./node-actions";
-import { ContainerLink, Fill, NodeState, State } from "./parts";
+import { ContainerLink, Fill, NodeState } from "./parts";
 
 type Datanode = Schema["Datanode"];
 
@@ -166,9 +167,10 @@ function Disks({ id }: { id: string }) {
                   </>
                 ),
               },
-              { header: "State", cell: (disk) => <State value={disk.state} /> },
+              { header: "State", cell: (disk) => <DiskState {...disk} /> },
+              { header: "Device", cell: (disk) => <Devices {...disk} /> },
               { header: "Media", cell: (disk) => disk.media ?? "–" },
-              { header: "Disk usage", cell: (disk) => <Fill label={disk.path} {...disk} /> },
+              { header: "Disk usage", cell: (disk) => <DiskFill {...disk} /> },
               { header: "Stored", kind: "number", cell: (disk) => formatBytes(disk.used) },
               { header: "Replicas", kind: "number", cell: (disk) => formatCount(disk.replicas) },
             ]}

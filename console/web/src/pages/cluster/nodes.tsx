@@ -3,6 +3,7 @@
 import { Server } from "lucide-preact";
 import { Card, Empty, formatBytes, formatCount, Loaded, Page, Pager, plural, SearchBox } from "../../kit";
 import { Stat, Table, useGet, usePaged, useQuery, visible, type Schema } from "../../kit";
+import { FailedDisks } from "./disks";
 import { Fill, isUsable, NodeLink, NodeState, sum } from "./parts";
 
 type Datanode = Schema["Datanode"];
@@ -39,6 +40,7 @@ function Racks({ nodes, search }: { nodes: Datanode[]; search: string }) {
   return (
     <>
       <Totals nodes={nodes} />
+      <FailedDisks />
       <div class="stack racks">
         {racks.map((rack) => (
           <Rack key={rack} name={rack} nodes={shown.filter((node) => node.rack === rack)} />
@@ -54,11 +56,10 @@ function Racks({ nodes, search }: { nodes: Datanode[]; search: string }) {
 }
 
 function Totals({ nodes }: { nodes: Datanode[] }) {
-  // Datanodes can share a file system, so their space does not add up to the cluster's.
-  const capacity = useGet("/status", {}, { every: 2000 }).data?.capacity;
+  // The figures are those of the status, which leaves out the datanodes that are out of service.
+  const { capacity, datanodes } = useGet("/status", {}, { every: 2000 }).data ?? {};
   const usable = nodes.filter(isUsable);
-  const silent = nodes.filter((node) => node.health !== "HEALTHY" && node.state !== "DECOMMISSIONED").length;
-  const failedDisks = sum(nodes, (node) => node.failedDisks);
+  const silent = datanodes ? datanodes.stale + datanodes.dead : 0;
   const versions = [...new Set(nodes.filter((node) => node.health !== "DEAD").map((node) => node.version))];
   return (
     <div class="stats">
@@ -66,15 +67,19 @@ function Totals({ nodes }: { nodes: Datanode[] }) {
         of {plural(nodes.length, "datanode")}
         {versions.length > 1 && `, with ${versions.length} versions`}
       </Stat>
-      <Stat label="Not responding" value={formatCount(silent)} tone={silent > 0 ? "danger" : undefined}>
+      <Stat
+        label="Not responding"
+        value={datanodes ? formatCount(silent) : "Unknown"}
+        tone={silent > 0 ? "danger" : undefined}
+      >
         Stale or dead
       </Stat>
-      <Stat label="Failed disks" value={formatCount(failedDisks)} tone={failedDisks > 0 ? "danger" : undefined}>
-        of{" "}
-        {plural(
-          sum(nodes, (node) => node.disks),
-          "disk",
-        )}
+      <Stat
+        label="Failed or missing disks"
+        value={datanodes ? formatCount(datanodes.failedDisks) : "Unknown"}
+        tone={datanodes?.failedDisks ? "danger" : undefined}
+      >
+        {datanodes && `of ${plural(datanodes.disks, "disk")}`}
       </Stat>
       <Stat label="Free space" value={capacity ? formatBytes(capacity.available) : "Unknown"}>
         {capacity && `of ${formatBytes(capacity.total)} in service`}

@@ -12,6 +12,7 @@ const TONES: Record<string, Tone> = {
   LEADER: "info",
   STALE: "warning",
   DEGRADED: "warning",
+  NOT_IN_GROUP: "warning",
   REPLACING: "warning",
   LAGGING: "warning",
   DRAINING: "warning",
@@ -38,7 +39,7 @@ export function NodeState({ node }: { node: Schema["Datanode"] }) {
     <span class="node-state">
       <State value={node.health} />
       {node.state !== "IN_SERVICE" && <State value={node.state} />}
-      {node.failedDisks > 0 && <Badge tone="danger">Failed disk</Badge>}
+      {node.failedDisks > 0 && <Badge tone="danger">Failed or missing disk</Badge>}
     </span>
   );
 }
@@ -77,7 +78,7 @@ export function ContainerLink({ id }: { id: string }) {
 }
 
 export function isUsable(node: Schema["Datanode"]): boolean {
-  return node.health === "HEALTHY" && node.state === "IN_SERVICE";
+  return node.health === "HEALTHY" && node.state === "IN_SERVICE" && node.failedDisks < Math.max(node.disks, 1);
 }
 
 export function sum<T>(items: T[], value: (item: T) => number): number {

@@ -66,12 +66,12 @@ function Hosts({ hosts }: Pick<Status, "hosts">) {
 
 function Datanodes({ datanodes }: Pick<Status, "datanodes">) {
   if (!datanodes) return <Unknown label="Datanodes" />;
-  const { total, healthy, stale, dead, outOfService, disks, failedDisks } = datanodes;
+  const { total, healthy, withoutDisk, stale, dead, outOfService, disks, failedDisks } = datanodes;
   return (
     <Stat
       label="Datanodes"
       href="/nodes"
-      value={<OutOf part={formatCount(healthy)} whole={`${formatCount(total)} healthy`} />}
+      value={<OutOf part={formatCount(healthy - withoutDisk)} whole={`${formatCount(total)} healthy`} />}
       tone={stale + dead + failedDisks > 0 ? "warning" : undefined}
     >
       {exceptions(
@@ -79,7 +79,7 @@ function Datanodes({ datanodes }: Pick<Status, "datanodes">) {
           stale,
           dead,
           "out of service": outOfService,
-          [failedDisks === 1 ? "failed disk" : "failed disks"]: failedDisks,
+          [failedDisks === 1 ? "failed or missing disk" : "failed or missing disks"]: failedDisks,
         },
         `${plural(disks, "disk")}, none failed`,
       )}

@@ -39,6 +39,7 @@ function verdict({ level, survives, data }: Status): { title: string; detail: st
   if (survives.overall === null)
     return { title: UNKNOWN, detail: data.summary, tone: tone === "good" ? "neutral" : tone };
   if (survives.overall === "NOTHING") return { title: "No redundancy", detail, tone: tone === "good" ? "info" : tone };
+  if (level === "WARNING") return { title: "The cluster needs attention", detail, tone };
   return {
     title: `Tolerates the loss of ${plural(survives.count ?? 1, survives.overall.toLowerCase())}`,
     detail,
