@@ -21,7 +21,7 @@ use crate::scm::Scm;
 use crate::status::tolerance::writes;
 use crate::tables::LAYOUT;
 use crate::tables::node::Node;
-use crate::test_support::{config, secret};
+use crate::test_support::secret;
 
 const UNIT: u64 = 1 << 30;
 const BLOCK: u64 = 6 << 20;
@@ -44,7 +44,7 @@ impl Cluster {
         let (wakeups, clock) = (Arc::new(Wakeups::default()), Arc::new(ManualClock::default()));
         let log = Arc::new(LocalLog::new(wakeups.clone()));
         let env = Env { clock, rng: Arc::new(SeededRng::new(seed)), ..Env::system() };
-        let config = Config { container_size, degraded_after: Config::default().degraded_after, ..config() };
+        let config = Config { container_size, ..Config::default() };
         let scm = Scm::new(config, secret().cluster, env, log, wakeups).unwrap();
         let (mut nodes, mut rows) = (Vec::new(), Batch::new());
         let racks = layout.split('/').enumerate();
