@@ -42,21 +42,21 @@ impl Setup {
             let address = match other {
                 Role::Scm(_) => scm.advertised_address(),
                 Role::Om(_) => om.advertised_address(),
+                // The settings of a further datanode lack the port of the first, and 0 stands for an unknown one.
+                Role::Datanode(1) if role.number() > 1 => ":0".to_owned(),
                 Role::Datanode(_) => datanode.data_bind,
                 Role::S3g | Role::Httpfs | Role::Console => return None,
             };
             Some(PlannedRole { service: service(other).to_owned(), port: port_of(&address)?.into() })
         };
-        // Only the datanodes reload their settings when the layout changes. Those of a further datanode lack the
-        // port of the first.
+        // Only the datanodes reload their settings when the layout changes.
         let knows_plan = !settings.has_disks() || matches!(role, Role::Datanode(_));
-        let is_known = |other: &Role| knows_plan && (role.number() == 1 || *other != role.with_number(1));
         let shorten = |mut text: String| {
             text.truncate(text.floor_char_boundary(UNUSED_BYTES_MAX));
             text
         };
         Self {
-            planned: settings.roles().into_iter().filter(is_known).filter_map(plan).collect(),
+            planned: settings.roles().into_iter().filter(|_| knows_plan).filter_map(plan).collect(),
             unused_disks: settings.unused_disks(env).into_iter().take(UNUSED_MAX).map(shorten).collect(),
         }
     }

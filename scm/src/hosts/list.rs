@@ -1,7 +1,6 @@
 //! Describes the hosts for `ozone admin host list` and the status.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use ozone_common::Result;
 use ozone_proto::scm::v1::{HostInfo, HostRole, HostState};
@@ -14,9 +13,6 @@ use crate::scm::{Scm, storage_error};
 use crate::tables::host::{ExpectedRole, Host};
 use crate::tables::node::Node;
 use crate::tables::operational_state::{self, OperationalState};
-
-/// How much older than the newest one a host's plan may be. Roles report every 2 s.
-const PLAN_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// Returns all hosts that have a role, in name order. The caller must have passed a read barrier.
 pub(crate) fn all(scm: &Scm) -> Result<Vec<HostInfo>> {
@@ -72,11 +68,9 @@ pub(super) fn describe(scm: &Scm, table: &Table, nodes: &BTreeMap<String, Vec<No
 /// Adds the roles that `ozone server` is set up to run, but of which the cluster has no record: managers outside their
 /// groups, and datanodes that have never registered.
 fn add_planned(name: &str, reports: &OfHost, roles: &mut Vec<HostRole>) {
-    let plans = || reports.roles.iter().filter(|role| !role.planned.is_empty());
-    // Some roles know only a part of the plan, and one that has stopped knows an earlier plan.
-    let newest = plans().map(|role| role.last).max().unwrap_or_default();
-    let current = plans().filter(|role| newest - role.last <= PLAN_AGE_MAX);
-    for planned in current.max_by_key(|role| role.planned.len()).into_iter().flat_map(|role| &role.planned) {
+    let latest = reports.roles.iter().filter(|role| !role.planned.is_empty()).max_by_key(|role| role.last);
+    let Some(latest) = latest else { return };
+    for planned in &latest.planned {
         let (service, port) = (&planned.service, u16::try_from(planned.port).unwrap_or(0));
         let is_same = |other: &String, address: &str| other == service && port_of(address) == Some(port);
         let is_known = !is_manager(service) || reports.groups.contains(service);
@@ -95,6 +89,12 @@ fn add_planned(name: &str, reports: &OfHost, roles: &mut Vec<HostRole>) {
             ..HostRole::default()
         });
     }
+    // A datanode whose port the plan does not know can only be counted.
+    let planned = latest.planned.iter().filter(|role| role.service == "datanode").count();
+    let listed = roles.iter().filter(|role| role.service == "datanode" && !role.is_replaced).count();
+    let (service, address) = ("datanode".to_owned(), name.to_owned());
+    let missing = HostRole { service, address, has_never_run: true, ..HostRole::default() };
+    roles.extend(std::iter::repeat_n(missing, planned.saturating_sub(listed)));
 }
 
 fn describe_role(name: &str, role: &ExpectedRole) -> HostRole {
@@ -168,7 +168,12 @@ mod tests {
         let mut roles = Vec::from([("om", "alias:1"), ("datanode", "h:5"), ("datanode", "h")].map(role));
         add_planned("h", &reports, &mut roles);
         let found = roles.iter().map(|it| (it.address.as_str(), it.is_up, it.is_outside_group, it.has_never_run));
-        let expected = [("h:2", true, true, false), ("h:3", false, true, false), ("h:6", false, false, true)];
+        let expected = [
+            ("h:2", true, true, false),
+            ("h:3", false, true, false),
+            ("h:6", false, false, true),
+            ("h", false, false, true),
+        ];
         assert_eq!(Vec::from_iter(found.skip(2)), expected);
     }
 }
