@@ -10,6 +10,8 @@ use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::scm::v1 as scm;
 use ozone_client::{CallContext, Client};
 use ozone_common::Result;
+use ozone_common::env::link_overlapping;
+use ozone_rpc::address::host_of;
 use tokio::time::Instant;
 
 /// The timeout of the calls to a leader, which may have to be found first.
@@ -66,7 +68,40 @@ impl Gatherer {
         let scm_views = query_members(client, Manager::Scm, &mut self.scms, ctx);
         let (om, space, work, sites, scm, om_views, scm_views) =
             tokio::join!(om, space, work, sites, scm, om_views, scm_views);
-        Evidence { time_ms, om_views, scm_views, om, space, work, sites, scm }
+        let mut evidence = Evidence { time_ms, om_views, scm_views, om, space, work, sites, scm };
+        evidence.link_devices();
+        evidence
+    }
+}
+
+impl Evidence {
+    /// Gives the same ID to the devices of a host that share a disk, such as two logical volumes, because they fail
+    /// together.
+    fn link_devices(&mut self) {
+        let mut devices: Vec<(&str, &mut u64, Vec<String>)> = Vec::new();
+        for (address, group) in self.om_views.iter_mut().chain(&mut self.scm_views) {
+            devices.extend(group.as_mut().ok().map(|it| (host_of(address), &mut it.device, it.disks.clone())));
+        }
+        for node in self.scm.iter_mut().flat_map(|overview| &mut overview.nodes) {
+            let host = node.address.as_ref().map_or("", |address| address.host.as_str());
+            // Until the datanode has found a volume's backing, it reports the names of an earlier boot.
+            for volume in node.volumes.iter_mut().filter(|volume| !volume.failed && volume.backing != 0) {
+                devices.push((host, &mut volume.device, volume.hardware.iter().map(|it| it.name.clone()).collect()));
+            }
+        }
+        link(devices);
+    }
+}
+
+/// Each of `devices` has its host, its ID or 0, and the names of its disks.
+fn link(mut devices: Vec<(&str, &mut u64, Vec<String>)>) {
+    devices.retain(|(_, id, _)| **id != 0);
+    devices.sort_by_key(|(host, ..)| *host);
+    for host in devices.chunk_by_mut(|one, other| one.0 == other.0) {
+        let disks = Vec::from_iter(host.iter_mut().map(|(_, _, disks)| std::mem::take(disks)));
+        for (index, first) in link_overlapping(&disks).into_iter().enumerate() {
+            *host[index].1 = *host[first].1;
+        }
     }
 }
 
@@ -119,4 +154,18 @@ async fn query(
         });
     }
     join_all(calls).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn devices_of_one_host_that_share_a_disk_are_one() {
+        let mut ids = [1, 2, 3, 4, 0];
+        let described = [("h1", "sda sdb"), ("h2", "sdb"), ("h1", "sdc"), ("h1", "sdb"), ("h1", "sdb")];
+        let disks = |names: &str| names.split(' ').map(str::to_owned).collect();
+        link(described.into_iter().zip(&mut ids).map(|((host, names), id)| (host, id, disks(names))).collect());
+        assert_eq!(ids, [1, 2, 3, 1, 0]);
+    }
 }

@@ -89,7 +89,9 @@ impl ObservedNode {
 /// volumes are different devices, but fail together if they share a disk.
 fn devices(volumes: &[DiskVolumeReport]) -> impl Iterator<Item = u64> {
     volumes.iter().filter(|volume| !volume.failed && volume.device != 0).flat_map(|volume| {
-        let disks = volume.hardware.iter().map(|disk| u64::from(ozone_common::checksum::crc32c(disk.name.as_bytes())));
+        // Until the datanode has looked at a volume, it reports the names of an earlier boot.
+        let disks = volume.hardware.iter().filter(|_| volume.backing != 0);
+        let disks = disks.map(|disk| u64::from(ozone_common::checksum::crc32c(disk.name.as_bytes())));
         std::iter::once(volume.device).chain(disks)
     })
 }

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags};
 
-use super::{Device, device, direct};
+use super::device::Storage;
+use super::{Backing, Device, Hardware, direct};
 
 /// The size and free space of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,6 +57,14 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the device that stores `path`, or `None` if the path does not exist or the device is unknown.
     fn device(&self, _path: &Path) -> Option<Device> {
         None
+    }
+    /// Returns the whole disks below `path`, in the order of their names. There are none if they are unknown.
+    fn hardware(&self, _path: &Path) -> Vec<Hardware> {
+        Vec::new()
+    }
+    /// Returns what holds the data in `path`.
+    fn backing(&self, _path: &Path) -> Backing {
+        Backing::Disks
     }
     /// Locks a directory exclusively until the guard is dropped or the process exits.
     ///
@@ -274,12 +283,16 @@ impl Disk for RealDisk {
         Ok(Space { capacity: stat.f_blocks * stat.f_frsize, available: stat.f_bavail * stat.f_frsize })
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
-        let device = rustix::fs::stat(path).ok()?.st_dev;
-        let device = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        is_rotational_device(&fs::canonicalize(device).ok()?)
+        Storage::of(path)?.is_rotational()
     }
     fn device(&self, path: &Path) -> Option<Device> {
-        device::of(path)
+        Some(Storage::of(path)?.device())
+    }
+    fn hardware(&self, path: &Path) -> Vec<Hardware> {
+        Storage::of(path).map(|storage| storage.hardware()).unwrap_or_default()
+    }
+    fn backing(&self, path: &Path) -> Backing {
+        Storage::of(path).map_or(Backing::Unknown, |storage| storage.backing())
     }
     fn lock(&self, directory: &Path) -> io::Result<DirectoryLock> {
         use rustix::fs::{FlockOperation, flock};
@@ -288,16 +301,6 @@ impl Disk for RealDisk {
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(LockedFile(file)))
     }
-}
-
-/// Returns whether a block device is a spinning disk, given its canonical directory in sysfs.
-fn is_rotational_device(device: &Path) -> Option<bool> {
-    // A partition has no `queue` directory, so fall back to its parent device.
-    let read = |queue: &str| fs::read_to_string(device.join(queue).join("rotational")).ok();
-    let is_rotational = read("queue").or_else(|| read("../queue"))?.trim() != "0";
-    // A virtio disk claims to be rotational whatever its host stores it on.
-    let is_virtual = device.iter().any(|name| name.as_encoded_bytes().starts_with(b"virtio"));
-    (!is_rotational || !is_virtual).then_some(is_rotational)
 }
 
 /// A file on which this process holds an exclusive `flock`.
@@ -485,8 +488,8 @@ mod tests {
             let device = root.path().join(device);
             ["queue", "partition1"].iter().for_each(|name| RealDisk.create_dir_all(&device.join(name)).unwrap());
             RealDisk.write_atomic(&device.join("queue/rotational"), flag.as_bytes()).unwrap();
-            assert_eq!(is_rotational_device(&device), expected, "{device:?}");
-            assert_eq!(is_rotational_device(&device.join("partition1")), expected, "{device:?}");
+            assert_eq!(crate::env::device::is_rotational(&device), expected, "{device:?}");
+            assert_eq!(crate::env::device::is_rotational(&device.join("partition1")), expected, "{device:?}");
         }
     }
 

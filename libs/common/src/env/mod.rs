@@ -18,7 +18,7 @@ mod rng;
 mod seeded_rng;
 
 pub use clock::{Clock, SystemClock};
-pub use device::Device;
+pub use device::{Backing, Device, Hardware, link_overlapping};
 pub use direct::DIRECT_ALIGN;
 pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space, is_unreadable};
 #[cfg(feature = "test-util")]

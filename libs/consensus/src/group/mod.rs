@@ -544,7 +544,7 @@ impl<E: Executor> Group<E> {
 
     /// Returns the space of the file system that holds this member's state and its physical device, or `None` if the
     /// space cannot be read.
-    pub(crate) async fn disk_space(&self) -> Option<(ozone_common::env::Space, u64)> {
+    pub(crate) async fn disk_space(&self) -> Option<(ozone_common::env::Space, (u64, Vec<String>))> {
         let dirs = self.snapshots.clone();
         let read = move || dirs.space().map(|space| (space, dirs.device()));
         let space = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.into()));

@@ -84,9 +84,11 @@ impl GroupDirs {
         self.disk.space(&self.dir)
     }
 
-    /// Returns the physical device that holds the directory, or 0 if it is unknown. Blocks on disk I/O.
-    pub fn device(&self) -> u64 {
-        self.disk.device(&self.dir).map_or(0, |device| device.physical)
+    /// Returns the physical device that holds the directory, or 0 if it is unknown, and the names of its disks. Blocks
+    /// on disk I/O.
+    pub fn device(&self) -> (u64, Vec<String>) {
+        let disks = self.disk.hardware(&self.dir).into_iter().map(|disk| disk.name);
+        (self.disk.device(&self.dir).map_or(0, |device| device.physical), disks.collect())
     }
 
     /// Returns the group's root directory.

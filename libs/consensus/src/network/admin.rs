@@ -27,8 +27,8 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
     }
     let description = describe(group).await?;
     Ok(match group.disk_space().await {
-        Some((space, device)) => {
-            Description { disk_capacity: space.capacity, disk_available: space.available, device, ..description }
+        Some((space, (device, disks))) => {
+            Description { disk_capacity: space.capacity, disk_available: space.available, device, disks, ..description }
         }
         None => description,
     })
@@ -77,6 +77,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         disk_capacity: 0,
         disk_available: 0,
         device: 0,
+        disks: Vec::new(),
         disk_full: Some(disk_full),
         directory,
     })
