@@ -18,6 +18,8 @@ pub trait Clock: Send + Sync + 'static {
 /// The kernel's estimate of a clock's maximum error, in microseconds, if the clock is not synchronized. A time daemon
 /// lowers the estimate. It returns to this value when the clock is set by hand, or within 9 hours without an update.
 const UNSYNCHRONIZED_ERROR_US: libc::c_long = 16_000_000;
+/// The errors that some versions of ntpd set before they have reached a server. They mean seconds.
+const NTPD_INITIAL_ERROR_US: libc::c_long = 16;
 
 /// The operating system's clock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,8 +40,36 @@ impl Clock for SystemClock {
         let mut state: libc::timex = unsafe { std::mem::zeroed() };
         // SAFETY: the pointer is valid, and with `modes` at zero the call only reads the clock's state.
         let result = unsafe { libc::adjtimex(&raw mut state) };
-        // A sandbox may forbid the call. `STA_UNSYNC` is not checked, because chrony clears it only with `rtcsync`.
-        let is_synchronized = result >= 0 && state.maxerror < UNSYNCHRONIZED_ERROR_US;
-        u64::try_from(state.time.tv_sec).ok().filter(|_| is_synchronized)
+        // A sandbox may forbid the call.
+        let is_valid = result >= 0 && is_synchronized(state.status, state.maxerror, state.esterror);
+        u64::try_from(state.time.tv_sec).ok().filter(|_| is_valid)
+    }
+}
+
+/// Returns whether the kernel's state shows that a time daemon has reached a server.
+const fn is_synchronized(status: libc::c_int, maximum_us: libc::c_long, estimated_us: libc::c_long) -> bool {
+    // chrony clears `STA_UNSYNC` only with `rtcsync`, and does not use the kernel's loop, which `STA_PLL` enables.
+    let is_searching = status & libc::STA_PLL != 0 && status & libc::STA_UNSYNC != 0;
+    maximum_us < UNSYNCHRONIZED_ERROR_US && estimated_us != NTPD_INITIAL_ERROR_US && !is_searching
+}
+
+#[cfg(test)]
+mod tests {
+    use libc::{STA_PLL, STA_UNSYNC};
+
+    use super::*;
+
+    #[test]
+    fn a_time_daemon_counts_only_once_it_has_reached_a_server() {
+        for (case, status, maximum_us, estimated_us, expected) in [
+            ("no daemon", STA_UNSYNC, 16_000_000, 16_000_000, false),
+            ("ntpd without a server", STA_UNSYNC, 387_516, 16, false),
+            ("another ntpd without a server", STA_PLL, 387_516, 16, false),
+            ("ntpd that has lost its server", STA_PLL | STA_UNSYNC, 90_000, 300, false),
+            ("ntpd", STA_PLL, 90_000, 300, true),
+            ("chrony without rtcsync", STA_UNSYNC, 9000, 120, true),
+        ] {
+            assert_eq!(is_synchronized(status, maximum_us, estimated_us), expected, "{case}");
+        }
     }
 }
