@@ -71,6 +71,12 @@ pub trait Executor: Send + 'static {
         false
     }
 
+    /// Returns whether the command takes space on a full disk in order to free more of it. That is allowed only for as
+    /// long as the reserve suffices for the commands of [`Self::frees_space`].
+    fn may_free_space(_command: &Self::Command) -> bool {
+        false
+    }
+
     /// Returns the lowest sequence number that the command may get. Any unused lower numbers are skipped and never
     /// issued.
     fn sequence_floor(_command: &Self::Command) -> u64 {

@@ -179,6 +179,10 @@ impl Executor for Core {
         request.command.may_use_reserved_space()
     }
 
+    fn may_free_space(request: &CommandRequest) -> bool {
+        request.command.may_move_blocks()
+    }
+
     fn sequence_floor(request: &CommandRequest) -> u64 {
         if let Command::AcceptRollback { next_sequence, .. } = request.command { next_sequence } else { 0 }
     }

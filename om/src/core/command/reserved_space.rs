@@ -3,17 +3,19 @@
 use super::{Command, SiteCommand, TokenChange};
 
 impl Command {
-    /// Returns whether this command may use the reserved disk space, because it shrinks the namespace, because it
-    /// may move blocks off the OM's disk, or because such commands depend on it.
+    /// Returns whether background work needs this command to move blocks, perhaps off the OM's full disk.
+    pub const fn may_move_blocks(&self) -> bool {
+        matches!(self, Self::Work(_) | Self::RenewGrant { .. } | Self::RecordEpoch { .. })
+    }
+
+    /// Returns whether this command may use the reserved disk space, because it shrinks the namespace or because
+    /// commands that shrink the namespace depend on it.
     pub const fn may_use_reserved_space(&self) -> bool {
         match self {
             Self::DeleteVolume { .. }
             | Self::DeleteBucket { .. }
             | Self::PutSetting { document: None, .. }
             | Self::Site(SiteCommand::SetRules(_, None, _) | SiteCommand::Settle(..) | SiteCommand::Change(..))
-            | Self::Work(_)
-            | Self::RenewGrant { .. }
-            | Self::RecordEpoch { .. }
             | Self::ReleaseGrant { .. }
             | Self::ExpireGrants { .. }
             | Self::DeleteKey(_)
@@ -47,8 +49,11 @@ impl Command {
             | Self::SetBucketReplication { .. }
             | Self::PutSetting { document: Some(_), .. }
             | Self::AcquireGrant(_)
+            | Self::RenewGrant { .. }
+            | Self::RecordEpoch { .. }
             | Self::CommitKey(_)
             | Self::RewriteKey(_)
+            | Self::Work(_)
             | Self::Site(_)
             | Self::InitiateUpload(_)
             | Self::CommitPart(_)
