@@ -11,6 +11,7 @@
 
 mod garbage;
 mod options;
+mod pinned;
 mod read_only;
 mod reads;
 mod resident;
@@ -63,6 +64,8 @@ pub struct RocksStore {
     garbage: Vec<Garbage>,
     /// Must be dropped after `db`, because closing the database waits for background work.
     _threads: threads::ThreadReservation,
+    /// Must be dropped after `db` as well.
+    _directory: pinned::PinnedDirectory,
 }
 
 impl RocksStore {
@@ -75,6 +78,8 @@ impl RocksStore {
     pub fn open(path: &Path, tables: &[(Table, TableOptions)], options: &RocksOptions) -> Result<Self> {
         let attempted = || format!("open store `{}`", path.display());
         RealDisk.create_dir_all(path).map_err(|source| Error::Io { attempted: attempted(), source })?;
+        let directory =
+            pinned::PinnedDirectory::open(path).map_err(|source| Error::Io { attempted: attempted(), source })?;
         let db_options = db_options(options);
         let mut unused = vec![DEFAULT_FAMILY.to_owned()];
         if path.join("CURRENT").exists() {
@@ -91,7 +96,8 @@ impl RocksStore {
             .chain(unused.iter().map(|name| (name.as_str(), TableOptions::Rows)))
             .map(|(name, kind)| ColumnFamilyDescriptor::new(name, table_options(kind, &options.memory)));
         let threads = threads::ThreadReservation::reserve().map_err(|e| convert_error(attempted(), &e))?;
-        let db = DB::open_cf_descriptors(&db_options, path, families).map_err(|e| convert_error(attempted(), &e))?;
+        let db = DB::open_cf_descriptors(&db_options, &directory.path, families);
+        let db = db.map_err(|e| convert_error(attempted(), &e))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let mut store = Self {
@@ -103,6 +109,7 @@ impl RocksStore {
             resident: ResidentTables::default(),
             garbage: tables.iter().map(Garbage::new).collect(),
             _threads: threads,
+            _directory: directory,
         };
         store.resident = ResidentTables::load(&store, tables)?;
         Ok(store)
