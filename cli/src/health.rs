@@ -93,14 +93,16 @@ pub fn status_address(role: Role, settings: &Settings) -> String {
     }
 }
 
+/// Returns whether a datanode reports that none of its disks works.
+pub fn has_lost_all_disks(health: &Health) -> bool {
+    matches!(health, Health::NotReady(reasons) if reasons.iter().any(|reason| reason == ALL_VOLUMES_FAILED))
+}
+
 async fn check(settings: &Settings) -> Vec<RoleHealth> {
     let probe = async |role| (role, check_health_with_warnings(&status_address(role, settings)).await);
     let all = join_all(settings.roles().into_iter().map(probe)).await;
-    let has_failed_disk = |datanode: Role| {
-        let is_cause = |reasons: &[String]| reasons.iter().any(|reason| reason == ALL_VOLUMES_FAILED);
-        all.iter()
-            .any(|(role, (health, _))| *role == datanode && matches!(health, Health::NotReady(it) if is_cause(it)))
-    };
+    let has_failed_disk =
+        |datanode: Role| all.iter().any(|(role, (health, _))| *role == datanode && has_lost_all_disks(health));
     let is_served = |kind: Role| all.iter().any(|(role, it)| role.command() == kind.command() && it.0 == Health::Ready);
     let describe = |(role, (health, warnings)): &(Role, (Health, Vec<String>))| {
         let (ready, mut warnings) = (*health == Health::Ready, warnings.clone());

@@ -113,10 +113,10 @@ impl RecoverArgs {
             Some(Command::Om(options) | Command::Scm { options, .. } | Command::Rejoin { options, .. }) => options,
             None => &self.options,
         };
-        let settings = options.settings.load()?;
+        let (settings, env) = crate::host::with_disks_found(options.settings.load()?);
         become_owner(&settings)?;
         let _lock = HostLock::offline(&settings)?;
-        if let Some(next_steps) = block_on(self.execute(options, &settings, &Env::system()))? {
+        if let Some(next_steps) = block_on(self.execute(options, &settings, &env))? {
             TEXT_OUTPUT.line(next_steps)?;
         }
         Ok(ExitCode::SUCCESS)
@@ -142,6 +142,7 @@ impl RecoverArgs {
                 if rejoin.effect.as_deref().map(|effect| options.approve(effect)).transpose()? != Some(true) {
                     return Ok(None);
                 }
+                settings.forget_recoveries(env)?;
                 rejoin.run()?.iter().try_for_each(|line| TEXT_OUTPUT.line(line))?;
                 Ok(Some(format!("{START} A manager that runs by its own command needs --bootstrap.")))
             }
@@ -156,7 +157,12 @@ async fn recover(role: Option<Role>, options: &Options, settings: &Settings, env
         return Ok(None);
     }
     let groups = recovery.groups();
-    let others = step_for_other_managers(recovery.run().await?.as_ref(), &groups);
+    let others = match recovery.run().await? {
+        None if settings.cluster.managers.len() == 1 && !settings.extra_pairs().is_empty() => {
+            "Mount or replace the other metadata disks. They copy this state by themselves.".to_owned()
+        }
+        rejoining => step_for_other_managers(rejoining.as_ref(), &groups),
+    };
     let check = match groups.contains(&"om") {
         true => {
             "Run `ozone admin rollback status`. If the OM is BEHIND, this host lacked the last changes, and \

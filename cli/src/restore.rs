@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use ozone_backup::{Key, Manifest, Target};
-use ozone_common::env::Env;
 use ozone_common::telemetry::print_stderr;
 use ozone_server::{
     DEFAULT_CERTIFICATES, HostLock, Rejoining, Restore, RestoredRole, Role, become_owner, create_disk_directories,
@@ -113,8 +112,8 @@ fn effect(manifest: &Manifest, roles: &[RestoredRole], now_ms: u64) -> String {
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
-    let env = Env::system();
-    let mut settings = args.settings.load()?.with_live_pair(&env);
+    let (settings, env) = crate::host::with_disks_found(args.settings.load()?);
+    let mut settings = settings.with_live_pair(&env);
     // ORDER: read the key and the S3 credentials first, because they may be private to root.
     let key = Key::load(args.key_file.as_ref().unwrap_or(&settings.backup.key_file))?;
     let target = Target::open(&args.source, &settings.backup)?;

@@ -13,6 +13,7 @@ mod disks;
 mod error;
 mod formats;
 mod full_disks;
+mod groups;
 mod host;
 mod host_report;
 mod known_managers;
@@ -40,12 +41,12 @@ mod workers;
 pub use backup::{Restore, RestoredRole};
 pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Invitation, Issuer, TokenSource};
 pub use check::{CheckOptions, Findings};
-pub use disks::{DiskChange, DiskLayout, create_disk_directories, find_other_members};
+pub use disks::{DISK_WAIT_MAX, DiskChange, DiskLayout, create_disk_directories, find_other_members};
 pub use error::Error;
 pub use formats::{FORMAT_VERSIONS, FormatVersions};
 pub use host::{
     DEFAULT_SETTINGS_FILE, Founded, Founding, HostLock, HostRole, admin_directory, as_owner, become_owner, bootstrap,
-    check_set_up, load_bootstrap_secret, settings_file, write_disks, write_managers,
+    check_set_up, load_bootstrap_secret, settings_file, take_over_disks, write_disks, write_managers,
 };
 pub use memory::is_memory_budget;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};

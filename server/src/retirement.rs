@@ -8,29 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_client::proto::consensus::v1::group_command::Command;
-use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member};
 use ozone_client::proto::scm::v1::RevokeCertificate;
-use ozone_client::{Authentication, CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
-use ozone_common::peer::load_secret;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_consensus::group::Health;
 use ozone_consensus::network::StartMode;
 use ozone_rpc::address::host_of;
-use ozone_rpc::tls::Tls;
 use tokio::task::block_in_place;
 
+use crate::groups::{GROUPS, Groups, Members, is_healthy_voter};
 use crate::known_managers::KnownManagers;
-use crate::{ADMIN_DIRECTORY, HostCertificates, Role, Settings};
+use crate::{HostCertificates, Role, Settings};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of each call to a manager.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of hosts whose voters make the extra pairs unnecessary.
 const HOSTS: usize = 3;
-const GROUPS: [Role; 2] = [Role::Om(1), Role::Scm(1)];
 
 /// Makes a member of the first pair ask for its place back, because it is removed if its disk fails during the growth.
 pub(crate) fn let_first_pair_rejoin(role: Role, settings: &mut Settings) {
@@ -46,8 +39,8 @@ pub async fn retire_extra_pairs(current: impl Fn() -> Arc<Settings>, env: Env) {
     while is_due {
         tokio::time::sleep(INTERVAL).await;
         let settings = current();
-        let round = Round { settings: &settings, env: &env };
-        match round.run().await {
+        let groups = Groups { settings: &settings, env: &env };
+        match groups.retire().await {
             // A last round removes a pair that was joining while it was retired.
             Ok(is_settled) => is_due = !is_settled || !settings.extra_pairs().is_empty(),
             Err(error) if warnings.pass().is_some() => {
@@ -58,18 +51,6 @@ pub async fn retire_extra_pairs(current: impl Fn() -> Arc<Settings>, env: Env) {
     }
 }
 
-/// A group's members, as its leader describes them.
-#[derive(Debug, Default)]
-struct Members {
-    /// The members at this host's addresses, each with the number of its pair.
-    own: Vec<(u32, Member)>,
-    others: Vec<Member>,
-}
-
-fn is_healthy_voter(member: &Member) -> bool {
-    member.voter && member.health == Health::Healthy.name()
-}
-
 impl Members {
     /// Returns whether two other hosts have voters, and all their voters are healthy. With an unhealthy one, a smaller
     /// group would survive less.
@@ -77,10 +58,6 @@ impl Members {
         let voters = || self.others.iter().filter(|member| member.voter);
         let hosts: BTreeSet<&str> = voters().map(|member| host_of(&member.address)).collect();
         hosts.len() + 1 >= HOSTS && voters().all(is_healthy_voter)
-    }
-
-    fn healthy_voter(&self, pair: u32) -> Option<&Member> {
-        self.own.iter().find(|(number, member)| *number == pair && is_healthy_voter(member)).map(|(_, member)| member)
     }
 
     /// Returns the next step towards a group in which `kept` is this host's only pair.
@@ -100,14 +77,9 @@ fn select_pair(groups: &[Members], extra: &[u32], has_first_disk: bool) -> Optio
     candidates.iter().copied().find(is_healthy).filter(|_| groups.iter().all(Members::is_spread))
 }
 
-struct Round<'a> {
-    settings: &'a Settings,
-    env: &'a Env,
-}
-
-impl Round<'_> {
+impl Groups<'_> {
     /// Takes the steps that are due. Returns whether no member of another pair than the kept one is left.
-    async fn run(&self) -> Result<bool> {
+    async fn retire(&self) -> Result<bool> {
         let (settings, env, extra) = (self.settings, self.env, self.settings.extra_pairs());
         if !block_in_place(|| self.knows_enough_hosts()) {
             return Ok(extra.is_empty());
@@ -145,55 +117,6 @@ impl Round<'_> {
         })
     }
 
-    fn address(&self, role: Role) -> String {
-        let own = self.settings.for_role(role);
-        if matches!(role, Role::Om(_)) { own.om.advertised_address() } else { own.scm.advertised_address() }
-    }
-
-    /// Returns the addresses of this host's members of a group, starting with that of `first`.
-    fn addresses(&self, first: Role) -> Vec<String> {
-        let others = self.settings.instances(first.with_number(1)).into_iter().filter(|role| *role != first);
-        std::iter::once(first).chain(others).map(|role| self.address(role)).collect()
-    }
-
-    /// Returns the leader's view of the group of `role`. A follower's may be outdated, and a removed member's is.
-    async fn describe(&self, role: Role) -> Result<Members> {
-        let describe = async |address: String| self.send(role, vec![address], Command::Describe(Empty {})).await;
-        let leader = |group: &Group| group.members.iter().find(|member| member.leader).cloned();
-        let mut cause = "it has no leader".to_owned();
-        for address in self.addresses(role) {
-            let group = match describe(address).await.map(|group| leader(&group)) {
-                Ok(Some(leader)) => describe(leader.address).await?,
-                Ok(None) => continue,
-                Err(error) => {
-                    cause = error.message;
-                    continue;
-                }
-            };
-            if leader(&group).is_some_and(|leader| leader.id == group.responder) {
-                let (mut members, own) = (Members::default(), [1, 2, 3].map(|it| self.address(role.with_number(it))));
-                for member in group.members {
-                    match (1..).zip(&own).find(|(_, address)| **address == member.address) {
-                        Some((pair, _)) => members.own.push((pair, member)),
-                        None => members.others.push(member),
-                    }
-                }
-                return Ok(members);
-            }
-        }
-        Err(Error::new(ErrorCode::Unavailable, format!("failed to describe the {role} group: {cause}")))
-    }
-
-    async fn send(&self, role: Role, addresses: Vec<String>, command: Command) -> Result<Group> {
-        let ((client, context), command) = (self.connect(role, addresses)?, GroupCommand { command: Some(command) });
-        let group = match role {
-            Role::Om(_) => client.om_group(&context, command).await,
-            _ => client.scm()?.group(&context, command).await,
-        };
-        client.shutdown().await;
-        group
-    }
-
     /// Revokes the certificates of a pair. Nothing is rotated, because the same host keeps the same keys.
     async fn revoke(&self, pair: u32, kept: u32) -> Result<()> {
         let Some(certificates) = HostCertificates::new(self.settings, self.env) else { return Ok(()) };
@@ -208,30 +131,12 @@ impl Round<'_> {
         client.shutdown().await;
         Ok(())
     }
-
-    /// Connects to the members of the group of `role` at `addresses`, as this host's admin.
-    fn connect(&self, role: Role, addresses: Vec<String>) -> Result<(Client, CallContext)> {
-        let Settings { cluster, om, scm, .. } = self.settings;
-        let (authentication, user) = match &cluster.certificates {
-            Some(base) => (Authentication::Admin(Tls::from_directory(&base.join(ADMIN_DIRECTORY))?), None),
-            None => {
-                let secret = load_secret(&cluster.secret_file).map_err(|error| Error::invalid(error.to_string()))?;
-                let admins = if matches!(role, Role::Om(_)) { &om.admins } else { &scm.admins };
-                (Authentication::Role(secret.into()), admins.first().map(|admin| Arc::from(admin.as_str())))
-            }
-        };
-        let (oms, scm_addresses) = match role {
-            Role::Om(_) => (addresses, Vec::new()),
-            _ => (om.members.clone(), addresses),
-        };
-        let config = Config { scm_addresses, ..Config::new(oms, Identity::User(String::new())) };
-        let client = Client::connect_with(config, authentication, self.env.clone())?;
-        Ok((client, CallContext::new("retire-pairs", user, CALL_TIMEOUT)))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use ozone_client::proto::consensus::v1::Member;
+
     use super::*;
 
     /// Returns how many more voters the group can lose, and whether it survives the loss of each host.

@@ -1,12 +1,16 @@
 //! `ozone init` on the first of a cluster's managers.
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use ozone_client::pki::files;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
-use ozone_server::{Founded, Founding, HostLock, Settings, become_owner, create_disk_directories, write_managers};
+use ozone_server::{
+    DISK_WAIT_MAX, Founded, Founding, HostLock, Settings, become_owner, create_disk_directories, take_over_disks,
+    write_managers,
+};
 
 use super::disks::{DisksArgs, warn_of_disks};
 use super::join::{START_ADVICE, join_command};
@@ -26,15 +30,35 @@ pub struct Request<'a> {
     pub shared_secret: bool,
 }
 
-/// Creates the cluster. `stored` are the settings without `--managers` and `--disks`.
-pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result<ExitCode> {
-    let env = Env::system();
-    let with_disks = request.disks.apply(sources)?;
-    let settings = Settings::load(&match request.managers {
-        [] if stored.cluster.managers.is_empty() => with_managers(&with_disks, &[stored.own_name()?]),
-        [] => with_disks,
-        managers => with_managers(&with_disks, managers),
-    })?;
+impl Request<'_> {
+    /// Returns the settings with the options. `stored` are those without them.
+    fn load(&self, sources: &Sources, stored: &Settings) -> Result<Settings> {
+        let with_disks = self.disks.apply(sources)?;
+        Ok(Settings::load(&match self.managers {
+            [] if stored.cluster.managers.is_empty() => with_managers(&with_disks, &[stored.own_name()?]),
+            [] => with_disks,
+            managers => with_managers(&with_disks, managers),
+        })?)
+    }
+}
+
+/// Creates the cluster, or brings back the one on the disks. `stored` are the settings without `--managers` and
+/// `--disks`.
+pub fn run(sources: &Sources, mut stored: Settings, request: &Request<'_>) -> Result<ExitCode> {
+    let mut settings = request.load(sources, &stored)?;
+    let env = match settings.has_recovered_disks() {
+        // The disks have just been asked for their layouts, so those that work are awake.
+        true => settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system()),
+        false => settings.with_disk_timeout(settings.datanode.disk_timeout.duration(), &Env::system()),
+    };
+    if settings.has_recovered_disks() {
+        block_on(async { Ok(settings.require_unused_disks(&env).await?) })?;
+        // The settings come first, because they select certificates or a secret.
+        let notes = settings.restore_settings(&with_given_managers(sources, request.managers), &env)?;
+        notes.iter().try_for_each(|note| writeln!(io::stderr(), "note: {note}"))?;
+        stored = super::load(sources)?;
+        settings = request.load(sources, &stored)?;
+    }
     let (old, new) = (&stored.cluster.managers, &settings.cluster.managers);
     ensure!(!new.is_empty(), "--managers names no host");
     ensure!(
@@ -48,7 +72,7 @@ pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result
     }
     let founding = Founding { settings: &settings, admin: request.admin, env: &env };
     match settings.has_recovered_disks() {
-        true => settings.check_disks(&env)?,
+        true => founding.check_resume()?,
         false => block_on(async { Ok(founding.check().await?) })?,
     }
     request.disks.save(sources, &settings, &env)?;
@@ -56,11 +80,13 @@ pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result
         let file = sources.file.as_ref().context("without a settings file, set OZONE__CLUSTER__MANAGERS instead")?;
         write_managers(file, new, &env)?;
     }
+    let mut warnings = if settings.has_recovered_disks() { take_over_disks(&settings, &env) } else { Vec::new() };
     create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;
     let _lock = HostLock::exclusive(&settings, &env)?;
     if settings.has_recovered_disks() {
-        let cluster = block_on(async { Ok(founding.resume().await?) })?;
+        let (cluster, unused) = block_on(async { Ok(founding.resume().await?) })?;
+        warnings.extend(unused);
         TEXT_OUTPUT.line(format_args!(
             "The disks belong to cluster {cluster}, and this host has its certificates and datanodes back. To start \
              it, {START_ADVICE}."
@@ -69,9 +95,14 @@ pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result
         ensure!(founding.existing()?.is_none(), "another command has just created a cluster on this host");
         TEXT_OUTPUT.line(describe(&settings, &founding.create()?, &env))?;
     }
+    warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     warn_of_disks(&settings, &env)?;
     super::warn_of_plaintext(&settings)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn with_given_managers(sources: &Sources, managers: &[String]) -> Sources {
+    if managers.is_empty() { sources.clone() } else { with_managers(sources, managers) }
 }
 
 /// Returns the result and the next steps.

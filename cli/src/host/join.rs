@@ -79,8 +79,9 @@ pub fn run(args: &JoinArgs) -> Result<ExitCode> {
     let source = args.text.clone().map(TokenSource::Text).or_else(|| args.token.source());
     let missing = || Usage("give the token after HOST, in OZONE_JOIN_TOKEN, or with --join-token-file".to_owned());
     let token = source.ok_or_else(missing)?.read()?;
-    let (stored_sources, env) = (args.settings.sources(), Env::system());
-    let (stored, sources) = (super::load(&stored_sources)?, args.disks.apply(&stored_sources)?);
+    let stored_sources = args.settings.sources();
+    let (stored, env) = super::with_disks_found(super::load(&stored_sources)?);
+    let sources = args.disks.apply(&stored_sources)?;
     args.disks.check(&stored_sources, &Settings::load(&sources)?)?;
     ozone_server::keep_new_files_private();
     let has_joined = as_owner(stored.data_directory(), || -> Result<bool> {
@@ -101,7 +102,7 @@ pub fn run(args: &JoinArgs) -> Result<ExitCode> {
         }
         invitation => invitation.context(FAILED)?,
     };
-    let settings = select_managers(&sources, &addresses, &invitation)?;
+    let (settings, env) = super::with_disks_found(select_managers(&sources, &addresses, &invitation)?);
     let is_changed = settings.cluster.managers != stored.cluster.managers;
     let file = is_changed.then(|| managers_file(&sources, &settings)).transpose()?;
     settings.check_disks(&env)?;

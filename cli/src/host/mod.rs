@@ -3,6 +3,7 @@
 pub mod disks;
 pub mod found;
 pub mod join;
+mod keeper;
 mod output;
 pub mod server;
 mod service_manager;
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 use ozone_common::config::Sources;
+use ozone_common::env::Env;
 use ozone_server::{DEFAULT_SETTINGS_FILE, Settings, TokenSource, settings_file};
 
 use crate::exit::Usage;
@@ -58,6 +60,13 @@ pub fn load(sources: &Sources) -> Result<Settings> {
         return Err(Usage(text).into());
     }
     Ok(settings)
+}
+
+/// Returns the settings of a stopped host with each disk at its present path, and an environment that gives up on a
+/// disk when a datanode would.
+pub fn with_disks_found(settings: Settings) -> (Settings, Env) {
+    let env = settings.with_disk_timeout(settings.datanode.disk_timeout.duration(), &Env::system());
+    (settings.with_located_disks(&env), env)
 }
 
 /// Prints a warning for each protocol that this host will serve to others without encryption.

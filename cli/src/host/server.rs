@@ -13,17 +13,19 @@ use ozone_common::env::Env;
 use ozone_common::telemetry::DefaultAudit;
 use ozone_server::apply::Startup;
 use ozone_server::{
-    Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap, check_set_up,
-    create_disk_directories, load_bootstrap_secret, restrict_or_warn,
+    DISK_WAIT_MAX, Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap,
+    check_set_up, create_disk_directories, load_bootstrap_secret, restrict_or_warn, take_over_disks,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::disks::{self, DisksArgs, Plan};
+use super::disks::{self, DisksArgs};
 use super::join::NO_AUTHORITY;
+use super::keeper::Plan;
 use super::service_manager::wait_for_other_hosts;
 use super::supervisor::Supervisor;
 use super::{SettingsArgs, TokenArgs};
+use crate::connect::block_on;
 use crate::runtime;
 
 /// The pause after no SCM has responded to a join.
@@ -59,7 +61,8 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     if args.standalone && !Origins::load(&sources)?.is_set("cluster.managers") {
         sources = super::with_managers(&sources, &["localhost".to_owned()]);
     }
-    let (mut settings, env) = (super::load(&sources)?, Env::system());
+    let mut settings = super::load(&sources)?;
+    let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
     ensure!(
         settings.cluster.ca_file.is_none() || settings.roles().len() == 1,
         "with `cluster.ca_file`, each role needs its own `cluster.certificate_file`; run each with its own command"
@@ -71,6 +74,11 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     // ORDER: the files may be readable only for root. A token that is not needed may be missing.
     let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
     let token = args.token.source().map(|source| source.read());
+    let mut warnings = Vec::new();
+    if args.standalone && settings.has_recovered_disks() {
+        block_on(async { Ok(settings.require_unused_disks(&env).await?) })?;
+        warnings = take_over_disks(&settings, &env);
+    }
     create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;
     if settings.roles().contains(&Role::Om(1)) {
@@ -79,6 +87,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     }
     let _lock = HostLock::exclusive(&settings, &env)?;
     runtime::init_logging(&settings.telemetry, DefaultAudit::Log)?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let runtime = runtime::build()?;
     let outcome = runtime.block_on(async {
         let shutdown = CancellationToken::new();
@@ -86,7 +95,8 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
         // This reloads the supervisor's own logging. It forwards the signal to the roles.
         let reloaded = sources.clone();
         Hangups::listen()?.reload(&mut settings, Vec::new(), move || Settings::load(&reloaded))?;
-        let setup = set_up(&settings, args.standalone, secret.as_deref(), token, &env);
+        let located = settings.clone().with_located_disks(&env);
+        let setup = set_up(&located, args.standalone, secret.as_deref(), token, &env);
         match shutdown.run_until_cancelled(setup).await {
             Some(outcome) => outcome?,
             None => return Ok(ExitCode::SUCCESS),
@@ -94,7 +104,9 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
         // A new cluster has stored its layout in the meantime.
         let stored = if settings.has_disks() { settings.with_disks_of(&Settings::load(&sources)?) } else { settings };
         let settings = disks::set_up(&stored, &env)?;
-        serve(&sources, &settings, secret, &env, &shutdown).await.map(|()| ExitCode::SUCCESS)
+        settings.require_only_copy(&env).await?;
+        disks::describe(&settings);
+        serve(&sources, &settings, secret, &Env::system(), &shutdown).await.map(|()| ExitCode::SUCCESS)
     });
     runtime::shutdown(runtime);
     outcome
@@ -110,9 +122,10 @@ async fn set_up(
 ) -> Result<()> {
     // Kubernetes may have opened the files of a volume to a group.
     settings.cluster.certificates.iter().filter(|base| base.exists()).for_each(|base| restrict_or_warn(base));
+    settings.require_unused_disks(env).await?;
     let founding = Founding { settings, admin: None, env };
     if standalone && settings.has_recovered_disks() {
-        tracing::info!(cluster = %founding.resume().await?, "took this host's certificates from its disks");
+        tracing::info!(cluster = %founding.resume().await?.0, "took this host's certificates from its disks");
     } else if standalone && founding.existing()?.is_none() {
         ensure!(
             token.is_none(),
@@ -199,6 +212,7 @@ async fn serve(
 async fn maintain_certificates(plans: watch::Receiver<Plan>, secret: Option<Vec<u8>>, env: Env) {
     let refresh = || {
         let settings = plans.borrow().settings.clone();
+        let env = settings.with_disk_timeout(DISK_WAIT_MAX, &env);
         let Some(certificates) = HostCertificates::new(&settings, &env) else { return Ok(()) };
         let renewed = secret.as_deref().map_or(Ok(()), |secret| certificates.renew_from_secret(secret));
         certificates.refresh_admin().and(renewed)

@@ -14,7 +14,7 @@ use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::disks::Plan;
+use super::keeper::Plan;
 
 /// LIMIT: how long the start waits for a process that does not respond, because it recovers or waits for a manager.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::disks::{Keeper, Plan};
+use super::keeper::{Keeper, Plan};
 use super::output::relay;
 use super::service_manager::{Process, Processes, notify, report};
 
@@ -194,14 +194,14 @@ impl<'a> Supervisor<'a> {
         let (name, keeper, mut pause) = (role.name(), self.keeper(), Duration::ZERO);
         loop {
             self.update(role, |process| process.waiting_since = Some(Instant::now()));
-            let Some(volume) = self.while_wanted(role, keeper.admit(role)).await else { return Ok(()) };
+            let Some(seat) = self.while_wanted(role, keeper.admit(role)).await else { return Ok(()) };
             let (started, has_lost_disk) = (Instant::now(), Cell::new(false));
             self.update(role, |process| (process.waiting_since, process.running_since) = (None, Some(started)));
             let halt = async {
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = self.dropped(role) => {}
-                    () = keeper.watch(role, volume) => has_lost_disk.set(true),
+                    () = keeper.watch(role, &seat) => has_lost_disk.set(true),
                 }
             };
             let outcome = self.run_once(role, halt).await;
@@ -210,7 +210,7 @@ impl<'a> Supervisor<'a> {
                 (process.running_since, process.exits) = (None, earlier_exits.saturating_add(1));
             });
             if has_lost_disk.get() {
-                tracing::warn!(role = name, "a role has stopped, because its disk is gone");
+                tracing::warn!(role = name, "a role has stopped, because its disk is gone or has moved");
                 continue;
             }
             if self.shutdown.is_cancelled() {

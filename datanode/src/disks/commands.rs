@@ -66,6 +66,12 @@ impl Disks {
     /// Starts to use the directories that reloaded settings add to `datanode.volumes`. Logs each failure.
     pub fn reload(&self, config: &Config) {
         let configured = config.volume_folders();
+        let lacks = |one: &[VolumeFolder], other: &[VolumeFolder]| other.iter().any(|it| !is_listed(one, &it.path));
+        let before = self.configured.lock().clone();
+        if config.datanodes_per_host.is_some() && lacks(&before, &configured) && lacks(&configured, &before) {
+            // The disk has another path, so `ozone server` restarts this datanode.
+            return;
+        }
         let previous = std::mem::replace(&mut *self.configured.lock(), configured.clone());
         let wanted = self.list.lock().folders(&configured);
         let current: Vec<PathBuf> = self.store.usage().into_iter().map(|volume| volume.path).collect();

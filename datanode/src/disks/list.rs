@@ -172,6 +172,24 @@ impl DiskList {
         }
     }
 
+    /// Gives the records of the volumes that are no longer `configured` to the configured directories that have none,
+    /// without looking at any disk. Returns those directories. This is for a datanode whose host has found its disk at
+    /// another path, or has given the path of its absent disk to another one.
+    pub fn follow(&mut self, configured: &[VolumeFolder]) -> Vec<PathBuf> {
+        let left = self.unlisted(configured).filter(|(_, entry)| !entry.is_added).map(|(path, _)| path.clone());
+        let paths = configured.iter().map(|folder| folder.path.clone());
+        let vacant = paths.filter(|path| self.entries.get(path).is_none_or(|entry| entry.id.is_none()));
+        let moves = Vec::from_iter(left.zip(vacant));
+        for (old, new) in &moves {
+            let mut entry = self.entries.remove(old).unwrap_or_default();
+            // The directory is at the same place within its file system as before.
+            let depth = entry.mount_point.and_then(|point| Some(old.strip_prefix(point).ok()?.iter().count()));
+            entry.mount_point = depth.and_then(|depth| new.ancestors().nth(depth)).map(Path::to_path_buf);
+            self.entries.insert(new.clone(), entry);
+        }
+        moves.into_iter().map(|(_, new)| new).collect()
+    }
+
     /// Returns the directory to which a volume belongs.
     pub fn path_of(&self, id: DiskVolumeId) -> Option<&PathBuf> {
         self.entries.iter().find(|(_, entry)| entry.id == Some(id)).map(|(path, _)| path)
@@ -295,6 +313,18 @@ mod tests {
             let used: Vec<String> = list.folders(&configured).iter().map(ToString::to_string).collect();
             assert_eq!(used, expected, "{records:?}, {disks:?}");
         }
+    }
+
+    #[test]
+    fn an_absent_volume_keeps_its_record_at_the_path_that_its_host_gives_it() {
+        let mut list = DiskList::default();
+        list.place(Path::new("/data1/o3"), id(1)).mount_point = Some("/data1".into());
+        list.place(Path::new("/rescued"), id(2)).is_added = true;
+        let configured = [VolumeFolder::from(PathBuf::from("/mnt/b/o3"))];
+        assert_eq!(list.follow(&configured), [Path::new("/mnt/b/o3")]);
+        assert_eq!(list.entries[Path::new("/mnt/b/o3")].mount_point, Some("/mnt/b".into()));
+        assert_eq!([1, 2].map(|n| list.path_of(id(n)).unwrap().to_str().unwrap()), ["/mnt/b/o3", "/rescued"]);
+        assert!(list.follow(&configured).is_empty());
     }
 
     #[test]

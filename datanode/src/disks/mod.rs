@@ -5,12 +5,14 @@
 //! removes one.
 
 mod commands;
+mod hardware;
 mod list;
 mod location;
+mod managers;
 pub mod offline;
 mod reopen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +29,7 @@ use ozone_proto::scm::v1::{DiskInfo, DiskState};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use self::hardware::{Devices, HardwareFile};
 use self::list::{DiskList, Intent, is_listed};
 use self::reopen::Outages;
 use crate::background::drain;
@@ -55,6 +58,7 @@ pub(crate) struct Disks {
     /// Changed only under the lock of `identity`, and never held during I/O.
     list: Mutex<DiskList>,
     configured: Mutex<Vec<VolumeFolder>>,
+    hardware: Arc<HardwareFile>,
 }
 
 /// The replicas on one disk volume.
@@ -95,10 +99,18 @@ impl Disks {
         let (configured, reserved_bytes) = (config.volume_folders(), config.reserved.get());
         let stored = DiskList::load(&*env.disk, &config.data)?;
         let mut list = stored.clone();
+        let is_per_disk = options.datanodes_per_host.is_some();
         if stored.entries.is_empty() {
+            if is_per_disk && !identity.is_new() {
+                // The reinstalled host may since have given the datanode another path, which is no new disk either.
+                identity.record_volumes(env, &config.data, configured.iter().map(|folder| folder.path.clone()))?;
+            }
             // The copies also name the volumes that the settings of a reinstalled host omit.
             let own = identity.volumes().filter(|path| find(&*env.disk, path, &owner).is_some());
             list = DiskList::recover(&*env.disk, own).unwrap_or(list);
+        }
+        if is_per_disk {
+            identity.record_volumes(env, &config.data, list.follow(&configured).into_iter())?;
         }
         // Release 0.1.0 has no list, and records its volumes only in the identity.
         let unrecorded = identity.volumes().filter(|_| stored.entries.is_empty()).chain([config.default_volume()]);
@@ -124,8 +136,10 @@ impl Disks {
             list.save(&*env.disk, &config.data)?;
         }
         identity.record_volumes(env, &config.data, working.iter().map(|volume| volume.path.clone()))?;
+        let hardware = HardwareFile::load(env.disk.clone(), &config.data, |id| list.path_of(id).is_some());
         Ok(Self {
             store,
+            hardware: Arc::new(hardware),
             replication_lock: Arc::default(),
             env: env.clone(),
             data: config.data.clone(),
@@ -141,10 +155,11 @@ impl Disks {
     pub async fn watch(self: Arc<Self>) {
         let store = self.store.clone();
         let _collector = Collector::register(move || collect_metrics(&store));
-        let (mut outages, mut copies) = (Outages::default(), BTreeMap::new());
+        let (mut outages, mut copies, mut identified) = (Outages::default(), BTreeMap::new(), BTreeSet::new());
         loop {
             outages.follow(&self);
             self.update_copies(&mut copies);
+            self.identify_devices(&mut identified);
             if self.store.shared().volumes().any(|volume| volume.is_draining()) {
                 let disks = self.clone();
                 let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;
@@ -173,6 +188,31 @@ impl Disks {
             });
             copies.insert(volume.number, (list.clone(), write));
         }
+    }
+
+    /// Starts to query the devices of each working volume whose number is not in `identified` yet. The queries are not
+    /// awaited, because a disk may hang.
+    fn identify_devices(&self, identified: &mut BTreeSet<usize>) {
+        let working = self.store.shared().volumes().filter(|volume| volume.failure().is_none());
+        for volume in working.filter(|volume| identified.insert(volume.number)) {
+            let (hardware, path, id) = (self.hardware.clone(), volume.path.clone(), volume.id);
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = hardware.update(&path, id) {
+                    tracing::warn!(volume = %path.display(), %error, "failed to record the devices of a disk volume");
+                }
+            });
+        }
+    }
+
+    /// Returns the last known devices of the volume that belongs at `path`. Does not access the disks.
+    pub fn devices(&self, path: &Path) -> Devices {
+        let id = self.list.lock().entries.get(path).and_then(|entry| entry.id);
+        id.map(|id| self.hardware.get(id)).unwrap_or_default()
+    }
+
+    /// Returns whether an admin is removing the working volume at `path`.
+    pub fn is_draining(&self, path: &Path) -> bool {
+        self.store.shared().volumes().any(|volume| volume.path == path && volume.is_draining())
     }
 
     fn finish_drains(&self) -> Result<()> {
@@ -276,6 +316,7 @@ impl Disks {
                 available: report.available_bytes,
                 replicas: contents.replicas,
                 used: contents.bytes,
+                hardware: self.devices(&report.path).hardware,
             };
             disks.insert(report.path, info);
         }

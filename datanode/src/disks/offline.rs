@@ -1,6 +1,7 @@
 //! The disk volumes of a datanode as another process sees them, for a host that runs one datanode per disk. All
 //! functions block on disk I/O.
 
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ pub use crate::types::Owner;
 use crate::volume::MountGuard;
 pub use crate::volume::identity::MANAGER_DIRECTORY;
 use crate::volume::identity::{self, Contents};
+pub use crate::volume::index_dir::lock_file;
 use crate::volume_history;
 
 /// Returns the owner of the disk volume at `path`, unless there is none or it was drained.
@@ -22,9 +24,39 @@ pub fn owner(path: &Path, env: &Env) -> Option<Owner> {
     identity::last_owner(&*env.disk, path)
 }
 
+/// What a directory shows of a disk volume.
+#[derive(Debug)]
+pub enum Sighting {
+    /// It holds one.
+    Volume {
+        /// The volume's datanode and cluster.
+        owner: Owner,
+        /// The volume's ID.
+        id: DiskVolumeId,
+        /// Whether it was removed while it worked.
+        is_drained: bool,
+    },
+    /// It is missing, or holds none.
+    Nothing,
+    /// The volume's identity is corrupt.
+    Corrupt,
+    /// It cannot be read.
+    Unreadable(io::Error),
+}
+
+/// Returns what is at `path`.
+pub fn look(path: &Path, env: &Env) -> Sighting {
+    match identity::try_read(&*env.disk, path) {
+        Ok(Some((owner, id))) => Sighting::Volume { owner, id, is_drained: identity::is_drained(&*env.disk, path) },
+        Ok(None) => Sighting::Corrupt,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Sighting::Nothing,
+        Err(error) => Sighting::Unreadable(error),
+    }
+}
+
 /// Returns whether `path` has a disk volume that was removed while it worked.
 pub fn is_drained(path: &Path, env: &Env) -> bool {
-    identity::read(&*env.disk, path).is_some() && owner(path, env).is_none()
+    matches!(look(path, env), Sighting::Volume { is_drained: true, .. })
 }
 
 /// Returns the owner of the disk volume at `path`, or `None` if the directory can become a new one beside `others`.
@@ -113,12 +145,10 @@ pub fn create(data: &Path, paths: &[PathBuf], owner: &Owner, is_new: bool, env: 
     Identity::create(env, data, owner, paths.iter().cloned())
 }
 
-/// Returns the disk volume at `path`, if it belongs to `datanode`, whose directory is `data`, and was not given up.
-pub fn live_volume(data: &Path, path: &Path, datanode: DatanodeId, env: &Env) -> Option<DiskVolumeId> {
-    let (_, id) = identity::read(&*env.disk, path).filter(|(owner, _)| owner.datanode == datanode)?;
+/// Returns whether the datanode whose directory is `data` has given up the disk volume `id`.
+pub fn is_retired(data: &Path, id: DiskVolumeId, env: &Env) -> bool {
     // A corrupt list stops the datanode, which reports it. The disk is not affected.
-    let is_retired = DiskList::load(&*env.disk, data).is_ok_and(|list| list.retired.contains(&id));
-    (!is_retired).then_some(id)
+    DiskList::load(&*env.disk, data).is_ok_and(|list| list.retired.contains(&id))
 }
 
 /// Returns an environment that refuses to create, rename or remove files once the volume `id` is no longer at `path`.

@@ -42,12 +42,22 @@ pub(crate) fn is_volume(disk: &dyn Disk, path: &Path) -> bool {
 /// Returns the owner of the volume at `path`, or `None` if there is none or it was drained. A file that is unreadable
 /// or corrupt also yields `None`, and is reported when the volume is opened.
 pub(crate) fn last_owner(disk: &dyn Disk, path: &Path) -> Option<Owner> {
-    read(disk, path).map(|(owner, _)| owner).filter(|_| !disk.exists(&path.join(DRAINED)))
+    read(disk, path).map(|(owner, _)| owner).filter(|_| !is_drained(disk, path))
 }
 
 /// Returns the owner and the ID of the volume at `path`, unless its file is missing, unreadable or corrupt.
 pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Option<(Owner, DiskVolumeId)> {
-    parse(&disk.read(&path.join(FILE)).ok()?)
+    try_read(disk, path).ok()?
+}
+
+/// Returns the owner and the ID of the volume at `path`, unless its file is corrupt.
+pub(crate) fn try_read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(Owner, DiskVolumeId)>> {
+    Ok(parse(&disk.read(&path.join(FILE))?))
+}
+
+/// Returns whether the volume at `path` was drained and removed.
+pub(crate) fn is_drained(disk: &dyn Disk, path: &Path) -> bool {
+    disk.exists(&path.join(DRAINED))
 }
 
 /// Durably records on the volume whether it was drained, so that it does not give its datanode's ID to another host.

@@ -21,6 +21,11 @@ const INDEX: &str = "index";
 const DISCARDED_INDEX: &str = "rotten-index";
 const CORRUPT_MARKER: &str = "rotten";
 
+/// Returns the file on which RocksDB holds a POSIX lock while the index of the volume in `dir` is open.
+pub fn lock_file(dir: &Path) -> std::path::PathBuf {
+    dir.join(INDEX).join("LOCK")
+}
+
 /// Writes the marker file that makes the next startup rebuild the index of the volume in `dir`.
 pub(super) fn mark_corrupt(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.write_atomic(

@@ -129,12 +129,15 @@ impl<'a> HostCertificates<'a> {
         known_managers::inherit(role, self.settings, self.env)
     }
 
+    /// Checks that one of the disks of a reinstalled host has the root's key.
+    pub(crate) fn require_root_key(&self) -> Result<()> {
+        let text = "no disk of this host has the cluster's keys; mount a metadata disk, or run `ozone join`";
+        self.issuer()?.map(drop).ok_or_else(|| Error::invalid(text))
+    }
+
     /// Issues the certificates of a reinstalled host, with the root's key on one of its disks.
     pub(crate) async fn reissue(&self) -> Result<()> {
-        if self.issuer()?.is_none() {
-            let text = "no disk of this host has the cluster's keys; mount a metadata disk, or run `ozone join`";
-            return Err(Error::invalid(text));
-        }
+        self.require_root_key()?;
         for role in self.roles() {
             self.provide(role).await?;
         }
@@ -187,7 +190,9 @@ impl<'a> HostCertificates<'a> {
 
     fn id_with(&self, role: Role, suffix: Option<String>) -> String {
         let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-        let host = self.settings.cluster.host.replace(|character| !is_allowed(character), "-");
+        // A moved host keeps its IDs, because the SCM knows its datanodes and gateways by them.
+        let first_name = self.settings.disk_layout.names().next().unwrap_or(&self.settings.cluster.host);
+        let host = first_name.replace(|character| !is_allowed(character), "-");
         let host: String = host.chars().take(HOST_LENGTH_MAX).collect();
         let parts = [Some(role.name()), Some(host).filter(|host| !host.is_empty()), suffix];
         parts.into_iter().flatten().collect::<Vec<_>>().join("-")

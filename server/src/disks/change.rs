@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ozone_common::env::Env;
 use ozone_datanode::offline;
 
+use super::devices::overlap;
 use super::layout::{DiskLayout, Source};
 use super::{host_error, io_error};
 use crate::permissions::data_directories;
@@ -19,6 +20,13 @@ pub enum DiskChange {
     Retire(u32),
     /// Moves a pair off a disk that an admin has removed.
     Move(u32),
+    /// Starts a pair whose disk has failed empty on another disk, where it copies its groups' state.
+    Rebuild {
+        /// The pair's number.
+        pair: u32,
+        /// The number of its new disk.
+        disk: u32,
+    },
     /// Drops a removed directory of the disk with this number, and with the last one its datanode.
     Remove(u32, PathBuf),
 }
@@ -54,7 +62,9 @@ impl DiskChange {
     /// Returns the roles that must be stopped during the change.
     pub fn roles(&self, settings: &Settings) -> Vec<Role> {
         match *self {
-            Self::Retire(pair) | Self::Move(pair) => vec![Role::Om(pair), Role::Scm(pair)],
+            Self::Retire(pair) | Self::Move(pair) | Self::Rebuild { pair, .. } => {
+                vec![Role::Om(pair), Role::Scm(pair)]
+            }
             Self::Remove(number, _) => {
                 let is_last = settings.disk_layout.disk(number).is_some_and(|disk| disk.paths.len() == 1);
                 Vec::from_iter(is_last.then_some(Role::Datanode(number)))
@@ -110,6 +120,16 @@ impl DiskChange {
                 }
                 outcome
             }
+            Self::Rebuild { pair, disk } => {
+                let failed = layout.disk_of_pair(*pair).map(|failed| failed.number);
+                layout.disks.iter_mut().filter(|it| Some(it.number) == failed).for_each(|it| it.has_stale_pair = true);
+                layout.place_pair(*pair, Some(*disk));
+                let moved = Settings { disk_layout: layout.clone(), ..settings.clone() };
+                let env_of_disk = moved.env_for(Role::Scm(*pair), env)?;
+                let mut new = roles.iter().flat_map(|role| directories(*role, &moved));
+                new.try_for_each(|path| set_aside(&path, &env_of_disk))?;
+                settings.store_layout(layout, env)
+            }
             Self::Remove(number, path) => {
                 if layout.disk(*number).is_some_and(|disk| disk.path() == path) {
                     let retired = layout.pairs.iter_mut().filter(|pair| pair.is_retired && pair.disk == Some(*number));
@@ -129,9 +149,21 @@ impl DiskChange {
 impl DiskLayout {
     /// Gives a pair the best disk that has none, or else `cluster.data`.
     fn move_pair(&mut self, number: u32, settings: &Settings, env: &Env) {
+        self.place_pair(number, self.free_disks(number, settings, env).first().copied());
+    }
+
+    /// Returns the disks that could take the pair `number`, the best first. They share no device with another pair.
+    pub(super) fn free_disks(&self, number: u32, settings: &Settings, env: &Env) -> Vec<u32> {
+        let others = self.active_pairs().filter(|pair| pair.number != number);
+        let taken = Vec::from_iter(others.flat_map(|pair| self.parts_of_pair(pair.number, settings, env)));
+        let places = self.places(settings, env).into_iter().filter(|place| !overlap(&place.parts, &taken));
         let is_free = |disk: &u32| self.pairs.iter().all(|pair| pair.disk != Some(*disk));
-        let disk = self.places(settings, env).into_iter().filter_map(|place| place.disk).find(is_free);
+        places.filter_map(|place| place.disk).filter(is_free).collect()
+    }
+
+    fn place_pair(&mut self, number: u32, disk: Option<u32>) {
         self.pairs.iter_mut().filter(|pair| pair.number == number).for_each(|pair| pair.disk = disk);
+        self.disks.iter_mut().filter(|it| Some(it.number) == disk).for_each(|it| it.has_stale_pair = false);
     }
 }
 
@@ -162,7 +194,7 @@ impl Settings {
         env.disk.write_atomic(&marker, b"").map_err(io_error(&marker))
     }
 
-    /// Returns the next change that the layout needs. Accesses only `cluster.data`.
+    /// Returns the next change that the layout needs.
     ///
     /// # Errors
     /// Fails if the state of a datanode cannot be read.
@@ -172,9 +204,10 @@ impl Settings {
             return Ok(Some(DiskChange::Retire(pair)));
         }
         for disk in &self.disk_layout.disks {
-            let data = self.for_role(Role::Datanode(disk.number)).datanode.data;
-            let removed = offline::read(&data, env).map_err(host_error)?.map(|record| record.removed);
-            let Some(path) = removed.into_iter().flatten().find(|path| disk.has(path)) else { continue };
+            let record = offline::read(&self.datanode_directory(disk.number), env).map_err(host_error)?;
+            // Another of the datanode's volumes may have been mounted in place of the removed one.
+            let is_removed = |path: &PathBuf| disk.has(path) && self.volume_at(disk, path, env).is_err();
+            let Some(path) = record.into_iter().flat_map(|record| record.removed).find(is_removed) else { continue };
             let pair =
                 self.disk_layout.active_pairs().find(|pair| pair.disk == Some(disk.number) && path == disk.path());
             return Ok(Some(pair.map_or(DiskChange::Remove(disk.number, path), |pair| DiskChange::Move(pair.number))));

@@ -20,6 +20,8 @@ use crate::{ClientConfig, Error, Origins, Role, Settings};
 pub(crate) const DEFAULT_DISK_PORTS: u16 = 21_000;
 /// The distance from a service port to its status port. The range has twice as many ports.
 const STATUS_OFFSET: u16 = 100;
+/// LIMIT: how long a host without a layout waits for a disk, which may have to spin up first.
+const PLANNING_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a member may take to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -86,7 +88,9 @@ impl Settings {
         };
         match DiskLayout::read(data, env) {
             Ok(Some(layout)) => self.disk_layout = layout,
-            Ok(None) if is_listed => self.disk_layout = Assignment::new(self, env)?.layout,
+            Ok(None) if is_listed => {
+                self.disk_layout = Assignment::new(self, &self.with_disk_timeout(PLANNING_WAIT_MAX, env))?.layout;
+            }
             Ok(None) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::PermissionDenied && !is_listed => return Ok(()),
             Err(error) => return invalid(&format!("failed to read `{}`: {error}", data.join(FILE).display())),
@@ -100,9 +104,7 @@ impl Settings {
         if !(1..=u16::MAX - 2 * STATUS_OFFSET).contains(&self.cluster.disk_ports) {
             return invalid("cluster.disk_ports: must be between 1 and 65335");
         }
-        if let (Some(om), Some(scm)) = (self.directory_of(Role::Om(1)), self.directory_of(Role::Scm(1))) {
-            (self.om.data, self.scm.data) = (om, scm);
-        }
+        self.place_first_pair();
         // The addresses stay after a retirement, because a role forgets the learned members if its settings change.
         if self.disk_layout.pairs.len() > 1 {
             let Self { cluster, om, scm, datanode, s3, fs, console, client, derived, .. } = self;
@@ -128,9 +130,21 @@ impl Settings {
         Ok(())
     }
 
+    /// Puts the directories of the first pair into the sections of the OM and the SCM, if it is on a disk.
+    pub(super) fn place_first_pair(&mut self) {
+        if let (Some(om), Some(scm)) = (self.directory_of(Role::Om(1)), self.directory_of(Role::Scm(1))) {
+            (self.om.data, self.scm.data) = (om, scm);
+        }
+    }
+
     /// Returns whether this host runs one datanode per disk.
     pub fn has_disks(&self) -> bool {
         self.disk_layout.is_in_use()
+    }
+
+    /// Returns whether the layout comes from `cluster.data`.
+    pub(crate) fn has_stored_disks(&self) -> bool {
+        self.disk_layout.source == Source::Stored
     }
 
     /// Returns whether the layout comes from the disks of a host that has lost `cluster.data`.
@@ -179,7 +193,7 @@ impl Settings {
     }
 
     /// Returns the directory of the pair that `role` belongs to, if that is on one of `cluster.disks`.
-    pub(super) fn pair_directory(&self, role: Role) -> Option<PathBuf> {
+    pub(crate) fn pair_directory(&self, role: Role) -> Option<PathBuf> {
         let disk = self.disk_of(role).filter(|_| role.is_manager())?;
         Some(disk.path().join(MANAGER_DIRECTORY))
     }
@@ -188,6 +202,11 @@ impl Settings {
     fn directory_of(&self, role: Role) -> Option<PathBuf> {
         let numbered = || (self.has_disks() && role.number() > 1).then(|| self.data_directory().join(role.name()));
         self.pair_directory(role).map(|pair| pair.join(role.command())).or_else(numbered)
+    }
+
+    /// Returns the data directory of the datanode of a disk.
+    pub(super) fn datanode_directory(&self, number: u32) -> PathBuf {
+        self.directory_of(Role::Datanode(number)).unwrap_or_else(|| self.datanode.data.clone())
     }
 
     /// Returns the certificate directory of `role` on this host, whose `cluster.certificates` is `base`.
@@ -217,6 +236,10 @@ impl Settings {
             }
         };
         let Self { om, scm, datanode, .. } = &mut own;
+        for (first, data) in [(Role::Om(1), &self.om.data), (Role::Scm(1), &self.scm.data)] {
+            let apart = self.instances(first).into_iter().filter(|manager| self.pair_directory(*manager).is_none());
+            datanode.manager_directories.extend(apart.map(|it| self.directory_of(it).unwrap_or_else(|| data.clone())));
+        }
         match role {
             Role::Om(_) | Role::Scm(_) if self.has_disks() => {
                 place(Role::Om(number), &mut om.data, &mut om.rpc_bind, &mut om.http_bind);

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The file in `cluster.data`. Each disk has a copy.
 pub(super) const FILE: &str = "disk-layout.toml";
 const HEADER: &str = "# The datanodes and managers of this host's disks. Do not edit; crc32c ";
+/// LIMIT: the number of earlier names that a host remembers.
+const EARLIER_HOSTS_MAX: usize = 8;
 
 /// Stores an ID as text.
 mod text {
@@ -26,7 +28,7 @@ mod text {
     }
 }
 
-/// One physical device and its datanode.
+/// One physical device, or several that fail together, and its datanode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Disk {
     /// Selects the datanode's ports and directories.
@@ -37,6 +39,9 @@ pub(super) struct Disk {
     pub paths: Vec<VolumeFolder>,
     /// Whether the disk volumes have yet to be created. Only then may an empty directory be written to.
     pub is_new: bool,
+    /// Whether a pair was rebuilt elsewhere while this disk was out of use, so that its old files may still be here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_stale_pair: bool,
 }
 
 impl Disk {
@@ -78,6 +83,9 @@ pub struct DiskLayout {
     /// Increases with each change, so that the latest copy can be found.
     pub(super) version: u64,
     pub(super) host: String,
+    /// The names that the host had before, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier_hosts: Vec<String>,
     /// Empty until the layout is stored.
     pub(super) cluster: String,
     /// The directories that an admin has removed, for as long as the settings list them.
@@ -114,6 +122,30 @@ impl DiskLayout {
         let (path, text) = (directory.join(FILE), format!("{HEADER}{:08x}\n{text}", crc32c(text.as_bytes())));
         let is_current = env.disk.read(&path).is_ok_and(|stored| stored == text.as_bytes());
         if is_current { Ok(()) } else { env.disk.write_atomic(&path, text.as_bytes()) }
+    }
+
+    /// Returns the names that the host has had, the oldest first.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.earlier_hosts.iter().chain([&self.host]).map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    /// Returns whether `other` is a later version of this layout, and not that of a host from which a disk has come.
+    pub(super) fn is_older_than(&self, other: &Self) -> bool {
+        let kept =
+            self.disks.iter().filter(|disk| other.disk(disk.number).is_some_and(|it| it.datanode == disk.datanode));
+        let is_same_host = self.cluster == other.cluster && self.names().next() == other.names().next();
+        self.version < other.version && is_same_host && 2 * kept.count() > self.disks.len()
+    }
+
+    pub(super) fn rename(&mut self, host: &str) {
+        let old = std::mem::replace(&mut self.host, host.to_owned());
+        if old != host && !old.is_empty() && !self.earlier_hosts.contains(&old) {
+            self.earlier_hosts.push(old);
+        }
+        // The first name stays, because it is in the IDs of the host's certificates.
+        if self.earlier_hosts.len() > EARLIER_HOSTS_MAX {
+            self.earlier_hosts.remove(1);
+        }
     }
 
     /// Returns whether the host runs one datanode per disk.

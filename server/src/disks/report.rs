@@ -1,11 +1,9 @@
 //! Chooses the default replication of a cluster of one host, and describes what a host survives.
 
-use std::collections::BTreeSet;
-
-use ozone_common::env::Env;
+use ozone_common::env::{Backing, Env, link_overlapping};
 use ozone_common::replication::Replication;
 
-use super::assign::device_of;
+use super::devices::{nearest_existing, overlap, parts_of};
 use crate::{Role, Settings};
 
 /// Returns the replication for a host with this many disks. An erasure code leaves a disk spare, so that new data is
@@ -77,28 +75,48 @@ impl Settings {
 
     /// Returns whether this host has three pairs, of which no two share a device.
     fn metadata_survives_a_disk(&self, env: &Env) -> bool {
-        let pairs = || self.disk_layout.active_pairs();
-        let device = |number| match self.disk_layout.disk_of_pair(number) {
-            Some(disk) => disk.device(env),
-            None => device_of(&self.for_role(Role::Om(number)).om.data, env),
-        };
-        let devices: Vec<u64> = pairs().filter_map(|pair| device(pair.number)).collect();
-        pairs().count() == 3 && BTreeSet::from_iter(&devices).len() == devices.len()
+        let layout = &self.disk_layout;
+        let parts = Vec::from_iter(layout.active_pairs().map(|pair| layout.parts_of_pair(pair.number, self, env)));
+        link_overlapping(&parts) == [0, 1, 2]
+    }
+
+    /// Returns the warnings about disks that do not fail independently, or of which that is unknown.
+    fn device_warnings(&self, env: &Env) -> Vec<String> {
+        let disks = &self.disk_layout.disks;
+        let mut warnings = Vec::new();
+        let groups = link_overlapping(&Vec::from_iter(disks.iter().map(|disk| disk.parts(env))));
+        for (disk, first) in disks.iter().zip(groups.into_iter().map(|index| disks[index].path())) {
+            for path in disk.paths.iter().map(|folder| &folder.path).filter(|path| *path != first) {
+                let (path, first) = (path.display(), first.display());
+                warnings.push(format!("`{path}` and `{first}` are on one device, and count as one disk"));
+            }
+        }
+        for (backing, consequence) in [
+            (Backing::Memory, "in memory, so a reboot loses all data there"),
+            (Backing::Unknown, "on storage whose devices are unknown, which may fail together"),
+        ] {
+            let present = disks.iter().flat_map(|disk| disk.present_paths(env));
+            let paths = present.filter(|path| env.disk.backing(nearest_existing(path, env)) == backing);
+            let paths = Vec::from_iter(paths.map(|path| format!("`{}`", path.display())));
+            let verb = if paths.len() == 1 { "is" } else { "are" };
+            warnings.extend((!paths.is_empty()).then(|| format!("{} {verb} {consequence}", paths.join(", "))));
+        }
+        warnings
     }
 
     /// Returns what the loss of one disk endangers, and the entries of `cluster.disks` that may be mistakes.
     pub fn disk_warnings(&self, env: &Env) -> Vec<String> {
-        let (layout, mut warnings) = (&self.disk_layout, Vec::new());
-        let system = device_of(self.data_directory(), env);
+        self.clone().with_located_disks(env).located_disk_warnings(env)
+    }
+
+    fn located_disk_warnings(&self, env: &Env) -> Vec<String> {
+        let (layout, mut warnings) = (&self.disk_layout, self.device_warnings(env));
+        let system = parts_of(self.data_directory(), env);
         for disk in &layout.disks {
             let first = disk.path().display();
-            let others = disk.paths[1..].iter().map(|other| other.path.display());
-            warnings
-                .extend(others.map(|path| format!("`{path}` and `{first}` are on one device, and count as one disk")));
-            let device = disk.device(env);
-            if device.is_none() {
-                warnings.push(format!("the disk `{first}` has failed or is not mounted"));
-            } else if disk.is_new && device == system && layout.disks.len() > 1 {
+            if !disk.is_new {
+                warnings.extend(self.live_volume(disk, env).err().map(|why| format!("the disk `{first}` {why}")));
+            } else if layout.disks.len() > 1 && overlap(&disk.parts(env), &system) {
                 warnings.push(format!("`{first}` is on the device of `cluster.data`; is its own disk mounted?"));
             }
             if !self.cluster.disks.is_empty() && !self.cluster.disks.iter().any(|folder| disk.has(&folder.path)) {

@@ -39,12 +39,13 @@ fn manager_directories(settings: &Settings) -> Vec<(PathBuf, &'static str)> {
     managers.flat_map(|role| data_directories(role, settings)).collect()
 }
 
-/// Returns a file which shows that a role of this host has stored data for a cluster.
-fn find_data(settings: &Settings) -> Result<Option<PathBuf>, Error> {
+/// Returns a file which shows that a role of this host has stored data for a cluster. A file on a disk that does not
+/// respond counts as well.
+fn find_data(settings: &Settings, env: &Env) -> Result<Option<PathBuf>, Error> {
     let roles = [Role::Scm(1), Role::Om(1), Role::Datanode(1)].into_iter().flat_map(|role| settings.instances(role));
     for (directory, name) in roles.flat_map(|role| data_directories(role, settings)) {
         let path = directory.join(name);
-        if path.try_exists().map_err(io_error(&path))? {
+        if env.disk.exists(&path) || path.try_exists().map_err(io_error(&path))? {
             return Ok(Some(path));
         }
     }
@@ -99,7 +100,7 @@ impl Founding<'_> {
             }
         }
         match credentials.into_iter().find(|path| path.exists()) {
-            None => find_data(self.settings),
+            None => find_data(self.settings, self.env),
             found => Ok(found),
         }
     }
@@ -112,6 +113,14 @@ impl Founding<'_> {
     pub async fn check(&self) -> Result<(), Error> {
         let settings = self.settings;
         let refuse = |text: String| Err(Error::Host(text));
+        let is_new = !self.marker().exists() && !settings.has_stored_disks();
+        if let Some(host) = is_new.then(|| settings.host_of_disks(self.env)).flatten() {
+            return refuse(format!(
+                "a disk holds the data of the host `{host}`; nothing was changed. To run that host here, list only its \
+                 disks, with an empty `cluster.data`, and without `cluster.host` and `cluster.managers`. If its cluster \
+                 has other managers, run `ozone join` instead. For a new cluster, leave that disk out"
+            ));
+        }
         if let Some(path) = self.existing()? {
             return refuse(format!(
                 "this host already belongs to a cluster, because `{}` exists; nothing was changed. Start it with \
@@ -163,7 +172,10 @@ impl Founding<'_> {
             Some(certificates) => certificates.found(self.admin).map_err(host_error)?,
             None => (self.create_secret()?, None),
         };
-        set_up_all_disks(settings, env)?;
+        let (_, errors) = settings.set_up_disks(env)?;
+        if !errors.is_empty() {
+            return Err(Error::Host(errors.join("; ")));
+        }
         // The host's other pairs join these groups when they start.
         for (directory, label) in
             [Role::Scm(1), Role::Om(1)].into_iter().flat_map(|role| data_directories(role, settings))
@@ -179,17 +191,36 @@ impl Founding<'_> {
         Ok(Founded { cluster, token })
     }
 
-    /// Gives a reinstalled host its certificates and datanodes back, from the disks that it has kept. The caller must
-    /// hold the host's lock. An interrupted call can be repeated.
+    /// Checks that a reinstalled host can continue with its disks. Changes nothing.
     ///
     /// # Errors
-    /// Fails if no disk has the cluster's keys, or if a file cannot be written.
-    pub async fn resume(&self) -> Result<ClusterId, Error> {
+    /// Fails if none of them has the cluster's keys.
+    pub fn check_resume(&self) -> Result<(), Error> {
+        let certificates = HostCertificates::new(self.settings, self.env);
+        certificates.map_or(Ok(()), |certificates| certificates.require_root_key()).map_err(host_error)
+    }
+
+    /// Gives a reinstalled host its certificates and datanodes back, from the disks that it has kept. Returns its
+    /// cluster, and warnings about its disks. The caller must hold the host's lock. An interrupted call can be
+    /// repeated.
+    ///
+    /// # Errors
+    /// Fails if no disk has the cluster's keys, if a copy of the host is running, or if a file cannot be written.
+    pub async fn resume(&self) -> Result<(ClusterId, Vec<String>), Error> {
         if let Some(certificates) = HostCertificates::new(self.settings, self.env) {
             certificates.reissue().await.map_err(host_error)?;
         }
-        set_up_all_disks(self.settings, self.env)?;
-        self.settings.cluster_id(self.env)
+        self.settings.require_only_copy(self.env).await?;
+        let (_, mut errors) = self.settings.set_up_disks(self.env)?;
+        let scms = self.settings.instances(Role::Scm(1));
+        let has_state =
+            |scm: &&Role| self.settings.disk_for(**scm).is_some() && self.settings.is_on_live_disk(**scm, self.env);
+        if 2 * scms.iter().filter(has_state).count() <= scms.len() {
+            let text = "most metadata disks are absent, so the server cannot serve yet; mount them, or if they are lost, \
+                        run `ozone recover`";
+            errors.push(text.to_owned());
+        }
+        Ok((self.settings.cluster_id(self.env)?, errors))
     }
 
     fn create_secret(&self) -> Result<ClusterId, Error> {
@@ -198,11 +229,6 @@ impl Founding<'_> {
         let secret = saved.and_then(|()| load_secret(path));
         secret.map(|secret| secret.cluster).map_err(|error| Error::Host(error.to_string()))
     }
-}
-
-fn set_up_all_disks(settings: &Settings, env: &Env) -> Result<(), Error> {
-    let (_, errors) = settings.set_up_disks(env)?;
-    if errors.is_empty() { Ok(()) } else { Err(Error::Host(errors.join("; "))) }
 }
 
 /// Returns `address` if it accepts a connection.
@@ -237,7 +263,7 @@ pub fn bootstrap(settings: &Settings, secret: &[u8], env: &Env) -> Result<(), Er
         let text = "a bootstrap secret needs `cluster.managers`, and excludes a shared secret and `cluster.ca_file`";
         return Err(Error::Host(text.to_owned()));
     };
-    if find_data(settings)?.is_none() {
+    if find_data(settings, env)?.is_none() {
         for (directory, label) in manager_directories(settings) {
             identity::permit_founding(env, &directory, label).map_err(host_error)?;
         }

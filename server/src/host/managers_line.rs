@@ -29,21 +29,10 @@ pub fn write_disks(file: &Path, settings: &Settings, env: &Env) -> Result<(), Er
 fn write_list(file: &Path, key: &str, list: Vec<String>, env: &Env) -> Result<(), Error> {
     let list = Value::from(list);
     let write = || -> io::Result<()> {
-        let path = fs::canonicalize(file)?;
-        let text = fs::read_to_string(&path)?;
+        let text = fs::read_to_string(file)?;
         let text = insert(&remove(&text, key).unwrap_or(text), key, &list);
         let text = text.ok_or_else(|| io::Error::other("the file's `cluster` section cannot be extended"))?;
-        let (old, temporary) = (fs::metadata(&path)?, path.with_added_extension("tmp"));
-        if temporary.symlink_metadata().is_ok() {
-            env.disk.remove_file(&temporary)?;
-        }
-        let mut new = File::create_new(&temporary)?;
-        fchown(&new, Some(old.uid()), Some(old.gid()))?;
-        new.set_permissions(old.permissions())?;
-        new.write_all(text.as_bytes())?;
-        new.sync_all()?;
-        env.disk.rename(&temporary, &path)?;
-        env.disk.sync_dir(path.parent().unwrap_or(Path::new("/")))
+        replace_file(file, &text, env)
     };
     write().map_err(|error| {
         Error::Host(format!(
@@ -52,6 +41,22 @@ fn write_list(file: &Path, key: &str, list: Vec<String>, env: &Env) -> Result<()
             file.display()
         ))
     })
+}
+
+/// Atomically replaces the text of a settings file, which keeps its owner and its mode.
+pub(super) fn replace_file(file: &Path, text: &str, env: &Env) -> io::Result<()> {
+    let path = fs::canonicalize(file)?;
+    let (old, temporary) = (fs::metadata(&path)?, path.with_added_extension("tmp"));
+    if temporary.symlink_metadata().is_ok() {
+        env.disk.remove_file(&temporary)?;
+    }
+    let mut new = File::create_new(&temporary)?;
+    fchown(&new, Some(old.uid()), Some(old.gid()))?;
+    new.set_permissions(old.permissions())?;
+    new.write_all(text.as_bytes())?;
+    new.sync_all()?;
+    env.disk.rename(&temporary, &path)?;
+    env.disk.sync_dir(path.parent().unwrap_or(Path::new("/")))
 }
 
 /// Returns `text` without the lines of the setting, or `None` if it has no such lines.

@@ -1,12 +1,19 @@
 //! Lets root act as the user who owns a host's data, so that the roles can use the files that a command creates.
 
+use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use ozone_common::env::Env;
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, chownat, openat, statat};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use crate::{Error, Settings};
+use crate::{Error, Role, Settings};
+
+/// The file that makes a directory a disk volume.
+const IDENTITY_FILE: &str = "VOLUME";
 
 /// If the caller is root and the host's data belongs to another user, makes the caller that user for good. Also makes
 /// new files private.
@@ -22,6 +29,61 @@ pub fn become_owner(settings: &Settings) -> Result<(), Error> {
     let mut directories = cluster.data.iter().chain(&cluster.certificates).chain([&om.data, &scm.data, &datanode.data]);
     let existing = directories.find(|directory| directory.exists()).map(|directory| directory.as_path());
     existing.or_else(|| nearest_existing(cluster.data.as_deref()?)).map_or(Ok(()), switch_to_owner)
+}
+
+/// If the caller is root, gives the files on the disks of a reinstalled host to the owner of `cluster.data`, whose user
+/// ID may differ from the earlier one. Returns why a disk was left out. An interrupted call can be repeated.
+pub fn take_over_disks(settings: &Settings, env: &Env) -> Vec<String> {
+    let owner = nearest_existing(settings.data_directory()).and_then(|path| path.metadata().ok());
+    let Some(owner) = owner.filter(|owner| geteuid().is_root() && owner.uid() != 0) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    let datanodes = settings.instances(Role::Datanode(1)).into_iter();
+    for path in datanodes.flat_map(|role| settings.disk_directories(role)) {
+        // Whoever could write to a disk has chosen the paths of its layout, but not those that the admin lists.
+        let is_listed = settings.cluster.disks.iter().any(|folder| folder.path == path);
+        let outcome = match is_listed && ozone_datanode::offline::owner(&path, env).is_some() {
+            true => {
+                take_over(&path, (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()))).map_err(|it| it.to_string())
+            }
+            false => Err("it is absent or not listed".to_owned()),
+        };
+        warnings.extend(outcome.err().map(|reason| {
+            let (user, group) = (owner.uid(), owner.gid());
+            format!("before the server can use `{}`, it may need `chown -R {user}:{group}`: {reason}", path.display())
+        }));
+    }
+    warnings
+}
+
+/// Changes the owner of the files in a disk volume that have the same user and file system as its identity file.
+fn take_over(path: &Path, new: (Uid, Gid)) -> rustix::io::Result<()> {
+    let directory = openat(CWD, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let old = statat(&directory, IDENTITY_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
+    if old.st_uid == new.0.as_raw() {
+        return Ok(());
+    }
+    change_owner(&directory, &old, new)?;
+    // ORDER: this file comes last, because its owner shows that the others are done.
+    chownat(&directory, IDENTITY_FILE, Some(new.0), Some(new.1), AtFlags::SYMLINK_NOFOLLOW)
+}
+
+/// Works only through descriptors, so that a link leads nowhere else, even if it appears meanwhile.
+fn change_owner(directory: &OwnedFd, old: &Stat, new: (Uid, Gid)) -> rustix::io::Result<()> {
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let found = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if name == c".." || found.st_dev != old.st_dev || found.st_ino == old.st_ino {
+            continue;
+        }
+        if name != c"." && FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            change_owner(&openat(directory, name, flags, Mode::empty())?, old, new)?;
+        } else if found.st_uid == old.st_uid {
+            chownat(directory, name, Some(new.0), Some(new.1), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns `path` if it exists, or else the directory in which it would be created.
@@ -45,7 +107,7 @@ pub fn as_owner<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result
 
 /// Gives the calling thread the user and the groups of the owner of `path`, if the thread runs as root.
 fn switch_to_owner(path: &Path) -> Result<(), Error> {
-    let failed = |error: std::io::Error| {
+    let failed = |error: io::Error| {
         Error::Host(format!("failed to act as the owner of `{}`: {error}; run as that user", path.display()))
     };
     if !geteuid().is_root() {
