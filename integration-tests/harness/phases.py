@@ -12,6 +12,7 @@ ISOLATED_SUITES = [
     "artifacts",
     "deployment",
     "hosts",
+    "machine",
     "iceberg",
     "kernel_faults",
     "links",
