@@ -38,8 +38,8 @@ struct DatanodeDisks {
 #[derive(Serialize, ToSchema)]
 pub(super) struct DatanodeDisk {
     path: String,
-    /// `HEALTHY`, `DRAINING`, `FAILED` or `REMOVED`. A disk that is not mounted is also `FAILED`. In the list of a host,
-    /// a disk is `UNKNOWN` while its datanode is down.
+    /// `HEALTHY`, `DRAINING`, `FAILED` or `REMOVED`. A disk that is not mounted is also `FAILED`. In the list of a
+    /// host, a disk is `UNKNOWN` while its datanode is down.
     state: String,
     /// The disks that stored the volume when it was last in use. Empty if they are unknown.
     devices: Vec<DiskDevice>,
