@@ -221,7 +221,7 @@ class Server:
         self.start()
         self.load.advance(1)
         print(f"the server serves {time.monotonic() - started:.1f} s after its start, with a disk that hangs")
-        assert "does not respond" in self.host.attempt("config check").stderr
+        assert self.logged(f"the disk `{slot}/ozone` does not respond")
         wait_for("the disk is reported", self.failed_slots, TIMEOUT, sorted([slot, *self.vacant()]))
         # The I/O errors of the dying mount keep the disk out of use until the next start.
         self.host.shell(f"kill {pid}; systemctl stop ozone; umount --lazy {slot}")
