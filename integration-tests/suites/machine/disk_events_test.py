@@ -13,7 +13,6 @@ import pytest
 
 from harness import IS_LONG, SEED
 from harness.load import BUCKET, CheckedLoad
-from harness.package import SETTINGS
 from harness.program import run
 from harness.wait import wait_for
 
@@ -171,7 +170,8 @@ class Server:
 
     def list_a_disk_that_is_not_mounted(self):
         before = self.host.config.read_text()
-        self.host.shell(f"install -d -o ozone -g ozone /bare/ozone; sed -i 's#^disks = \\[#&\"/bare/ozone\", #' {SETTINGS}")
+        self.host.shell("install -d -o ozone -g ozone /bare/ozone")
+        self.host.config.write_text(before.replace("\ndisks = [", '\ndisks = ["/bare/ozone", '))
         self.host.fails("config check", "`/bare/ozone` is on the system disk")
         self.host.shell("kill -HUP $(cat /run/ozone.pid)")
         wait_for("the status names the directory", lambda: "/bare/ozone" in str(self.status()), TIMEOUT)
