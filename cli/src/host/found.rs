@@ -8,8 +8,8 @@ use ozone_client::pki::files;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_server::{
-    DISK_WAIT_MAX, Founded, Founding, HostLock, Settings, become_owner, create_disk_directories, take_over_disks,
-    write_managers,
+    DISK_WAIT_MAX, Founded, Founding, HostLock, Settings, as_owner, become_owner, create_disk_directories,
+    take_over_disks, write_managers,
 };
 
 use super::disks::{DisksArgs, warn_of_disks};
@@ -71,16 +71,19 @@ pub fn run(sources: &Sources, mut stored: Settings, request: &Request<'_>) -> Re
         false => ensure!(request.admin.is_none(), "--admin needs certificates, but the settings select a secret"),
     }
     let founding = Founding { settings: &settings, admin: request.admin, env: &env };
-    match settings.has_recovered_disks() {
-        true => founding.check_resume()?,
-        false => block_on(async { Ok(founding.check().await?) })?,
+    let mut warnings = Vec::new();
+    if settings.has_recovered_disks() {
+        // ORDER: only the owner of the keys may read them.
+        warnings = take_over_disks(&settings, &env);
+        as_owner(settings.data_directory(), || founding.check_resume())??;
+    } else {
+        block_on(async { Ok(founding.check().await?) })?;
     }
     request.disks.save(sources, &settings, &env)?;
     if old.is_empty() {
         let file = sources.file.as_ref().context("without a settings file, set OZONE__CLUSTER__MANAGERS instead")?;
         write_managers(file, new, &env)?;
     }
-    let mut warnings = if settings.has_recovered_disks() { take_over_disks(&settings, &env) } else { Vec::new() };
     create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;
     let _lock = HostLock::exclusive(&settings, &env)?;
