@@ -103,8 +103,9 @@ impl Verifier {
 
     /// Verifies all final blocks in the index of `index_source` against the segments of `data_source`, in disk order.
     ///
-    /// Calls `on_corrupt` with each corrupt block and the block offset of the corrupt record. `pace` receives the
-    /// number of bytes read. Returns false if `pace` stopped the verification.
+    /// Calls `on_corrupt` with each corrupt block and the block offset of the corrupt record, unless that was deleted
+    /// or moved since it was listed. `pace` receives the number of bytes read. Returns false if `pace` stopped the
+    /// verification.
     ///
     /// # Errors
     /// `VolumeFailed` if the index cannot be read.
@@ -126,13 +127,16 @@ impl Verifier {
                 self.verified = (self.verified.0 + 1, self.verified.1 + u64::from(row.length));
                 match index_source.records(*block, row) {
                     Ok(found) => records.extend(found.into_iter().map(|record| (*block, record))),
-                    Err(error) if error.code == ErrorCode::Corrupt => on_corrupt(*block, 0),
-                    Err(error) => return Err(error),
+                    Err(error) if error.code != ErrorCode::Corrupt => return Err(error),
+                    Err(_) if index_source.volume.index.block(*block)?.is_some() => on_corrupt(*block, 0),
+                    Err(_) => {}
                 }
             }
             records.sort_unstable_by_key(|(_, record)| record.location);
             for (block, record) in records {
-                if !matches!(self.verify_record(data_source, block, &record), Ok(None)) {
+                if !matches!(self.verify_record(data_source, block, &record), Ok(None))
+                    && is_indexed(index_source, block, &record)?
+                {
                     on_corrupt(block, record.offset);
                 }
                 if pace(std::mem::take(&mut self.unpaced_bytes)) {
@@ -162,6 +166,16 @@ impl Verifier {
         self.unpaced_bytes += length as u64;
         let buffered = self.buffered.insert(BufferedRange { segment: key, start, length });
         Ok(range(buffered).and_then(|range| self.buffer.get(range)))
+    }
+}
+
+/// Returns whether the index may still list `record`. The space of a deleted or moved record holds zeros, or is gone.
+fn is_indexed(reader: &RecordReader<'_>, block: BlockId, record: &DataRecord) -> Result<bool, Error> {
+    let Some(row) = reader.volume.index.block(block)? else { return Ok(false) };
+    match reader.records(block, &row) {
+        Ok(records) => Ok(records.iter().any(|current| current.location == record.location)),
+        Err(error) if error.code == ErrorCode::Corrupt => Ok(true),
+        Err(error) => Err(error),
     }
 }
 

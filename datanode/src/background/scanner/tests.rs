@@ -70,6 +70,30 @@ fn an_hdd_is_scanned_slowly_after_its_start_and_after_each_transfer() {
 }
 
 #[test]
+fn blocks_that_are_deleted_or_moved_during_a_scan_are_not_suspected() {
+    let mut fixture = populated_fixture(1);
+    let shared = fixture.store().shared().clone();
+    let volume = shared.volumes().next().unwrap().clone();
+    let replica = shared.get(block(1, 1).container()).unwrap();
+    let source = RecordReader { volume: &volume, replica: &replica };
+    let segments = fixture.segments();
+    let mut has_deleted = false;
+    let mut delete_most = |_| {
+        if !std::mem::replace(&mut has_deleted, true) {
+            fixture.delete(1, 13, 13, 2).unwrap();
+            fixture.clock.advance(shared.options.scan_interval_ms);
+            fixture.run_until_idle();
+        }
+        false
+    };
+    let mut suspects = Vec::new();
+    let mut verifier = Verifier::new(VerifyDepth::Header);
+    assert!(verifier.verify_replica(&source, &source, &mut delete_most, |block, _| suspects.push(block)).unwrap());
+    assert_ne!(fixture.segments(), segments, "a compaction has moved the remaining blocks");
+    assert_eq!(suspects, []);
+}
+
+#[test]
 fn rescans_old_replicas_while_new_ones_keep_closing() {
     let mut fixture = populated_fixture(1);
     let shared = fixture.store().shared().clone();
