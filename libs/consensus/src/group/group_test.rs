@@ -242,6 +242,22 @@ fn allows_reads_and_deletes_on_full_disk() {
 }
 
 #[test]
+fn work_that_may_free_space_leaves_half_of_the_reserve_to_deletes() {
+    let fixture = Fixture { reserve_bytes: 100_000, ..Fixture::new(small_limits()) };
+    let mut member = fixture.open().unwrap();
+    assert!(run(&mut member, vec![(None, add(1, 1))])[0].is_ok());
+    // Each round loses the slice, a quarter of the reserve, that the previous one has released.
+    let accepted = [(); 4].map(|()| {
+        fixture.disk.faults.set_available(0);
+        fixture.clock.advance(1_000);
+        let commands = [add(1, 1), add(MOVES, 1), Command::Clear];
+        Vec::from_iter(run(&mut member, commands.map(|command| (None, command)).into()).iter().map(Result::is_ok))
+    });
+    assert_eq!(accepted[0], [false, true, true]);
+    assert_eq!(accepted[3], [false, false, true]);
+}
+
+#[test]
 fn full_disk_is_freed_of_the_log_before_it_has_grown_enough_for_a_snapshot() {
     let fixture = Fixture { reserve_bytes: 8 << 20, ..Fixture::new(Limits::default()) };
     let mut member = fixture.open().unwrap();

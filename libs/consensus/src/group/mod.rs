@@ -503,7 +503,7 @@ impl<E: Executor> Group<E> {
     /// Returns the membership as this member sees it.
     ///
     /// # Errors
-    /// Fails if the member has stopped.
+    /// Fails if the member has stopped. `NotLeader` while it is stalled.
     pub async fn members(&self) -> Result<GroupMembers, Error> {
         self.send_request(ControlRequest::Describe).await
     }
@@ -531,24 +531,15 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// Fails if the member has stopped. `NotLeader` while it is stalled.
     pub async fn status(&self) -> Result<GroupStatus, Error> {
-        let stall = self.inbox.next_stall();
-        if self.inbox.is_stalled() {
-            return Err(stalled_error());
-        }
-        tokio::select! {
-            biased;
-            status = self.send_request(ControlRequest::Status) => status,
-            () = stall => Err(stalled_error()),
-        }
+        self.send_request(ControlRequest::Status).await
     }
 
-    /// Returns the space of the file system that holds this member's state and its physical device, or `None` if the
-    /// space cannot be read.
-    pub(crate) async fn disk_space(&self) -> Option<(ozone_common::env::Space, (u64, Vec<String>))> {
+    /// Describes the file system that holds this member's state, or returns `None` if its space cannot be read.
+    pub(crate) async fn storage(&self) -> Option<snapshots::Storage> {
         let dirs = self.snapshots.clone();
-        let read = move || dirs.space().map(|space| (space, dirs.device()));
-        let space = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.into()));
-        space.inspect_err(|error| tracing::debug!(%error, "failed to read the free space of the member's disk")).ok()
+        let storage =
+            tokio::task::spawn_blocking(move || dirs.storage()).await.unwrap_or_else(|error| Err(error.into()));
+        storage.inspect_err(|error| tracing::debug!(%error, "failed to read the free space of the member's disk")).ok()
     }
 
     /// Returns the directory with this member's state.
@@ -559,6 +550,11 @@ impl<E: Executor> Group<E> {
     /// Returns whether this member's disk has space only for commands that free space.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.shared.is_disk_full()
+    }
+
+    /// Returns whether the group accepts only commands that free space, because too many voters' disks are full.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.shared.is_out_of_space()
     }
 
     /// Returns the problems found by the last health check, which is at most one second old.
@@ -607,10 +603,19 @@ impl<E: Executor> Group<E> {
         }
     }
 
+    /// Passes a request to the member's thread. A stalled member refuses it, so that the caller turns to the leader.
     async fn send_request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest) -> Result<T, Error> {
+        let stall = self.inbox.next_stall();
+        if self.inbox.is_stalled() {
+            return Err(stalled_error());
+        }
         let (reply_tx, reply_rx) = oneshot::channel();
         self.inbox.push_control(request(reply_tx))?;
-        reply_rx.await.map_err(|_| self.stopped_error())
+        tokio::select! {
+            biased;
+            reply = reply_rx => reply.map_err(|_| self.stopped_error()),
+            () = stall => Err(stalled_error()),
+        }
     }
 
     /// Reports that the role found corruption in the store. If the group has other voters, this member stops, and

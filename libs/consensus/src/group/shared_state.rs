@@ -22,6 +22,7 @@ pub(super) struct SharedState {
     voters: AtomicU32,
     sole_leader: AtomicBool,
     disk_full: AtomicBool,
+    out_of_space: AtomicBool,
     /// The boot time in microseconds at which the leader lease expires, or 0 if there is no lease.
     lease_us: AtomicU64,
     /// The offsets of the group's date and expiry time from the boot clock.
@@ -79,6 +80,14 @@ impl SharedState {
 
     pub fn is_disk_full(&self) -> bool {
         self.disk_full.load(Ordering::Acquire)
+    }
+
+    pub fn set_out_of_space(&self, is_out: bool) {
+        self.out_of_space.store(is_out, Ordering::Release);
+    }
+
+    pub fn is_out_of_space(&self) -> bool {
+        self.out_of_space.load(Ordering::Acquire)
     }
 
     pub fn set_problems(&self, problems: Problems) {

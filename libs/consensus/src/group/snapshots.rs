@@ -74,6 +74,15 @@ pub(super) struct SnapshotOutcome {
     pub result: Option<Result<(), StopReason>>,
 }
 
+/// The file system that holds a member's state.
+pub(crate) struct Storage {
+    pub space: Space,
+    /// The physical device, or 0 if it is unknown.
+    pub device: u64,
+    /// The names of the disks below the device.
+    pub disks: Vec<String>,
+}
+
 impl GroupDirs {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         Self { disk, dir }
@@ -84,11 +93,13 @@ impl GroupDirs {
         self.disk.space(&self.dir)
     }
 
-    /// Returns the physical device that holds the directory, or 0 if it is unknown, and the names of its disks. Blocks
-    /// on disk I/O.
-    pub fn device(&self) -> (u64, Vec<String>) {
-        let disks = self.disk.hardware(&self.dir).into_iter().map(|disk| disk.name);
-        (self.disk.device(&self.dir).map_or(0, |device| device.physical), disks.collect())
+    /// Describes the storage that holds the directory. Blocks on disk I/O.
+    pub fn storage(&self) -> io::Result<Storage> {
+        Ok(Storage {
+            space: self.space()?,
+            device: self.disk.device(&self.dir).map_or(0, |device| device.physical),
+            disks: self.disk.hardware(&self.dir).into_iter().map(|disk| disk.name).collect(),
+        })
     }
 
     /// Returns the group's root directory.

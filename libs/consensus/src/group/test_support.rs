@@ -27,6 +27,9 @@ use crate::transport::NullTransport;
 
 pub(super) const COUNTERS: Table = Table("counter");
 
+/// The counter that stands for work which takes space in order to free more.
+pub(super) const MOVES: u8 = 200;
+
 /// A command of the test role.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Command {
@@ -74,6 +77,10 @@ impl Executor for Counters {
 
     fn frees_space(command: &Command) -> bool {
         *command == Command::Clear
+    }
+
+    fn may_free_space(command: &Command) -> bool {
+        matches!(command, Command::Add { name: MOVES, .. })
     }
 
     fn execute(&mut self, view: &dyn Read, stamp: Stamp, command: Command) -> ozone_kvstore::Result<Effects<Added>> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use ozone_common::env::{Disk, is_unreadable};
 use ozone_common::{Error, Result};
+use ozone_rpc::address::{host_of, port_of, with_port};
 use parking_lot::Mutex;
 
 use crate::core::MemberId;
@@ -86,6 +87,22 @@ impl AddressBook {
         self.save(&addresses);
     }
 
+    /// Replaces the `earlier` names of a host with `name`, and writes the file, which blocks. Once an address has that
+    /// name, nothing changes, because a new host may have taken an earlier one.
+    pub fn rename_host(&self, earlier: &[String], name: &str) {
+        let mut addresses = self.addresses.lock();
+        let is_outdated = |address: &String| earlier.iter().any(|host| host == host_of(address));
+        if addresses.values().any(|address| host_of(address) == name) || !addresses.values().any(is_outdated) {
+            return;
+        }
+        for address in addresses.values_mut().filter(|address| is_outdated(address)) {
+            if let Some(port) = port_of(address) {
+                *address = with_port(name, port);
+            }
+        }
+        self.save(&addresses);
+    }
+
     /// Records a member's address without waiting for the write, because only later connections need the address.
     pub fn learn(self: &Arc<Self>, member: MemberId, address: &str) {
         if !address.is_empty() && self.get(member).as_deref() != Some(address) {
@@ -119,6 +136,19 @@ mod tests {
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;
+
+    #[test]
+    fn a_renamed_host_takes_its_members_along_once() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        disk.create_dir_all(Path::new("/om")).unwrap();
+        let open = || AddressBook::open(disk.clone(), Path::new("/om")).unwrap();
+        open().set_address(MemberId(1), "old:1");
+        open().set_address(MemberId(2), "other:1");
+        open().rename_host(&["old".into()], "new");
+        open().set_address(MemberId(3), "old:1");
+        open().rename_host(&["old".into()], "new");
+        assert_eq!(open().with_seeds(&[]), ["new:1", "other:1", "old:1"]);
+    }
 
     #[test]
     fn addresses_survive_a_restart() {

@@ -26,11 +26,13 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
         None => return Err(Error::invalid("unknown admin command; the server may be older than the client")),
     }
     let description = describe(group).await?;
-    Ok(match group.disk_space().await {
-        Some((space, (device, disks))) => {
-            Description { disk_capacity: space.capacity, disk_available: space.available, device, disks, ..description }
-        }
-        None => description,
+    let Some(storage) = group.storage().await else { return Ok(description) };
+    Ok(Description {
+        disk_capacity: storage.space.capacity,
+        disk_available: storage.space.available,
+        device: storage.device,
+        disks: storage.disks,
+        ..description
     })
 }
 
@@ -39,6 +41,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
     let status = group.status().await?;
     let problems = status.problems(group.name());
     let (disk_full, directory) = (group.is_disk_full(), group.directory().display().to_string());
+    let is_out_of_space = group.is_out_of_space();
     let time = Time {
         clock_ms: status.clock_ms,
         now_ms: status.time.now_ms,
@@ -79,6 +82,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         device: 0,
         disks: Vec::new(),
         disk_full: Some(disk_full),
+        is_out_of_space,
         directory,
     })
 }

@@ -9,6 +9,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
+use ozone_rpc::address::host_of;
 use tokio::time::Instant;
 
 use super::address_book::AddressBook;
@@ -49,6 +50,15 @@ fn prober(config: &MemberConfig, credentials: &Credentials, env: &Env) -> LocalM
 /// Fails if the stored addresses cannot be read.
 pub fn known_members(config: &MemberConfig, env: &Env) -> Result<Vec<String>> {
     Ok(AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members))
+}
+
+/// Gives the members that a stopped member knows under one of its host's `earlier` names the present name.
+///
+/// # Errors
+/// Fails if the stored addresses cannot be read.
+pub fn follow_renamed_host(config: &MemberConfig, earlier: &[String], env: &Env) -> Result<()> {
+    AddressBook::open(env.disk.clone(), &config.dir)?.rename_host(earlier, host_of(&config.address));
+    Ok(())
 }
 
 async fn probe(config: &MemberConfig, local: &LocalMember, env: &Env) -> Result<Vec<(String, PeerState)>> {

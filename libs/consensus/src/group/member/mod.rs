@@ -420,7 +420,7 @@ impl<E: Executor> Member<E> {
         }
         let disk_full = self.disk_full_error();
         // If only other members are full, this one cannot see what is left of their reserves.
-        let can_invest = self.parts.reserve.is_low_on_space() && self.parts.reserve.has_working_space();
+        let has_spare_reserve = self.parts.reserve.is_low_on_space() && self.parts.reserve.has_working_space();
         let Some(Leadership { term, state: Some(state), .. }) = &mut self.leadership else { return Ok(()) };
         let started = self.parts.clock.boot();
         let entry_index = self.parts.raft.last().index.next();
@@ -460,7 +460,7 @@ impl<E: Executor> Member<E> {
             let sequence = E::sequence_floor(&command).max(state.sequence + 1);
             let stamp = Stamp { now_ms, term: term.0, sequence, layout: self.parts.position.layout };
             let view = View::new(&*self.parts.store, &self.overlay);
-            let is_exempt = || E::frees_space(&command) || can_invest && E::may_free_space(&command);
+            let is_exempt = || E::frees_space(&command) || has_spare_reserve && E::may_free_space(&command);
             let refusal = disk_full.as_ref().filter(|_| !is_exempt());
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
             let size = effects.rows.size();

@@ -116,7 +116,17 @@ impl<E: Executor> Member<E> {
         reserve.set_working_space(unflushed + store.compaction_bytes());
         reserve.check(now, || unflushed);
         self.parts.shared.set_disk_full(reserve.is_low_on_space());
+        self.parts.shared.set_out_of_space(self.is_out_of_space(now));
         self.hand_over_if_full(now);
+    }
+
+    /// Returns whether a voter's disk is full, and the voters that have space are no quorum.
+    fn is_out_of_space(&self, now: Duration) -> bool {
+        let members = self.parts.raft.members();
+        let own = (!self.parts.reserve.is_low_on_space()).then(|| self.parts.raft.id());
+        let is_any_full =
+            own.is_none() || members.voters().iter().any(|id| self.monitor.peers.is_disk_full(*id) == Some(true));
+        is_any_full && !members.is_quorum(self.voters_with_space(now).chain(own))
     }
 
     /// Returns the other voters that respond, and have not reported a full disk.
