@@ -174,14 +174,19 @@ async fn look_up(client: impl Backend, latest: Lookup) -> Lookup {
 
 /// Asks the managers what the cluster can do with data.
 pub(crate) async fn service(client: &Client, ctx: &CallContext) -> Service {
-    let overview = async { client.scm()?.get_overview(ctx, GetOverview {}).await };
-    let (status, group, overview) =
-        tokio::join!(client.om_status(ctx, om::Status {}), client.om_group(ctx, GroupCommand::DESCRIBE), overview);
-    let (status, group, overview) = match (status, group, overview) {
-        (Ok(status), Ok(group), Ok(overview)) => (status, group, overview),
-        (status, group, overview) => {
-            let error = status.err().or(group.err()).or(overview.err());
-            tracing::debug!(?error, "a health probe of the cluster failed");
+    let probes = async {
+        let scm = client.scm()?;
+        tokio::try_join!(
+            client.om_status(ctx, om::Status {}),
+            client.om_group(ctx, GroupCommand::DESCRIBE),
+            scm.group(ctx, GroupCommand::DESCRIBE),
+            scm.get_overview(ctx, GetOverview {}),
+        )
+    };
+    let (status, oms, scms, overview) = match probes.await {
+        Ok(responses) => responses,
+        Err(error) => {
+            tracing::debug!(%error, "a health probe of the cluster failed");
             return Service::default();
         }
     };
@@ -191,6 +196,6 @@ pub(crate) async fn service(client: &Client, ctx: &CallContext) -> Service {
     let refusal = writes.map_or(overview.allocation_error, |writes| writes.refusal);
     Service {
         can_read: overview.safe_mode.is_empty() && containers.missing + containers.unhealthy == 0,
-        can_write: status.writable && !group.disk_full() && refusal.is_empty(),
+        can_write: status.writable && !oms.is_out_of_space && !scms.is_out_of_space && refusal.is_empty(),
     }
 }
