@@ -244,6 +244,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| each(&mut e.om_views, |g| g.disk_available = 10 * GIB), Safe, "MANAGER_DISK_NEARLY_FULL"),
     (|e| each(&mut e.scm_views, |g| g.disk_available = GIB / 5), Safe, "MANAGER_DISK_FULL"),
     (|e| each(&mut e.om_views, |g| g.disk_full = Some(true)), Safe, "MANAGER_DISK_FULL"),
+    (|e| each(&mut e.om_views, |g| g.is_out_of_space = true), Safe, "WRITES_REFUSED"),
     (|e| activity(e).roles[0].full_disks.push(Default::default()), Safe, "ROLE_DISK_FULL"),
     (|e| each(&mut e.om_views, |g| g.layout_known = 2), Safe, "UPGRADE_NOT_FINALIZED"),
     (|e| e.om.as_mut().unwrap().behind = "x".into(), Unknown, "OM_OLDER_STATE"),

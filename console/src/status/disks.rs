@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_client::proto::scm::v1::{DiskBacking, DiskVolumeReport, NodeInfo, Overview};
-use ozone_common::env::link_overlapping;
 
 use super::hosts::{Locator, LostManager, SEPARATE_MAX, describe_roles};
 use super::model::FailureDomain;
@@ -86,27 +85,19 @@ pub(super) fn check_unused(overview: &Overview, problems: &mut Vec<Problem>) {
 
 /// Reports disk volumes that are on the same device, or whose devices share a disk.
 pub(super) fn check_shared(overview: &Overview, locator: &Locator<'_>, problems: &mut Vec<Problem>) {
-    let mut by_host = BTreeMap::<&str, Vec<(&NodeInfo, &DiskVolumeReport)>>::new();
+    // Devices that share a disk have one ID in the evidence.
+    let mut devices = BTreeMap::<(&str, u64), (Vec<String>, BTreeSet<String>)>::new();
     for node in overview.nodes.iter().filter(|node| is_needed(node) && node.health == "HEALTHY") {
-        let known = node.volumes.iter().filter(|disk| !disk.failed && disk.device != 0);
-        by_host.entry(locator.host_of_node(node)).or_default().extend(known.map(|disk| (node, disk)));
-    }
-    // Several datanodes on the only disk are a test setup, which `NO_REDUNDANCY` describes.
-    let (has_one_disk, mut listed) = (working_devices(overview) == 1, Vec::new());
-    for (host, volumes) in by_host {
-        let parts = |(_, disk): &(&NodeInfo, &DiskVolumeReport)| -> Vec<String> {
-            disk.hardware.iter().map(|part| part.name.clone()).chain([disk.device.to_string()]).collect()
-        };
-        let mut devices = BTreeMap::<usize, (Vec<String>, BTreeSet<String>)>::new();
-        let groups = link_overlapping(&Vec::from_iter(volumes.iter().map(parts)));
-        for (group, (node, disk)) in groups.into_iter().zip(volumes) {
-            let (paths, nodes) = devices.entry(group).or_default();
+        for disk in node.volumes.iter().filter(|disk| !disk.failed && disk.device != 0) {
+            let (paths, nodes) = devices.entry((locator.host_of_node(node), disk.device)).or_default();
             paths.push(disk.path.clone());
             nodes.insert(address(node));
         }
-        let shared = devices.values().filter(|(paths, nodes)| paths.len() > if has_one_disk { nodes.len() } else { 1 });
-        listed.extend(shared.map(|(paths, _)| format!("{} on {host}", names(paths))));
     }
+    // Several datanodes on the only disk are a test setup, which `NO_REDUNDANCY` describes.
+    let has_one_disk = working_devices(overview) == 1;
+    devices.retain(|_, (paths, nodes)| paths.len() > if has_one_disk { nodes.len() } else { 1 });
+    let listed = Vec::from_iter(devices.iter().map(|((host, _), (paths, _))| format!("{} on {host}", names(paths))));
     if !listed.is_empty() {
         let text = format!("Disk volumes share a device, so they fail together and count as one: {}.", names(&listed));
         problems.push(Code::DeviceShared.with(text));

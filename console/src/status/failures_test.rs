@@ -230,7 +230,9 @@ fn devices_that_share_a_disk_count_as_one() {
     for (node, names) in scm(&mut evidence).nodes.iter_mut().zip(["a b", "c", "b d", "d"]) {
         let disk = |name: &str| DiskHardware { name: name.into(), ..DiskHardware::default() };
         node.volumes[0].hardware = names.split(' ').map(disk).collect();
+        node.volumes[0].set_backing(DiskBacking::Disks);
     }
+    evidence.link_devices();
     assert!(warnings(&assess(&evidence))[0].ends_with("count as one: /disk 0, /disk 2, /disk 3 on h0."));
 }
 

@@ -77,7 +77,7 @@ impl Gatherer {
 impl Evidence {
     /// Gives the same ID to the devices of a host that share a disk, such as two logical volumes, because they fail
     /// together.
-    fn link_devices(&mut self) {
+    pub(super) fn link_devices(&mut self) {
         let mut devices: Vec<(&str, &mut u64, Vec<String>)> = Vec::new();
         for (address, group) in self.om_views.iter_mut().chain(&mut self.scm_views) {
             devices.extend(group.as_mut().ok().map(|it| (host_of(address), &mut it.device, it.disks.clone())));

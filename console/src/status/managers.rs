@@ -137,6 +137,11 @@ pub(super) fn assess(
         Some(kind.time.with(text).informational_if(is_delay))
     };
     problems.extend(views.iter().filter_map(time_problem).min_by_key(|problem| !problem.needs_action));
+    if best.is_out_of_space {
+        let text =
+            format!("The {name} accepts only reads and deletes, because too few of its members have disk space.");
+        problems.push(Problem { command: "ozone admin status --json", ..Code::WritesRefused.with(text) });
+    }
     check_disks(name, best.members.iter().zip(&members), &groups, problems);
     let locate = |(member, status): (&Member, &ManagerStatus)| Voter {
         address: status.address.clone(),
@@ -227,7 +232,8 @@ fn check_disks<'a>(
         (Code::ManagerDiskNearlyFull, "is nearly full", nearly_full),
     ] {
         if !listed.is_empty() {
-            problems.push(code.with(format!("The metadata disk of the {name} {state} at {}.", names(&listed))));
+            let text = format!("The metadata disk of the {name} {state} at {}. Free space there.", names(&listed));
+            problems.push(code.with(text));
         }
     }
 }

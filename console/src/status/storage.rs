@@ -81,7 +81,11 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     report(problems, Code::ScanBehind, &unscanned, "disk", "cannot be scanned within `datanode.scan_interval`");
     let unconfirmed: Vec<String> = overview.unconfirmed.iter().map(host_and_port).collect();
     report(problems, Code::DatanodeUnconfirmed, &unconfirmed, "datanode", "just stopped or started reporting");
-    let rolled_back: Vec<String> = overview.rolled_back.iter().map(host_and_port).collect();
+    // Until a datanode has a working disk, nothing shows how old its replicas are.
+    let without_disk = needed().filter(|node| !node.volumes.is_empty() && node.volumes.iter().all(|disk| disk.failed));
+    let without_disk: Vec<String> = without_disk.map(address).collect();
+    let mut rolled_back: Vec<String> = overview.rolled_back.iter().map(host_and_port).collect();
+    rolled_back.retain(|address| !without_disk.contains(address));
     report(problems, Code::DatanodeOlderState, &rolled_back, "datanode", "started on older state");
     let corrupt: Vec<String> = needed().filter(|node| node.corrupt_blocks > 0).map(address).collect();
     report(problems, Code::CorruptBlocks, &corrupt, "datanode", "found corrupt blocks in the last day");
