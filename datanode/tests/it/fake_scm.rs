@@ -85,6 +85,7 @@ async fn serve(
                         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
                         heartbeat_ms: HEARTBEAT_MS,
                         instance: 0,
+                        may_store_hardware: true,
                     }),
                 });
             }

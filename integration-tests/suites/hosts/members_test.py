@@ -267,6 +267,25 @@ def test_machine_recovers_from_its_latest_metadata_disk(site):
     objects.check()
 
 
+def test_disks_that_return_after_a_recovery_confirm_its_containers(site):
+    host, objects = create_machine(site, count=3)
+    objects.put(size=2_000_000)
+    stop(host)
+    pull(host, 1)
+    pull(host, 2)
+    host.run("recover --yes")
+    host.shell("systemctl start ozone")
+
+    def codes():
+        return [it["code"] for it in json.loads(host.attempt("admin status --json").stdout)["problems"]]
+
+    wait_for("one replica proves nothing", lambda: "CONTAINERS_UNHEALTHY" in codes(), TIMEOUT)
+    host.shell("mount --bind /pulled1 /data1; mount --bind /pulled2 /data2")
+    host.wait_for_voters(3, TIMEOUT)
+    wait_for("the data is safe", lambda: [code for code in codes() if code.startswith("CONTAINERS")], TIMEOUT, [])
+    objects.check()
+
+
 def back_up(host):
     host.run("admin backup keygen")
     host.shell("install -d -o ozone -g ozone /backup/ozone")

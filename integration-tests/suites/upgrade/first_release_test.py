@@ -111,7 +111,7 @@ def test_cluster_of_the_first_release_is_upgraded(first_release, site: Site, cle
         host.shell("systemctl restart ozone && ozone health --wait 3min")
         print(f"restarted {host.name} before finalizing")
     finalized = h1.shell(f"{ozone} admin upgrade finalize --yes")
-    assert "om group uses layout version 4" in finalized and "scm group uses layout version 2" in finalized
+    assert "om group uses layout version 4" in finalized and "scm group uses layout version 3" in finalized
     load.advance(100)
     h1.shell(f"{ozone} admin fsck")
     load.stop()

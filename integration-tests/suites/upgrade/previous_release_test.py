@@ -104,7 +104,7 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
     install("current.deb", h4, h3, h2, h1)
     cluster.wait_for_one_version()
     finalized = site.follow("upgrading.md#Finalize")
-    assert "om group uses layout version 4" in finalized and "scm group uses layout version 2" in finalized
+    assert "om group uses layout version 4" in finalized and "scm group uses layout version 3" in finalized
     data.write_and_check()
     load.advance(100)
     load.stop()

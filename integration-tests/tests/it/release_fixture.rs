@@ -62,7 +62,7 @@ fn finalize_layout_3(fixture: &Fixture) {
     let refused = fixture.cluster.ozone(&store.split(' ').collect::<Vec<_>>()).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade finalize"), "{refused:?}");
     let finalized = ok(&fixture.cluster, "admin scm finalizeupgrade --as fixture");
-    assert!(finalized.contains("Layout version 2."), "{finalized}");
+    assert!(finalized.contains("Layout version 3."), "{finalized}");
 }
 
 fn opens_and_modifies(release: &str) {

@@ -136,7 +136,7 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
             switch.put(work, &mut rows);
             Ok(Outcome::success(rows, Reply::Empty))
         }
-        Command::SetContainerMarks { containers } => container::set_marks(view, containers),
+        Command::SetContainerMarks { containers } => container::set_marks(view, stamp.layout, containers),
         Command::MarkReported { containers } => container::mark_reported(view, &containers),
         Command::QueueDeletes { om_sequence, containers } => {
             deletion_log::queue_deletes(view, stamp.now_ms, om_sequence, containers)

@@ -25,7 +25,7 @@ use crate::plan::adoption::{self, Context, Found};
 use crate::plan::compare::ReplicaSummary;
 use crate::rollback;
 use crate::scm::{Scm, storage_error};
-use crate::tables::container;
+use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::marks::TIMELINE;
 use crate::tables::recovery::Recovery;
 
@@ -44,7 +44,7 @@ const DESCRIBE_POLL: Duration = Duration::from_millis(5);
 /// The state that the adopter shares with the heartbeat service and the other loops.
 #[derive(Default)]
 pub(crate) struct Adoptions {
-    /// Containers that were reported without a record.
+    /// Containers that were reported without a record, or whose record needs another examination.
     unrecorded: Mutex<BTreeSet<ContainerId>>,
     /// The requested descriptions of the current batch, with those that have arrived.
     descriptions: Mutex<BTreeMap<(ContainerId, DatanodeId), Option<ReplicaDescription>>>,
@@ -95,6 +95,27 @@ fn has_only_closed_replicas(scm: &Scm, id: ContainerId) -> bool {
     let seen = scm.observed.lock();
     let mut replicas = seen.replicas.get(id).peekable();
     replicas.peek().is_some() && replicas.all(|(_, it)| !it.is_writable())
+}
+
+/// Queues a container for another examination if a disk has returned with a replica that confirms its sole one. Returns
+/// whether it did. The caller must then leave the container alone, because a command would raise that replica's epoch.
+pub(crate) fn examine_if_confirmed(scm: &Scm, container: &Container) -> bool {
+    let Some(mark) = container.mark.as_ref().filter(|mark| mark.sole_replica.is_some()) else { return false };
+    let mut holders = replicas_with_epochs(scm, container.id);
+    holders.retain(|(replica, _)| !replica.is_placeholder());
+    let is_confirmed = container.state < ContainerState::Deleting
+        && holders.len() > 1
+        && holders.iter().any(|(replica, epoch)| mark.is_second_replica(replica.node, *epoch));
+    if is_confirmed {
+        scm.adoptions.add_unrecorded(container.id);
+    }
+    is_confirmed
+}
+
+fn replicas_with_epochs(scm: &Scm, id: ContainerId) -> Vec<(ReplicaSummary, u32)> {
+    let seen = scm.observed.lock();
+    let epochs = seen.replicas.get(id).map(|(_, replica)| replica.epoch());
+    observed_replicas(&seen, id, &BTreeSet::new()).into_iter().zip(epochs).collect()
 }
 
 /// Returns whether a container stays without a record unless another datanode reports it.
@@ -264,18 +285,13 @@ impl Adopter {
         descriptions: &mut BTreeMap<(ContainerId, DatanodeId), Option<ReplicaDescription>>,
         context: &Context,
     ) -> Vec<Found> {
-        let replicas: Vec<(ReplicaSummary, u32)> = {
-            let seen = self.scm.observed.lock();
-            let epochs = seen.replicas.get(id).map(|(_, replica)| replica.epoch());
-            observed_replicas(&seen, id, &BTreeSet::new()).into_iter().zip(epochs).collect()
-        };
         let to_found = |(replica, epoch): (ReplicaSummary, u32)| Found {
             is_late: self.scm.witnesses.recovery_of(replica.node).is_some_and(|seen| seen < context.recovery),
             description: descriptions.remove(&(id, replica.node)).flatten().unwrap_or_default(),
             replica,
             epoch,
         };
-        replicas.into_iter().map(to_found).collect()
+        replicas_with_epochs(&self.scm, id).into_iter().map(to_found).collect()
     }
 
     /// Requests descriptions of all replicas of `ids`, and waits for them.

@@ -246,6 +246,9 @@ impl Closer {
                 }
                 continue;
             };
+            if super::adopter::examine_if_confirmed(&self.scm, &container) {
+                continue;
+            }
             if id.get() <= last_lost {
                 // The lost history may also have moved or packed the replicas of a container that was already closed.
                 container.opened_ms = 0;

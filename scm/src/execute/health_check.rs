@@ -336,6 +336,9 @@ impl CheckResult {
             }
             return Placement::default();
         }
+        if super::adopter::examine_if_confirmed(scm, &container) {
+            return Placement::default();
+        }
         // ORDER: read both under one lock, or the plan could remove a replica that the comparison has not seen.
         let seen = scm.observed.lock();
         let (holders, used) = holders_in(&seen, &container, cluster);

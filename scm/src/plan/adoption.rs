@@ -34,6 +34,12 @@ pub struct Found {
 }
 
 impl Found {
+    /// Returns whether the replica is no copy of an adopted one, because its datanode or its disk has come late.
+    fn is_independent(&self, record: Option<&Container>) -> bool {
+        let mark = record.and_then(|record| record.mark.as_ref());
+        self.is_late || mark.is_some_and(|mark| mark.is_second_replica(self.replica.node, self.epoch))
+    }
+
     /// Returns whether the replica is empty or was described. A failed or missing description has no members.
     pub const fn is_described(&self) -> bool {
         self.replica.blocks == 0 || !self.description.members.is_empty()
@@ -67,7 +73,7 @@ pub fn plan(id: ContainerId, record: Option<&Container>, found: &[Found], contex
         Reverse((it.replica.state != ReplicaState::Unhealthy, ids, is_member(it), it.epoch))
     });
     let highest_epoch = holders.iter().map(|it| it.epoch).max()?;
-    let has_late = holders.iter().any(|it| it.is_late);
+    let has_late = holders.iter().any(|it| it.is_independent(record));
     let (base, origin) = match record {
         Some(record) if record.state >= ContainerState::Deleting => return None,
         Some(record) if record.epoch >= context.epoch_floor() && !has_late => return None,
@@ -210,7 +216,7 @@ fn plan_mark(record: Option<&Container>, base: &Container, holders: &[&Found]) -
     let blocks = u32::from(holders.iter().any(|it| it.replica.blocks > 0));
     if mark.is_provisional {
         // Once the container counts as lost, its other replicas may be copies of the first.
-        let is_confirmed = holders.len() > 1 && (!mark.is_lost || holders.iter().any(|it| it.is_late));
+        let is_confirmed = holders.len() > 1 && (!mark.is_lost || holders.iter().any(|it| it.is_independent(record)));
         return Some(match (is_confirmed, mark.is_lost) {
             (true, true) => Mark { blocks, ..Mark::default() },
             (true, false) => Mark { is_provisional: false, ..mark },

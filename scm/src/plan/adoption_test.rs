@@ -19,7 +19,7 @@ use crate::core::{self, Command, invariants};
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::deleted_block::{self, Range};
 use crate::tables::packing::{self, Packing};
-use crate::tables::{TABLES, node};
+use crate::tables::{LAYOUT, TABLES, node};
 
 const THREE: &str = "RATIS/THREE";
 const SHARDS: &str = "EC/xor-2-1-1024k";
@@ -81,7 +81,7 @@ impl Recovered {
     }
 
     fn run(&self, command: Command) {
-        let stamp = Stamp { now_ms: 1000, term: 1, sequence: 1, layout: 1 };
+        let stamp = Stamp { now_ms: 1000, term: 1, sequence: 1, layout: LAYOUT };
         let outcome = core::execute(&self.store, stamp, command).unwrap();
         outcome.reply.unwrap();
         self.store.write(&outcome.rows).unwrap();
@@ -134,22 +134,24 @@ fn members_are_the_most_complete_replicas_and_then_the_datanodes_that_may_still_
 }
 
 #[test]
-fn a_single_replica_is_not_trusted_until_a_late_datanode_confirms_it() {
-    let scm = Recovered::new();
-    let stale = replica(3, 3, 1, THREE);
-    let record = scm.adopt(7, std::slice::from_ref(&stale)).unwrap();
-    assert!(!explains_emptiness(&record, Some(100)), "deleting its blocks must not delete the container");
-    assert_eq!(node::get(&scm.store, datanode(1)).unwrap().unwrap().host, "255.255.255.255");
-    let reviewed = review(Comparison { container: &record, replicas: std::slice::from_ref(&stale.replica) }, true);
-    assert!(reviewed.rolled_back);
-    scm.run(Command::SetContainerMarks { containers: vec![(id(7), record.mark, reviewed.update.unwrap())] });
+fn a_single_replica_is_not_trusted_until_a_late_datanode_or_disk_confirms_it() {
+    for is_late in [true, false] {
+        let scm = Recovered::new();
+        let stale = replica(3, 3, 1, THREE);
+        let record = scm.adopt(7, std::slice::from_ref(&stale)).unwrap();
+        assert!(!explains_emptiness(&record, Some(100)), "deleting its blocks must not delete the container");
+        assert_eq!(node::get(&scm.store, datanode(1)).unwrap().unwrap().host, "255.255.255.255");
+        let reviewed = review(Comparison { container: &record, replicas: std::slice::from_ref(&stale.replica) }, true);
+        assert!(reviewed.rolled_back);
+        scm.run(Command::SetContainerMarks { containers: vec![(id(7), record.mark, reviewed.update.unwrap())] });
 
-    let stale = Found { is_late: false, ..stale };
-    let copy = Found { is_late: false, ..replica(4, 4, 1, THREE) };
-    assert!(scm.adopt(7, &[stale.clone(), copy.clone()]).unwrap().mark.unwrap().is_provisional);
-    let record = scm.adopt(7, &[stale, copy, replica(9, 1, 6, THREE)]).unwrap();
-    assert!(record.has_member(datanode(9)));
-    assert!(explains_emptiness(&record, Some(100)));
+        let stale = Found { is_late: false, ..stale };
+        let copy = Found { is_late: false, epoch: record.epoch, ..replica(4, 4, 1, THREE) };
+        assert!(scm.adopt(7, &[stale.clone(), copy.clone()]).unwrap().mark.unwrap().is_provisional);
+        let record = scm.adopt(7, &[stale, copy, Found { is_late, ..replica(9, 1, 6, THREE) }]).unwrap();
+        assert!(record.has_member(datanode(9)));
+        assert!(explains_emptiness(&record, Some(100)));
+    }
 }
 
 #[test]

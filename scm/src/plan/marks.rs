@@ -3,11 +3,12 @@
 //! A delete turns a live block into a tombstone or adds a tombstone for an unused id. Therefore, neither the number of
 //! tombstones nor the sum of blocks and tombstones ever decreases, unless a replica loses state.
 
+use bytes::Bytes;
 use ozone_common::replication::Redundancy;
 
 use super::compare::{Comparison, ReplicaSummary};
 use crate::tables::container::{Container, ContainerState};
-use crate::tables::container_mark::Mark;
+use crate::tables::container_mark::{Mark, SoleReplica};
 
 /// The result of comparing a container's replicas with its mark.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -87,9 +88,16 @@ fn raise(mark: &Mark, members: &[&ReplicaSummary], is_final: bool) -> Option<Mar
 /// Reviews a closed container whose members may lack blocks. With a single replica it counts as incomplete, which is
 /// recorded before that replica is copied.
 fn review_provisional(comparison: Comparison<'_>, mark: &Mark) -> MarkReview {
-    let holders = comparison.replicas.iter().filter(|replica| !replica.is_placeholder()).count();
-    let is_lost = mark.is_lost || holders == 1;
-    let update = Mark { is_lost, is_provisional: is_lost || holders == 0, ..mark.clone() };
+    let holders = Vec::from_iter(comparison.replicas.iter().filter(|replica| !replica.is_placeholder()));
+    let sole_replica = match holders[..] {
+        [only] if !mark.is_lost => Some(SoleReplica {
+            datanode: Bytes::copy_from_slice(only.node.as_bytes()),
+            epoch: comparison.container.epoch,
+        }),
+        _ => mark.sole_replica.clone(),
+    };
+    let is_lost = mark.is_lost || holders.len() == 1;
+    let update = Mark { is_lost, is_provisional: is_lost || holders.is_empty(), sole_replica, ..mark.clone() };
     MarkReview { rolled_back: is_lost, update: Some(update) }
 }
 

@@ -40,6 +40,7 @@ use crate::observe::full_report::ReportRange;
 use crate::rollback;
 use crate::scm::{Scm, storage_error};
 use crate::status::refusals;
+use crate::tables::HOST_FILES_LAYOUT;
 use crate::tables::node::{self, Node};
 use crate::tables::security::Binding;
 use crate::tables::sequence::Sequence;
@@ -108,11 +109,8 @@ async fn serve(
         Err(error) => return reject(&queue, connection, &first, error).await,
     };
     let _open = StreamGuard { scm, node, stream };
-    let response = Registered {
-        cluster: Bytes::copy_from_slice(scm.cluster.as_bytes()),
-        heartbeat_ms: u32::try_from(scm.config.heartbeat.as_millis()).unwrap_or(u32::MAX),
-        instance: scm.instance,
-    };
+    let response = acceptance(scm);
+    let mut is_finalized = response.may_store_hardware;
     // ORDER: queue `Registered` before any other command can be queued.
     send(&queue, scm, node_command::Command::Registered(response)).await;
     if !first.full {
@@ -124,6 +122,10 @@ async fn serve(
     scm.wakeups.deletes_changed.notify_one();
     let mut report = first;
     while process_report_throttled(scm, node, stream, report).await {
+        if !is_finalized && may_store_hardware(scm) {
+            let command = node_command::Command::Registered(acceptance(scm));
+            is_finalized = scm.queues.send(node, scm.log.status().term, command);
+        }
         report = match reports.message().await {
             Ok(Some(report)) => report,
             Ok(None) => return,
@@ -132,6 +134,20 @@ async fn serve(
                 return tracing::debug!(datanode = %node, %address, %status, "heartbeat stream failed");
             }
         };
+    }
+}
+
+fn may_store_hardware(scm: &Scm) -> bool {
+    // The member's other reads report a store that cannot be read.
+    scm.log.layout().is_ok_and(|layout| layout >= HOST_FILES_LAYOUT)
+}
+
+fn acceptance(scm: &Scm) -> Registered {
+    Registered {
+        cluster: Bytes::copy_from_slice(scm.cluster.as_bytes()),
+        heartbeat_ms: u32::try_from(scm.config.heartbeat.as_millis()).unwrap_or(u32::MAX),
+        instance: scm.instance,
+        may_store_hardware: may_store_hardware(scm),
     }
 }
 

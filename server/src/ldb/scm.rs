@@ -18,7 +18,8 @@ rows! {
     container::Container {
         id state replication epoch members reserved_bytes next_local opened_ms spent_ms reported large_blocks mark
     }
-    container_mark::Mark { blocks deleted is_final is_lost shards held is_provisional }
+    container_mark::Mark { blocks deleted is_final is_lost shards held is_provisional sole_replica }
+    container_mark::SoleReplica { datanode epoch }
     node::Node { id host data_port http_port version registered_ms }
     host::Host { roles certificates aliases is_replacing replaced was_manager }
     host::ExpectedRole { service address certificate down_since_ms is_supervised is_ephemeral }
