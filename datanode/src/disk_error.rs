@@ -4,8 +4,8 @@ use std::io;
 
 use ozone_common::{Error, ErrorCode};
 
-/// Returns whether the error is temporary, so that the disk volume stays in use: the disk is full, or the process has
-/// too many open files.
+/// Returns whether the error is temporary, so that the disk volume stays in use: the disk is full, the process has
+/// too many open files, or an earlier one still has the volume open.
 pub(crate) fn is_transient(error: &Error) -> bool {
     matches!(error.code, ErrorCode::DiskFull | ErrorCode::Overloaded)
 }

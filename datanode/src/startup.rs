@@ -361,6 +361,21 @@ mod tests {
     }
 
     #[test]
+    fn waits_for_a_volume_that_an_earlier_process_has_open() {
+        let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), datanode: DatanodeId::from_bytes([2; 16]) };
+        let open = |names: &[&str]| {
+            let config = |name| {
+                let path = root.path().join(name);
+                VolumeConfig { path, media: None, reserved_bytes: 1 << 20, admission: Admission::default() }
+            };
+            Store::open(names.iter().map(config).collect(), owner, Options::default(), env.clone()).unwrap()
+        };
+        let _earlier = open(&["held"]);
+        assert_eq!(open(&["free", "held"]).shared().interrupted_volumes(), [(1, root.path().join("held"))]);
+    }
+
+    #[test]
     fn waits_for_a_missing_volume_but_not_for_one_that_cannot_be_created() {
         let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
         env.disk.write_atomic(&root.path().join("file"), b"").unwrap();

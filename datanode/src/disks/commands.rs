@@ -11,7 +11,7 @@ use ozone_proto::scm::v1::{DiskAction, ManageDisk};
 use parking_lot::MutexGuard;
 
 use super::list::{DiskList, Intent, is_listed};
-use super::{Disks, location, log_unlisted};
+use super::{Disks, location, log_unlisted, record_devices};
 use crate::config::{Config, VOLUMES_MAX};
 use crate::identity::Identity;
 use crate::store::{Admission, VolumeConfig};
@@ -89,16 +89,21 @@ impl Disks {
 
     /// Opens the volume `id` in place of the interrupted volume `number`. Unlike `disk enable`, this changes nothing
     /// that an admin has decided. Does nothing while a command runs or an old opening is not closed, or if `id` is
-    /// another volume.
+    /// another volume. `copy` is the list on the volume.
     ///
     /// # Errors
     /// Fails if a state file cannot be written, or if the volume cannot be opened.
-    pub(super) fn reopen(&self, number: usize, path: &Path, id: DiskVolumeId) -> Result<()> {
+    pub(super) fn reopen(&self, number: usize, path: &Path, id: DiskVolumeId, copy: Option<&DiskList>) -> Result<()> {
         let Some(identity) = self.identity.try_lock() else { return Ok(()) };
         let list = self.list.lock().clone();
+        let is_replacement = copy.is_some_and(|copy| list.is_replaced_in(copy, path, id));
+        let is_expected = is_replacement || list.expects(path, id);
         // ORDER: check for errors last, because the old opening can record one until it is closed.
-        if !list.expects(path, id) || !self.store.shared().is_closed(path) || !self.is_interrupted(number) {
+        if !is_expected || !self.store.shared().is_closed(path) || !self.is_interrupted(number) {
             return Ok(());
+        }
+        if is_replacement {
+            crate::volume_history::reset(&self.env, &self.data)?;
         }
         if list.path_of(id).is_none() {
             self.update_list(|list| list.place(path, id).mount_point = location::mount_point(path))?;
@@ -373,6 +378,8 @@ impl Change<'_> {
         let opened = disks.store.attach(&config, || disks.replication_lock.blocking_write());
         opened.inspect_err(|_| disks.store.set_complete_since(None))?;
         tracing::info!(volume = %path.display(), %id, "started to use a disk volume");
+        // The response to the command shows the devices.
+        record_devices(&disks.hardware, &path, id);
         if let Status::Working(volume) = disks.status(&path) {
             volume.set_draining(disks.list.lock().entries.get(&path).is_some_and(|it| it.intent == Intent::Drain));
         }

@@ -43,8 +43,8 @@ pub(super) struct HardwareFile {
     path: PathBuf,
     /// Never held during I/O.
     records: Mutex<Records>,
-    /// The contents of the file. Held while it is written.
-    saved: Mutex<String>,
+    /// The contents of the file, or `None` until it may be written. Held while it is written.
+    saved: Mutex<Option<String>>,
 }
 
 impl HardwareFile {
@@ -52,6 +52,7 @@ impl HardwareFile {
     pub fn load(disk: Arc<dyn Disk>, data: &Path, wanted: impl Fn(DiskVolumeId) -> bool) -> Self {
         let path = data.join(FILE);
         let bytes = disk.exists(&path).then(|| state_file::read(&*disk, &path));
+        let exists = bytes.is_some();
         let mut records = match bytes.map(|bytes| parse(&bytes.ok()?)) {
             Some(None) => {
                 tracing::warn!(path = %path.display(), "ignoring an unreadable record of the disks' serial numbers");
@@ -60,7 +61,7 @@ impl HardwareFile {
             parsed => parsed.flatten().unwrap_or_default(),
         };
         records.retain(|id, _| wanted(*id));
-        Self { disk, path, saved: Mutex::new(encode(&records)), records: Mutex::new(records) }
+        Self { disk, path, saved: Mutex::new(exists.then(|| encode(&records))), records: Mutex::new(records) }
     }
 
     /// Returns the last known devices of a volume. Does not access the disks.
@@ -87,9 +88,22 @@ impl HardwareFile {
             return Err(io::Error::other("the volume is no longer readable at its path"));
         }
         self.records.lock().insert(id, Devices { hardware, backing });
+        self.save()
+    }
+
+    /// Allows the file to be created, and stores the devices that are known. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn enable(&self) -> io::Result<()> {
+        self.saved.lock().get_or_insert_with(|| encode(&Records::new()));
+        self.save()
+    }
+
+    fn save(&self) -> io::Result<()> {
         let mut saved = self.saved.lock();
         let text = encode(&self.records.lock());
-        if text != *saved {
+        if let Some(saved) = saved.as_mut().filter(|saved| **saved != text) {
             state_file::write(&*self.disk, &self.path, text.as_bytes())?;
             *saved = text;
         }
@@ -124,6 +138,21 @@ mod tests {
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;
+
+    #[test]
+    fn the_file_is_created_only_once_that_is_allowed() {
+        let disk = MemDisk::new();
+        let data = Path::new("/dn");
+        disk.create_dir_all(data).unwrap();
+        let file = HardwareFile::load(Arc::new(disk.clone()), data, |_| true);
+        let id = DiskVolumeId::from_bytes([1; 16]);
+        let devices = Devices { hardware: vec![DiskHardware::default()], ..Devices::default() };
+        file.records.lock().insert(id, devices.clone());
+        file.save().unwrap();
+        assert!(!disk.exists(&data.join(FILE)));
+        file.enable().unwrap();
+        assert_eq!(HardwareFile::load(Arc::new(disk), data, |_| true).get(id), devices);
+    }
 
     #[test]
     fn a_missing_volume_keeps_its_devices_across_restarts() {

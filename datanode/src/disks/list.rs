@@ -97,9 +97,14 @@ impl DiskList {
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", path.display())))
     }
 
+    /// Returns the copy on the disk volume at `path`. One that is unreadable is no worse than none.
+    pub fn read_copy(disk: &dyn Disk, path: &Path) -> Option<Self> {
+        Self::parse(&disk.read(&path.join(FILE)).ok()?)
+    }
+
     /// Returns the latest of the copies on the disk volumes at `paths`, for a datanode that has lost its data directory.
     pub fn recover(disk: &dyn Disk, paths: impl Iterator<Item = PathBuf>) -> Option<Self> {
-        let copies = paths.filter_map(|path| Self::parse(&disk.read(&path.join(FILE)).ok()?));
+        let copies = paths.filter_map(|path| Self::read_copy(disk, &path));
         // A list never forgets a volume.
         copies.max_by_key(|copy| {
             (copy.retired.len() + copy.entries.values().filter(|entry| entry.id.is_some()).count(), copy.retired.len())
@@ -139,6 +144,14 @@ impl DiskList {
             Some(expected) => expected == id,
             None => self.is_vacant(path) && self.path_of(id).is_none() && !self.retired.contains(&id),
         }
+    }
+
+    /// Returns whether `copy` shows that an admin has replaced the volume of `path` with the volume `id`. This list is
+    /// then outdated, as on a system disk that was restored from an image.
+    pub fn is_replaced_in(&self, copy: &Self, path: &Path, id: DiskVolumeId) -> bool {
+        let is_unknown = self.path_of(id).is_none() && !self.retired.contains(&id);
+        let expected = self.entries.get(path).and_then(|entry| entry.id);
+        is_unknown && copy.path_of(id).is_some() && expected.is_some_and(|old| copy.retired.contains(&old))
     }
 
     /// Returns whether no volume belongs to a directory that was not removed.
@@ -313,6 +326,19 @@ mod tests {
             let used: Vec<String> = list.folders(&configured).iter().map(ToString::to_string).collect();
             assert_eq!(used, expected, "{records:?}, {disks:?}");
         }
+    }
+
+    #[test]
+    fn only_a_later_copy_vouches_for_a_replacement() {
+        let path = Path::new("/data");
+        let after = |ids: &[u8]| {
+            let mut list = DiskList::default();
+            ids.iter().for_each(|n| _ = list.place(path, id(*n)));
+            list
+        };
+        assert!(after(&[1]).is_replaced_in(&after(&[1, 2, 3]), path, id(3)));
+        assert!(!after(&[1, 2]).is_replaced_in(&after(&[1]), path, id(1)));
+        assert!(!after(&[1, 2]).is_replaced_in(&after(&[1, 3]), path, id(3)));
     }
 
     #[test]

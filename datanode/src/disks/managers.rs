@@ -74,7 +74,7 @@ fn find(disk: &dyn Disk, directory: PathBuf) -> Option<Manager> {
 }
 
 /// Returns the size of the tables in a manager's data directory, or `None` if it has no store.
-fn store_bytes(disk: &dyn Disk, directory: &Path) -> io::Result<Option<u64>> {
+pub(super) fn store_bytes(disk: &dyn Disk, directory: &Path) -> io::Result<Option<u64>> {
     // The manager may remove a file or replace its store at any time.
     fn unless_removed<T: Default>(result: io::Result<T>) -> io::Result<T> {
         result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })

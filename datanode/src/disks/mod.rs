@@ -90,6 +90,13 @@ fn collect_metrics(store: &Store) {
     }
 }
 
+/// Queries and stores the devices of the volume `id`. Blocks on disk I/O.
+fn record_devices(hardware: &HardwareFile, path: &Path, id: DiskVolumeId) {
+    if let Err(error) = hardware.update(path, id) {
+        tracing::warn!(volume = %path.display(), %error, "failed to record the devices of a disk volume");
+    }
+}
+
 impl Disks {
     /// Opens the store on the configured disk volumes and all others that were not removed. Blocks on disk I/O.
     ///
@@ -196,12 +203,18 @@ impl Disks {
         let working = self.store.shared().volumes().filter(|volume| volume.failure().is_none());
         for volume in working.filter(|volume| identified.insert(volume.number)) {
             let (hardware, path, id) = (self.hardware.clone(), volume.path.clone(), volume.id);
-            tokio::task::spawn_blocking(move || {
-                if let Err(error) = hardware.update(&path, id) {
-                    tracing::warn!(volume = %path.display(), %error, "failed to record the devices of a disk volume");
-                }
-            });
+            tokio::task::spawn_blocking(move || record_devices(&hardware, &path, id));
         }
+    }
+
+    /// Starts to store the devices of the volumes, which is allowed once the upgrade is finalized.
+    pub fn store_hardware(&self) {
+        let hardware = self.hardware.clone();
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = hardware.enable() {
+                tracing::warn!(%error, "failed to record the devices of the disk volumes");
+            }
+        });
     }
 
     /// Returns the last known devices of the volume that belongs at `path`. Does not access the disks.

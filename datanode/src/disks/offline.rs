@@ -151,6 +151,15 @@ pub fn is_retired(data: &Path, id: DiskVolumeId, env: &Env) -> bool {
     DiskList::load(&*env.disk, data).is_ok_and(|list| list.retired.contains(&id))
 }
 
+/// Returns the total size of the stores of the OM and the SCM on the disk volume at `path`.
+///
+/// # Errors
+/// Fails if their directories cannot be read.
+pub fn manager_store_bytes(path: &Path, env: &Env) -> io::Result<u64> {
+    let measure = |role| super::managers::store_bytes(&*env.disk, &path.join(MANAGER_DIRECTORY).join(role));
+    Ok(measure("om")?.unwrap_or(0) + measure("scm")?.unwrap_or(0))
+}
+
 /// Returns an environment that refuses to create, rename or remove files once the volume `id` is no longer at `path`.
 pub fn guarded(path: &Path, id: DiskVolumeId, env: &Env) -> Env {
     Env { disk: Arc::new(MountGuard { disk: env.disk.clone(), path: path.to_owned(), id }), ..env.clone() }

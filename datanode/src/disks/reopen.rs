@@ -18,6 +18,7 @@ use ozone_common::backoff::{Backoff, BackoffPolicy};
 use ozone_common::env::Rng;
 
 use super::Disks;
+use super::list::DiskList;
 use crate::volume::identity;
 
 /// LIMIT: the pause before a volume returns. It grows with each outage, because a dying disk hangs again and again.
@@ -94,7 +95,7 @@ impl Disks {
             delay = POLL_INTERVAL;
             // No lock is held here, so a disk that hangs again blocks no command.
             if let Some(id) = identity::find(&*self.env.disk, path, &self.owner)
-                && let Err(error) = self.reopen(number, path, id)
+                && let Err(error) = self.reopen(number, path, id, DiskList::read_copy(&*self.env.disk, path).as_ref())
             {
                 tracing::warn!(volume = %path.display(), %error, "failed to reopen a disk volume");
                 delay = RETRY_DELAY;

@@ -11,7 +11,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{
     CloseContainer, CountLiveBlocks, DeleteBlocks, DeleteReplica, DiskCommand, DiskResult, Marks, NodeMarks,
-    PackContainer, ReplicaDescription, ReplicaLabel, ReplicateContainer,
+    PackContainer, Registered, ReplicaDescription, ReplicaLabel, ReplicateContainer,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -106,6 +106,13 @@ impl CommandExecutor {
             }
             drop(permit);
         });
+    }
+
+    /// Enables the formats that an SCM's response to the registration allows.
+    pub fn accept(&self, registered: &Registered) {
+        if registered.may_store_hardware {
+            self.disks.store_hardware();
+        }
     }
 
     /// Stores labels, unless an earlier command is still doing so. The SCM sends the missing ones again.

@@ -141,6 +141,7 @@ impl Reporter {
                 self.metrics.registered.increment(1.0);
                 let _guard = RegistrationGuard(self, handshake.instance);
                 tracing::info!(scm = address, datanode = %self.instance.datanode, "registered with the SCM");
+                self.executor.accept(&handshake);
                 let heartbeat =
                     Duration::from_millis(handshake.heartbeat_ms.into()).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
                 match self.heartbeat_loop(reports, &mut commands, &subscription, heartbeat).await {
@@ -267,9 +268,8 @@ impl Reporter {
                             let text = format!("the SCM closed the heartbeat stream: {}", refused.reason);
                             return Err(Error::new(ErrorCode::Unauthenticated, text));
                         }
-                        Some(Command::Registered(_)) | None => {
-                            tracing::debug!("ignoring an unknown command or an unexpected registration response");
-                        }
+                        Some(Command::Registered(handshake)) => self.executor.accept(&handshake),
+                        None => tracing::debug!("ignoring an unknown command"),
                     }
                 }
             }

@@ -365,10 +365,15 @@ impl Index {
     }
 }
 
-/// Converts an error of the key-value store to `DiskFull` or `VolumeFailed`. The caller decides whether to take the
-/// volume out of use.
+/// Converts an error of the key-value store to `DiskFull`, to `Overloaded` if an earlier process still has the store
+/// open, or else to `VolumeFailed`. The caller decides whether to take the volume out of use.
 pub(crate) fn index_error(error: ozone_kvstore::Error) -> Error {
-    let is_full = matches!(&error, ozone_kvstore::Error::Io { source, .. } if is_full(source));
-    let code = if is_full { ErrorCode::DiskFull } else { ErrorCode::VolumeFailed };
+    let code = match &error {
+        ozone_kvstore::Error::Io { source, .. } if is_full(source) => ErrorCode::DiskFull,
+        ozone_kvstore::Error::Io { source, .. } if source.kind() == std::io::ErrorKind::WouldBlock => {
+            ErrorCode::Overloaded
+        }
+        _ => ErrorCode::VolumeFailed,
+    };
     Error::new(code, format!("failed to access the block index: {error}"))
 }

@@ -21,7 +21,9 @@ impl PinnedDirectory {
         let file = File::open(path)?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(io::Error::other("it is in use, and its lock is held")),
+            Err(TryLockError::WouldBlock) => {
+                return Err(io::Error::new(io::ErrorKind::WouldBlock, "it is in use, and its lock is held"));
+            }
             // Some network file systems lock only files. RocksDB's own lock then has to do.
             Err(TryLockError::Error(_)) => return Ok(Self { file, path: path.to_owned() }),
         }
