@@ -138,7 +138,8 @@ def test_one_full_om_hands_over_falls_behind_and_returns_after_deletes(namespace
     assert cluster.leader("om") is not small
     # The log that the member lacks is now larger than its disk.
     assert all(map(all, itertools.islice(rounds_of_writes(s3, large_inline_object), 7)))
-    assert small.address in problem(hosts[1], "OM_MEMBER_LAGGING")
+    # A member lags only once it has been behind for two seconds.
+    wait_for("the status names the member", lambda: small.address in problem(hosts[1], "OM_MEMBER_LAGGING"))
 
     delete_keys(s3, 1)
     cluster.first.wait_for_voters(3, 180)
