@@ -8,6 +8,7 @@ use clap::Args;
 use futures::future::join_all;
 use ozone_cluster::{Health, check_health_with_warnings};
 use ozone_common::config::TimeSpan;
+use ozone_common::env::Env;
 use ozone_server::{ALL_VOLUMES_FAILED, Role, Settings};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -104,10 +105,15 @@ async fn check(settings: &Settings) -> Vec<RoleHealth> {
     let has_failed_disk =
         |datanode: Role| all.iter().any(|(role, (health, _))| *role == datanode && has_lost_all_disks(health));
     let is_served = |kind: Role| all.iter().any(|(role, it)| role.command() == kind.command() && it.0 == Health::Ready);
+    let unused = settings.unused_disks(&Env::system());
     let describe = |(role, (health, warnings)): &(Role, (Health, Vec<String>))| {
         let (ready, mut warnings) = (*health == Health::Ready, warnings.clone());
         let failed = settings.disk_for(*role).filter(|(_, datanode)| !ready && has_failed_disk(*datanode));
-        warnings.extend(failed.map(|(path, _)| format!("its disk `{}` has failed or is not mounted", path.display())));
+        warnings.extend(failed.map(|(path, _)| {
+            let path = format!("`{}` ", path.display());
+            let cause = unused.iter().find_map(|line| line.strip_prefix(&path));
+            format!("its disk {path}{}", cause.unwrap_or("has failed or is not mounted"))
+        }));
         let is_spare = failed.is_some() && is_served(*role);
         RoleHealth {
             role: role.name(),

@@ -45,8 +45,8 @@ pub use disks::{DISK_WAIT_MAX, DiskChange, DiskLayout, create_disk_directories, 
 pub use error::Error;
 pub use formats::{FORMAT_VERSIONS, FormatVersions};
 pub use host::{
-    DEFAULT_SETTINGS_FILE, Founded, Founding, HostLock, HostRole, admin_directory, as_owner, become_owner, bootstrap,
-    check_set_up, load_bootstrap_secret, settings_file, take_over_disks, write_disks, write_managers,
+    DEFAULT_SETTINGS_FILE, Founded, Founding, HostLock, HostRole, Takeover, admin_directory, as_owner, become_owner,
+    bootstrap, check_set_up, load_bootstrap_secret, settings_file, take_over_disks, write_disks, write_managers,
 };
 pub use memory::is_memory_budget;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};

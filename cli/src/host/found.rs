@@ -1,6 +1,7 @@
 //! `ozone init` on the first of a cluster's managers.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
@@ -8,7 +9,7 @@ use ozone_client::pki::files;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_server::{
-    DISK_WAIT_MAX, Founded, Founding, HostLock, Settings, as_owner, become_owner, create_disk_directories,
+    DISK_WAIT_MAX, Founded, Founding, HostLock, Settings, Takeover, as_owner, become_owner, create_disk_directories,
     take_over_disks, write_managers,
 };
 
@@ -71,11 +72,14 @@ pub fn run(sources: &Sources, mut stored: Settings, request: &Request<'_>) -> Re
         false => ensure!(request.admin.is_none(), "--admin needs certificates, but the settings select a secret"),
     }
     let founding = Founding { settings: &settings, admin: request.admin, env: &env };
-    let mut warnings = Vec::new();
+    let has_cluster = settings.has_recovered_disks() || settings.has_stored_disks();
+    // ORDER: only the owner of the keys may read them.
+    let Takeover { changed, mut warnings } =
+        if has_cluster { take_over_disks(&settings, &env) } else { Takeover::default() };
     if settings.has_recovered_disks() {
-        // ORDER: only the owner of the keys may read them.
-        warnings = take_over_disks(&settings, &env);
         as_owner(settings.data_directory(), || founding.check_resume())??;
+    } else if !changed.is_empty() || !warnings.is_empty() {
+        return report_returned_disks(&changed, &warnings);
     } else {
         block_on(async { Ok(founding.check().await?) })?;
     }
@@ -101,6 +105,16 @@ pub fn run(sources: &Sources, mut stored: Settings, request: &Request<'_>) -> Re
     warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     warn_of_disks(&settings, &env)?;
     super::warn_of_plaintext(&settings)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the result for a host that has kept its system disk, and whose disks have been in another machine.
+fn report_returned_disks(changed: &[PathBuf], errors: &[String]) -> Result<ExitCode> {
+    for path in changed {
+        TEXT_OUTPUT.line(format_args!("`{}` belongs to the server's user again.", path.display()))?;
+    }
+    ensure!(errors.is_empty(), "{}", errors.join("; "));
+    TEXT_OUTPUT.line(format_args!("A running server uses these disks within seconds. Otherwise, {START_ADVICE}."))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -15,7 +15,7 @@ use ozone_common::id::DiskVolumeId;
 use ozone_server::{DISK_WAIT_MAX, DiskChange, Hangups, HostCertificates, Role, Settings};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::disks::{describe, has_moved, set_up};
@@ -94,7 +94,7 @@ impl Keeper<'_> {
 
     /// Keeps the layout current until the future is dropped.
     pub async fn run(&self, mut hangups: Hangups) {
-        let (mut failures, mut failed_since) = (<[Failure; 3]>::default(), BTreeMap::new());
+        let (mut failures, mut unusable_since) = (<[Failure; 3]>::default(), BTreeMap::new());
         loop {
             let has_disks = self.settings().has_disks();
             tokio::select! {
@@ -104,7 +104,7 @@ impl Keeper<'_> {
                     }
                 }
                 () = sleep(POLL_INTERVAL), if has_disks => {
-                    let outcomes = [self.follow().await, self.change().await, self.rebuild(&mut failed_since).await];
+                    let outcomes = [self.follow().await, self.change().await, self.relocate(&mut unusable_since).await];
                     for (failure, outcome) in failures.iter_mut().zip(outcomes) {
                         let log = |error: &str| tracing::error!(error, "failed to change the disk layout; retrying");
                         failure.update(outcome, log);
@@ -168,31 +168,42 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Moves a pair to another disk once its own has been out of use for `scm.dead_after`. `failed_since` has the start
-    /// of that time for each such pair.
-    async fn rebuild(&self, failed_since: &mut BTreeMap<u32, Instant>) -> Result<()> {
+    /// Moves a pair to another disk once its own has been full or out of use for `scm.dead_after`. `unusable_since` has
+    /// the start of that time for each such pair.
+    async fn relocate(&self, unusable_since: &mut BTreeMap<u32, Instant>) -> Result<()> {
         let settings = self.settings();
+        let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
         let check = async |datanode: Role| (datanode, check_health(&status_address(datanode, &settings)).await);
-        let mut failed = Vec::new();
+        let (mut failed, mut full) = (Vec::new(), Vec::new());
         for scm in settings.roles().into_iter().filter(|role| matches!(role, Role::Scm(_))) {
-            if let Some((_, datanode)) = settings.disk_for(scm)
-                && has_lost_all_disks(&check(datanode).await.1)
-            {
+            let Some((_, datanode)) = settings.disk_for(scm) else { continue };
+            if block_in_place(|| settings.stores_on_full_disk(scm.number(), &env)).is_some() {
+                full.push(scm.number());
+            } else if has_lost_all_disks(&check(datanode).await.1) {
                 failed.push(scm.number());
             }
         }
-        failed_since.retain(|pair, _| failed.contains(pair));
-        failed.retain(|pair| {
-            failed_since.entry(*pair).or_insert_with(Instant::now).elapsed() >= settings.scm.dead_after.duration()
-        });
-        let Some(pair) = failed.first() else { return Ok(()) };
+        unusable_since.retain(|pair, _| failed.contains(pair) || full.contains(pair));
+        let mut is_due = |pair: &u32| {
+            unusable_since.entry(*pair).or_insert_with(Instant::now).elapsed() >= settings.scm.dead_after.duration()
+        };
+        failed.retain(&mut is_due);
+        full.retain(is_due);
+        if failed.is_empty() && full.is_empty() {
+            return Ok(());
+        }
         let datanodes = settings.roles().into_iter().filter(|role| matches!(role, Role::Datanode(_)));
         let checked = join_all(datanodes.map(check)).await.into_iter();
         let working = Vec::from_iter(checked.filter_map(|(role, health)| (health == Health::Ready).then_some(role)));
-        let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
-        let Some(change) = settings.plan_rebuild(*pair, &working, &env).await? else { return Ok(()) };
-        failed_since.remove(pair);
-        // After a failure, the pair waits for its old disk again.
+        // ORDER: a full disk comes first, because a rebuild needs space on a majority.
+        let mut change =
+            block_in_place(|| full.iter().find_map(|pair| settings.plan_evacuation(*pair, &working, &env)));
+        if let (None, Some(pair)) = (&change, failed.first()) {
+            change = settings.plan_rebuild(*pair, &working, &env).await?;
+        }
+        let Some(change) = change else { return Ok(()) };
+        unusable_since.retain(|pair, _| !change.roles(&settings).contains(&Role::Scm(*pair)));
+        // After a failure, the pair returns to its old disk.
         self.apply(change).await.inspect_err(|_| drop(self.plan.send_replace(Settings::clone(&settings).into())))
     }
 
@@ -206,6 +217,7 @@ impl Keeper<'_> {
                     Handle::current().block_on(certificates.provide(role))?;
                 }
                 settings.follow_recovery(role, &env)?;
+                settings.follow_renaming(role, &env)?;
                 Ok(Seat { directories: settings.disk_directories(role), volume })
             });
             let log = |cause: &str| tracing::warn!(role = role.name(), cause, "a role is waiting to start");
@@ -242,7 +254,11 @@ impl Keeper<'_> {
                     return Ok(false);
                 }
                 settings.update_disk(role, env)?;
-                saved.map_or(Ok(()), |sources| settings.save_settings(role, &sources, env))?;
+                if let Some(sources) = saved
+                    && Handle::current().block_on(settings.may_save_settings(role, env))
+                {
+                    settings.save_settings(role, &sources, env)?;
+                }
                 Handle::current().block_on(settings.delete_stale_pair(role, env))?;
                 Ok(true)
             });

@@ -75,9 +75,9 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
     let token = args.token.source().map(|source| source.read());
     let mut warnings = Vec::new();
-    if args.standalone && settings.has_recovered_disks() {
+    if args.standalone && (settings.has_recovered_disks() || settings.has_stored_disks()) {
         block_on(async { Ok(settings.require_unused_disks(&env).await?) })?;
-        warnings = take_over_disks(&settings, &env);
+        warnings = take_over_disks(&settings, &env).warnings;
     }
     create_disk_directories(&settings, &env)?;
     become_owner(&settings)?;

@@ -2,9 +2,11 @@
 
 import json
 import re
+from urllib.error import HTTPError
 
 import pytest
 
+from harness.host import HTTP
 from harness.objects import Objects
 from harness.package import SETTINGS
 from harness.wait import wait_for
@@ -236,6 +238,97 @@ def test_the_system_disk_is_lost_and_the_admin_forgets_a_disk(site):
     wait_for_disks(host, healthy(1, 2, 3) | {"/data4/ozone": "FAILED"})
     write(objects)
     assert not host.shell("ls -A /data4")
+
+
+def test_a_second_copy_of_a_running_host_is_refused(site):
+    original, _ = create(site, 3)
+    keys = original.access_key()
+    objects = Objects.create(original.s3(keys))
+    write(objects)
+    listed = ",".join(paths(1, 2, 3))
+    other_data = original.attempt(f"init --disks {listed}", OZONE__CLUSTER__DATA="/var/lib/ozone/other")
+    assert other_data.returncode and "another server is running" in other_data.stderr, other_data
+    original.shell("systemctl stop ozone; tar -cSf /backup/disks.tar /data?/ozone")
+    start(original)
+
+    copy = install(site, "h2", 3)
+    copy.shell("tar -xf /backup/disks.tar -C /")
+    assert "a copy of this host is running as `h1`" in copy.attempt(f"init --disks {listed}").stderr
+    objects.check()
+    original.shell("systemctl stop ozone")
+    copy.run(f"init --disks {listed}")
+    start(original)
+    copy.fails("server", "a copy of this host is running as `h1`")
+    original.shell("systemctl stop ozone")
+    start(copy)
+    assert copy.s3(keys).list_buckets()["Buckets"]
+
+
+def test_disks_move_without_a_metadata_disk_and_stay_one_host(site):
+    first, _ = create(site, 3)
+    keys = first.access_key()
+    write(Objects.create(first.s3(keys)))
+    first.shell("systemctl stop ozone; tar -cSf /backup/disks.tar /data2/ozone /data3/ozone")
+    site.remove_host(first)
+
+    host = install(site, "h2", 3)
+    host.shell("tar -xf /backup/disks.tar -C /")
+    host.run(f"init --disks {','.join(paths(1, 2, 3))}")
+    start(host)
+    wait_for_disks(host, healthy(2, 3) | {"/data1/ozone": "FAILED"}, "h2")
+    wait_for("the earlier name is gone", lambda: [it["name"] for it in host.json("admin host list")], TIMEOUT, ["h2"])
+    assert "h1" not in host.attempt("admin status").stdout
+    host.shell("install -d -o ozone -g ozone /data1/ozone")
+    host.run("admin datanode disk replace h2 /data1/ozone --yes")
+    host.wait_for_voters(3, TIMEOUT)
+    wait_until_repaired(host)
+
+
+def test_disks_return_to_a_system_disk_that_has_missed_a_replacement(site):
+    host, _ = create(site, 4)
+    objects = fill(host)
+    host.shell("systemctl stop ozone; cp -a /var/lib/ozone /backup/system")
+    start(host)
+    pull(host, 4)
+    wait_for_disks(host, healthy(1, 2, 3) | {"/data4/ozone": "FAILED"})
+    replace(host, 4)
+    write(objects)
+    host.shell("systemctl stop ozone; rm -r /var/lib/ozone/*; cp -a /backup/system/* /var/lib/ozone")
+    host.shell("chown -R 4321 /data?/ozone; systemctl start ozone")
+    wait_for("health names the cause", lambda: "belongs to another user" in host.attempt("health").stdout, TIMEOUT)
+    assert "`/data4/ozone` belongs to the server's user again" in host.run("init")
+    host.wait_until_ready()
+    wait_for_disks(host, healthy(1, 2, 3, 4))
+    write(objects)
+    host.fails("init", "already belongs to a cluster")
+
+
+def test_writes_resume_after_other_files_have_filled_two_metadata_disks(site):
+    host = install(site, "h1", 4)
+    host.configure("scm", 'dead_after = "20s"')
+    host.run(f"init --disks {','.join(paths(1, 2, 3, 4))}")
+    start(host)
+    host.wait_for_voters(3, TIMEOUT)
+    objects = fill(host)
+
+    def fill_up(number):
+        host.shell(f"fallocate -l $(($(df --output=avail -BM /data{number} | tr -dc 0-9) - 2))M /data{number}/filler")
+
+    def probe():
+        try:
+            with HTTP.open(f"http://{host.address}:9878/minio/health/cluster", timeout=30) as response:
+                return response.status
+        except HTTPError as error:
+            return error.code
+
+    for number in (4, 1, 2):
+        fill_up(number)
+    wait_for("the status says so", lambda: "accepts only reads" in host.attempt("admin status").stdout, TIMEOUT)
+    assert probe() == 503
+    host.shell("rm /data4/filler")
+    wait_for("the metadata has moved", lambda: host.shell("ls -d /data4/ozone/*").count("manager"), TIMEOUT, 1)
+    wait_for("the probe succeeds", probe, TIMEOUT, 200)
+    write(objects)
 
 
 def test_a_standalone_server_gets_disks_later(site):

@@ -152,6 +152,9 @@ class Server:
         slot = self.rng.choice(self.vacant())
         self.slots[slot] = self.shelf.pop(self.rng.randrange(len(self.shelf)))
         self.mount(slot)
+        # The disk may have the user ID of an earlier machine.
+        if self.host.shell(f"stat -c %U {slot}/ozone/VOLUME").strip() != "ozone":
+            self.host.run("init")
         return True
 
     def pull_or_return_a_disk(self):
@@ -190,6 +193,28 @@ class Server:
         wait_for("the status warns", lambda: "DISK_NEARLY_FULL" in str(self.status()), TIMEOUT)
         self.load.advance(30)
         self.host.shell(f"rm {slot}/filler")
+        return True
+
+    def fill_a_metadata_disk(self):
+        if len(self.vacant()) == FAULTS_MAX:
+            return False
+        slot = self.rng.choice(self.metadata_slots())
+        self.host.shell(f"fallocate -l $(df --output=avail -B1 {slot} | tail -1) {slot}/filler")
+        wait_for("the metadata has left the disk", lambda: slot not in self.metadata_slots(), TIMEOUT)
+        self.host.shell(f"rm {slot}/filler")
+        return True
+
+    def freeze_each_metadata_disk_for_a_while(self):
+        if len(self.vacant()) == FAULTS_MAX:
+            return False
+        for slot in self.metadata_slots():
+            self.host.shell(f"fsfreeze --freeze {slot}")
+            try:
+                wait_for("the disk is reported", self.failed_slots, TIMEOUT, sorted([slot, *self.vacant()]))
+                wait_for("the status names the disk", lambda it=slot: f"Disk {it}/" in str(self.status()), TIMEOUT)
+            finally:
+                self.host.shell(f"fsfreeze --unfreeze {slot}")
+            self.check()
         return True
 
     def swap_two_disks_while_running(self):
@@ -241,9 +266,6 @@ class Server:
         return True
 
     def move_to_another_machine(self):
-        # A disk on the shelf would return with the user ID of the earlier machine.
-        if self.shelf:
-            return False
         self.host.shell("systemctl stop ozone")
         self.unmount(*self.occupied())
         self.site.remove_host(self.host)
@@ -264,6 +286,8 @@ EVENTS = [
     (Server.replace_a_disk, False),
     (Server.list_a_disk_that_is_not_mounted, False),
     (Server.fill_a_disk, False),
+    (Server.fill_a_metadata_disk, True),
+    (Server.freeze_each_metadata_disk_for_a_while, True),
     (Server.swap_two_disks_while_running, True),
     (Server.reboot_with_other_mount_points, True),
     (Server.reboot_with_a_disk_that_hangs, True),
@@ -293,4 +317,5 @@ def test_the_server_serves_and_reports_as_the_model_says(site, directory, cleanu
                     turns += [(Server.pull_or_return_a_disk, False), (event, is_outage)]
                 server.load.advance()
     assert not server.load.verify()
+    assert not server.logged("reported as corrupt")
     server.host.run("admin fsck")

@@ -134,9 +134,11 @@ fn first_layout(settings: &Settings, env: &Env) -> Result<DiskLayout, Error> {
     // A leftover disk among new ones does not make this machine the host that it came from.
     let is_moved = |copy: &DiskLayout| {
         let listed = &settings.cluster.disks;
-        let owners = listed.iter().filter_map(|folder| offline::owner(&folder.path, env));
-        let own = owners.filter(|owner| copy.disks.iter().any(|disk| disk.datanode == owner.datanode));
-        is_new && copy.active_pairs().any(|pair| pair.disk.is_some()) && 2 * own.count() > listed.len()
+        let owners = Vec::from_iter(listed.iter().filter_map(|folder| offline::owner(&folder.path, env)));
+        let own = owners.iter().filter(|owner| copy.disks.iter().any(|disk| disk.datanode == owner.datanode));
+        let metadata_disks = Vec::from_iter(copy.active_pairs().filter_map(|pair| copy.disk(pair.disk?)));
+        let present = metadata_disks.iter().filter(|disk| owners.iter().any(|owner| owner.datanode == disk.datanode));
+        is_new && !metadata_disks.is_empty() && (2 * own.count() > listed.len() || present.count() > 1)
     };
     if let Some(copy) = settings.layout_on_disks(env).filter(|it| it.host == settings.cluster.host || is_moved(it)) {
         return Ok(DiskLayout { source: Source::Recovered, ..copy });

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ozone_common::env::Env;
-use ozone_datanode::offline;
+use ozone_datanode::offline::{self, Sighting};
 
 use super::devices::overlap;
 use super::layout::{DiskLayout, Source};
@@ -22,6 +22,13 @@ pub enum DiskChange {
     Move(u32),
     /// Starts a pair whose disk has failed empty on another disk, where it copies its groups' state.
     Rebuild {
+        /// The pair's number.
+        pair: u32,
+        /// The number of its new disk.
+        disk: u32,
+    },
+    /// Moves a pair whose disk is full to another disk, with its files.
+    Evacuate {
         /// The pair's number.
         pair: u32,
         /// The number of its new disk.
@@ -62,7 +69,7 @@ impl DiskChange {
     /// Returns the roles that must be stopped during the change.
     pub fn roles(&self, settings: &Settings) -> Vec<Role> {
         match *self {
-            Self::Retire(pair) | Self::Move(pair) | Self::Rebuild { pair, .. } => {
+            Self::Retire(pair) | Self::Move(pair) | Self::Rebuild { pair, .. } | Self::Evacuate { pair, .. } => {
                 vec![Role::Om(pair), Role::Scm(pair)]
             }
             Self::Remove(number, _) => {
@@ -94,41 +101,20 @@ impl DiskChange {
             }
             Self::Move(number) => {
                 layout.move_pair(*number, settings, env);
-                let mut moved = Settings { disk_layout: layout.clone(), ..settings.clone() };
-                if *number == 1 {
-                    let data = settings.data_directory();
-                    (moved.om.data, moved.scm.data) = (data.join("om"), data.join("scm"));
-                }
                 // The pair of a disk that has failed starts empty, and copies its groups' state.
                 let is_intact = settings.disk_for(Role::Scm(*number)).is_some_and(|it| offline::is_drained(it.0, env));
-                let mut copies = Vec::new();
-                let copy = || {
-                    for (from, to) in old.zip(roles.iter().flat_map(|role| directories(*role, &moved))) {
-                        set_aside(&to, env)?;
-                        if is_intact && env.disk.exists(&from) {
-                            copies.push(to.clone());
-                            copy_directory(&from, &to, &moved.env_for(Role::Scm(*number), env)?)
-                                .map_err(io_error(&from))?;
-                        }
-                    }
-                    Settings { disk_layout: settings.disk_layout.clone(), ..moved.clone() }.store_layout(layout, env)
-                };
-                let outcome = copy();
-                // Each retry would otherwise set another copy aside, until the disk is full.
-                for path in copies.iter().filter(|path| outcome.is_err() && env.disk.exists(path)) {
-                    env.disk.remove_dir_all(path).map_err(io_error(path))?;
-                }
-                outcome
+                settings.relocate_pair(*number, layout, is_intact, env)
             }
-            Self::Rebuild { pair, disk } => {
-                let failed = layout.disk_of_pair(*pair).map(|failed| failed.number);
-                layout.disks.iter_mut().filter(|it| Some(it.number) == failed).for_each(|it| it.has_stale_pair = true);
+            Self::Rebuild { pair, disk } | Self::Evacuate { pair, disk } => {
+                let left = layout.disk_of_pair(*pair).map(|left| left.number);
+                layout.disks.iter_mut().filter(|it| Some(it.number) == left).for_each(|it| it.has_stale_pair = true);
                 layout.place_pair(*pair, Some(*disk));
-                let moved = Settings { disk_layout: layout.clone(), ..settings.clone() };
-                let env_of_disk = moved.env_for(Role::Scm(*pair), env)?;
-                let mut new = roles.iter().flat_map(|role| directories(*role, &moved));
-                new.try_for_each(|path| set_aside(&path, &env_of_disk))?;
-                settings.store_layout(layout, env)
+                let keeps_files = matches!(self, Self::Evacuate { .. });
+                if keeps_files {
+                    // Another disk may have been mounted in its place since the change was planned.
+                    settings.admit(Role::Scm(*pair), env)?;
+                }
+                settings.relocate_pair(*pair, layout, keeps_files, env)
             }
             Self::Remove(number, path) => {
                 if layout.disk(*number).is_some_and(|disk| disk.path() == path) {
@@ -168,6 +154,43 @@ impl DiskLayout {
 }
 
 impl Settings {
+    /// Prepares the directories that the stopped pair `number` has in `layout`, and then stores that layout. With
+    /// `keeps_files`, they get a copy of the pair's files, and otherwise they are empty.
+    fn relocate_pair(&self, number: u32, layout: DiskLayout, keeps_files: bool, env: &Env) -> Result<Self, Error> {
+        let mut moved = Self { disk_layout: layout.clone(), ..self.clone() };
+        if number == 1 {
+            let data = self.data_directory();
+            (moved.om.data, moved.scm.data) = (data.join("om"), data.join("scm"));
+        }
+        let all = |settings: &Self| [Role::Om(number), Role::Scm(number)].map(|it| directories(it, settings)).concat();
+        let volume = || match self.disk_for(Role::Scm(number)).map(|(path, _)| offline::look(path, env)) {
+            Some(Sighting::Volume { id, .. }) => Some(id),
+            _ => None,
+        };
+        let source = keeps_files.then(volume);
+        let mut copies = Vec::new();
+        let copy = || {
+            let guarded = moved.env_for(Role::Scm(number), env)?;
+            for (from, to) in all(self).into_iter().zip(all(&moved)) {
+                set_aside(&to, &guarded)?;
+                if keeps_files && env.disk.exists(&from) {
+                    copies.push(to.clone());
+                    copy_directory(&from, &to, &guarded).map_err(io_error(&from))?;
+                }
+            }
+            if source.is_some_and(|source| source.is_none() || source != volume()) {
+                return Err(Error::Host("a metadata disk was unmounted while its files were being copied".to_owned()));
+            }
+            Self { disk_layout: self.disk_layout.clone(), ..moved.clone() }.store_layout(layout, env)
+        };
+        let outcome = copy();
+        // Each retry would otherwise set another copy aside, until the disk is full.
+        for path in copies.iter().filter(|path| outcome.is_err() && env.disk.exists(path)) {
+            env.disk.remove_dir_all(path).map_err(io_error(path))?;
+        }
+        outcome
+    }
+
     /// Returns settings in which a pair has a working disk. If none has, the first pair moves to another disk, or else
     /// to `cluster.data`. [`Self::set_up_disks`] stores the change.
     pub fn with_live_pair(mut self, env: &Env) -> Self {

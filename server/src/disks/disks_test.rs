@@ -68,7 +68,8 @@ impl Disk for Devices {
     }
     fn space(&self, path: &Path) -> io::Result<Space> {
         let capacity = if self.mount(path) == Some("ssd-small") { 1 << 30 } else { 1 << 40 };
-        Ok(Space { capacity, available: capacity })
+        let is_full = self.mount(path).is_some_and(|mount| self.0.join(mount).join("full").exists());
+        Ok(Space { capacity, available: if is_full { 0 } else { capacity } })
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         Some(!self.mount(path)?.starts_with("ssd"))
@@ -417,6 +418,25 @@ fn a_pair_is_rebuilt_on_a_free_disk_and_starts_there_without_files() {
 }
 
 #[test]
+fn a_pair_leaves_a_full_disk_with_its_files_for_one_that_has_space() {
+    let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3 d/o3");
+    let settings = host.found(all);
+    let plan = |working| settings.plan_evacuation(1, &[Role::Datanode(working)], &host.env);
+    assert_eq!(plan(4), None);
+    host.env.disk.write_atomic(&host.path("a/full"), b"").unwrap();
+    assert_eq!(plan(2), None);
+    let change = plan(4).unwrap();
+    host.env.disk.write_atomic(&host.path("d/full"), b"").unwrap();
+    assert_eq!(plan(4), None);
+
+    change.apply(&settings, &host.env).unwrap();
+    let settings = host.start(all);
+    assert_eq!(host.places(&settings, "om"), "1@d 2@b 3@c");
+    let identity = |disk: &str| host.env.disk.read(&host.path(disk).join("o3/manager/om/OM")).unwrap();
+    assert!(settings.disk_layout.disks[0].has_stale_pair && identity("a") == identity("d"));
+}
+
+#[test]
 fn a_system_disk_from_a_backup_takes_the_later_layout_from_the_disks() {
     let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3 d/o3");
     let old = host.found(all);
@@ -425,6 +445,15 @@ fn a_system_disk_from_a_backup_takes_the_later_layout_from_the_disks() {
     old.disk_layout.write(&host.path("system/o3"), &host.env).unwrap();
     old.roles().into_iter().for_each(|role| old.update_disk(role, &host.env).unwrap());
     assert_eq!(host.places(&host.start(all), "om"), "1@d 2@b 3@c");
+}
+
+#[test]
+fn two_metadata_disks_bring_their_cluster_along() {
+    let (mut host, old) = (Host::new(""), Host::new(""));
+    old.found("a/o3 b/o3 c/o3 d/o3");
+    ["a/o3", "c/o3"].iter().for_each(|disk| RealDisk.rename(&old.path(disk), &host.path(disk)).unwrap());
+    host.flags = "cluster.managers=127.0.0.2 cluster.host=127.0.0.2";
+    assert!(host.load("a/o3 b/o3 c/o3 d/o3").has_recovered_disks());
 }
 
 #[tokio::test]

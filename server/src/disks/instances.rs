@@ -143,7 +143,7 @@ impl Settings {
     }
 
     /// Returns whether the layout comes from `cluster.data`.
-    pub(crate) fn has_stored_disks(&self) -> bool {
+    pub fn has_stored_disks(&self) -> bool {
         self.disk_layout.source == Source::Stored
     }
 

@@ -39,7 +39,7 @@ pub(super) struct Disk {
     pub paths: Vec<VolumeFolder>,
     /// Whether the disk volumes have yet to be created. Only then may an empty directory be written to.
     pub is_new: bool,
-    /// Whether a pair was rebuilt elsewhere while this disk was out of use, so that its old files may still be here.
+    /// Whether a pair has left this disk because it was full or out of use, so that its old files may still be here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_stale_pair: bool,
 }

@@ -39,7 +39,7 @@ impl fmt::Display for Absence {
                 "has failed or is not mounted; mount it, or put in a new disk and run `ozone admin datanode disk replace`",
             ),
             Self::Hanging => f.write_str("does not respond; it is used again once it does"),
-            Self::Forbidden => f.write_str("is not readable for this user; give its files to the owner of `cluster.data`"),
+            Self::Forbidden => f.write_str("belongs to another user, as after a move; as root, run `ozone init`"),
             Self::Failed(error) => write!(f, "has failed: {error}"),
             Self::Corrupt => f.write_str("has a corrupt `VOLUME` file"),
             Self::GivenUp => f.write_str("holds a disk that was replaced or removed; mount the right one there"),
@@ -60,6 +60,14 @@ impl Settings {
             }
         }
         paths
+    }
+
+    /// Returns whether `path` has a disk volume of this host, which a later layout may have added.
+    pub(crate) fn has_own_disk_at(&self, path: &Path, env: &Env) -> bool {
+        let Some(owner) = offline::owner(path, env) else { return false };
+        let lists_it = |layout: &DiskLayout| layout.disks.iter().any(|disk| disk.datanode == owner.datanode);
+        let later = || DiskLayout::read(path, env).ok().flatten().filter(|it| self.disk_layout.is_older_than(it));
+        lists_it(&self.disk_layout) || later().as_ref().is_some_and(lists_it)
     }
 
     /// Returns the disk volume of `disk` that is at `path`.

@@ -1,5 +1,5 @@
-//! Keeps the copies of the metadata complete: rebuilds the pair of a failed disk on another one, and deals with the old
-//! files on a disk that returns.
+//! Keeps the copies of the metadata complete: rebuilds the pair of a failed disk on another one, moves that of a full
+//! disk, and deals with the old files.
 
 use std::cmp::Ordering;
 use std::path::PathBuf;
@@ -15,6 +15,13 @@ use crate::groups::{GROUPS, Groups, Members, is_healthy_voter};
 use crate::recovery::member_config;
 use crate::{Error, Role, Settings};
 
+/// A manager needs as much free space as one step of compaction writes, which is at most this.
+const COMPACTION_BYTES_MAX: u64 = 2 << 30;
+/// The space for the logs and reserves of a pair that moves to another disk.
+const LOG_BYTES: u64 = 1 << 30;
+/// A pair that moves needs this many times the size of its stores: for them, for their snapshots, and to keep working.
+const STORE_COPIES: u64 = 4;
+
 impl Members {
     /// Returns whether the healthy voters are a majority without the member of `pair`.
     fn can_spare(&self, pair: u32) -> bool {
@@ -26,6 +33,31 @@ impl Members {
 }
 
 impl Settings {
+    /// Returns the size of a pair's stores if its disk works, but lacks the space that they need. Objects never take
+    /// that space, so other files have. Blocks on disk I/O.
+    pub fn stores_on_full_disk(&self, pair: u32, env: &Env) -> Option<u64> {
+        let disk = self.disk_layout.disk_of_pair(pair)?;
+        let reserves = self.om.disk_reserve.get().saturating_add(self.scm.disk_reserve.get());
+        // The datanode reports a disk that cannot be read.
+        let spare = env.disk.space(disk.path()).ok()?.available.checked_sub(reserves);
+        if spare >= Some(COMPACTION_BYTES_MAX) || self.live_volume(disk, env).is_err() {
+            return None;
+        }
+        offline::manager_store_bytes(disk.path(), env).ok().filter(|stores| spare < Some(*stores))
+    }
+
+    /// Returns the change that moves a pair off its full disk, if the disk of one of the `working` datanodes has enough
+    /// space for it. Blocks on disk I/O.
+    pub fn plan_evacuation(&self, pair: u32, working: &[Role], env: &Env) -> Option<DiskChange> {
+        let needed = LOG_BYTES + STORE_COPIES * self.stores_on_full_disk(pair, env)?;
+        let has_space = |datanode: Role| {
+            let space = self.disk_for(datanode).and_then(|(path, _)| env.disk.space(path).ok());
+            working.contains(&datanode) && space.is_some_and(|space| space.available >= needed)
+        };
+        let mut free = self.disk_layout.free_disks(pair, self, env).into_iter();
+        free.find(|disk| has_space(Role::Datanode(*disk))).map(|disk| DiskChange::Evacuate { pair, disk })
+    }
+
     /// Returns the change that rebuilds a pair whose disk has failed, on the disk of one of the `working` datanodes.
     /// Returns `None` if none of those can take it, or if the pair works after all. The caller's runtime must allow
     /// blocking.
@@ -49,7 +81,7 @@ impl Settings {
         Ok((!is_working).then_some(DiskChange::Rebuild { pair, disk }))
     }
 
-    /// Deletes the files of a pair that was rebuilt while the disk of `datanode` was out of use, once all of the host's
+    /// Deletes the files of a pair that has left the disk of `datanode`, once all of the host's
     /// pairs are healthy voters. The caller's runtime must allow blocking.
     ///
     /// # Errors
@@ -68,13 +100,26 @@ impl Settings {
         }
         let guarded = offline::guarded(disk.path(), volume, env);
         block_in_place(|| guarded.disk.remove_dir_all(&files)).map_err(io_error(&files))?;
-        tracing::info!(path = %files.display(), "deleted the old copy of the metadata on a disk that has returned");
+        tracing::info!(path = %files.display(), "deleted the old files of a copy of the metadata that is on another disk now");
         Ok(())
     }
 
     /// Returns the file with the latest generation that a member of the group of `role` has had on this host.
     fn generation_file(&self, role: Role) -> PathBuf {
         self.data_directory().join(format!("{}-generation", role.command()))
+    }
+
+    /// Gives the other members of this host its present name in the files of a stopped OM or SCM. A member whose disk
+    /// is absent cannot announce its new address, and would pass for one on another host. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the stored addresses cannot be read.
+    pub fn follow_renaming(&self, role: Role, env: &Env) -> Result<(), Error> {
+        let earlier = &self.disk_layout.earlier_hosts;
+        if !role.is_manager() || self.extra_pairs().is_empty() || earlier.is_empty() {
+            return Ok(());
+        }
+        recovery::follow_renamed_host(&member_config(role, self, env), earlier, env).map_err(host_error)
     }
 
     /// Prepares a stopped OM or SCM for its start. If another one of this host has been recovered or restored since,

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the host's earlier machine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn is_locked(file: &Path) -> bool {
+pub(super) fn is_locked(file: &Path) -> bool {
     File::open(file).is_ok_and(|file| matches!(fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)), Ok(Some(_))))
 }
 

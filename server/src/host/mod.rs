@@ -13,4 +13,4 @@ pub(crate) use layout::certificates_directory;
 pub use layout::{DEFAULT_SETTINGS_FILE, HostRole, admin_directory, settings_file};
 pub use lock::HostLock;
 pub use managers_line::{write_disks, write_managers};
-pub use owner::{as_owner, become_owner, take_over_disks};
+pub use owner::{Takeover, as_owner, become_owner, take_over_disks};

@@ -3,14 +3,15 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ozone_common::env::Env;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, chownat, openat, statat};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use crate::{Error, Role, Settings};
+use super::duplicate::is_locked;
+use crate::{Error, Settings};
 
 /// The file that makes a directory a disk volume.
 const IDENTITY_FILE: &str = "VOLUME";
@@ -31,40 +32,57 @@ pub fn become_owner(settings: &Settings) -> Result<(), Error> {
     existing.or_else(|| nearest_existing(cluster.data.as_deref()?)).map_or(Ok(()), switch_to_owner)
 }
 
-/// If the caller is root, gives the files on the disks of a reinstalled host to the owner of `cluster.data`, whose user
-/// ID may differ from the earlier one. Returns why a disk was left out. An interrupted call can be repeated.
-pub fn take_over_disks(settings: &Settings, env: &Env) -> Vec<String> {
+/// What [`take_over_disks`] has done.
+#[derive(Default)]
+pub struct Takeover {
+    /// The disks that have another owner now.
+    pub changed: Vec<PathBuf>,
+    /// Why a disk was left out.
+    pub warnings: Vec<String>,
+}
+
+/// If the caller is root, gives the files on the host's disks to the owner of `cluster.data`, whose user ID may differ
+/// from that on the disks' previous machine. An interrupted call can be repeated.
+pub fn take_over_disks(settings: &Settings, env: &Env) -> Takeover {
+    let mut takeover = Takeover::default();
     let owner = nearest_existing(settings.data_directory()).and_then(|path| path.metadata().ok());
-    let Some(owner) = owner.filter(|owner| geteuid().is_root() && owner.uid() != 0) else { return Vec::new() };
-    let mut warnings = Vec::new();
-    let datanodes = settings.instances(Role::Datanode(1)).into_iter();
-    for path in datanodes.flat_map(|role| settings.disk_directories(role)) {
-        // Whoever could write to a disk has chosen the paths of its layout, but not those that the admin lists.
-        let is_listed = settings.cluster.disks.iter().any(|folder| folder.path == path);
-        let outcome = match is_listed && ozone_datanode::offline::owner(&path, env).is_some() {
-            true => {
-                take_over(&path, (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()))).map_err(|it| it.to_string())
+    let Some(owner) = owner.filter(|owner| geteuid().is_root() && owner.uid() != 0) else { return takeover };
+    let (user, group) = (owner.uid(), owner.gid());
+    // Whoever could write to a disk has chosen the paths of its layout, but not those that the admin lists.
+    let is_listed = |path: &PathBuf| settings.cluster.disks.iter().any(|folder| folder.path == *path);
+    for path in settings.disk_paths() {
+        match (is_listed(&path) && settings.has_own_disk_at(&path, env)).then(|| take_over(&path, user, group)) {
+            Some(Ok(true)) => takeover.changed.push(path),
+            Some(Ok(false)) => {}
+            Some(Err(error)) => {
+                takeover.warnings.push(format!("failed to give `{}` to the user {user}: {error}", path.display()));
             }
-            false => Err("it is absent or not listed".to_owned()),
-        };
-        warnings.extend(outcome.err().map(|reason| {
-            let (user, group) = (owner.uid(), owner.gid());
-            format!("before the server can use `{}`, it may need `chown -R {user}:{group}`: {reason}", path.display())
-        }));
+            None if settings.has_recovered_disks() => takeover.warnings.push(format!(
+                "`{}` is not listed, or has no disk of this host; once it has, run this command again",
+                path.display()
+            )),
+            None => {}
+        }
     }
-    warnings
+    takeover
 }
 
 /// Changes the owner of the files in a disk volume that have the same user and file system as its identity file.
-fn take_over(path: &Path, new: (Uid, Gid)) -> rustix::io::Result<()> {
+/// Returns whether that was another user.
+fn take_over(path: &Path, user: u32, group: u32) -> io::Result<bool> {
+    let new = (Uid::from_raw(user), Gid::from_raw(group));
     let directory = openat(CWD, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let old = statat(&directory, IDENTITY_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
-    if old.st_uid == new.0.as_raw() {
-        return Ok(());
+    if old.st_uid == user {
+        return Ok(false);
+    }
+    if is_locked(&ozone_datanode::offline::lock_file(path)) {
+        return Err(io::Error::other("another server is using it"));
     }
     change_owner(&directory, &old, new)?;
     // ORDER: this file comes last, because its owner shows that the others are done.
-    chownat(&directory, IDENTITY_FILE, Some(new.0), Some(new.1), AtFlags::SYMLINK_NOFOLLOW)
+    chownat(&directory, IDENTITY_FILE, Some(new.0), Some(new.1), AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok(true)
 }
 
 /// Works only through descriptors, so that a link leads nowhere else, even if it appears meanwhile.
