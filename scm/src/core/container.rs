@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply, member_records};
-use crate::tables::SOLE_REPLICA_LAYOUT;
+use crate::tables::RECOVERY_EVIDENCE_LAYOUT;
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::packing::{self, Packing};
@@ -154,7 +154,7 @@ pub(super) fn set_marks(
     let ids: Vec<ContainerId> = updates.keys().copied().collect();
     let outcome = update_each(view, &ids, |container| {
         let (before, after) = updates.get(&container.id)?;
-        let sole_replica = after.sole_replica.clone().filter(|_| layout >= SOLE_REPLICA_LAYOUT);
+        let sole_replica = after.sole_replica.clone().filter(|_| layout >= RECOVERY_EVIDENCE_LAYOUT);
         let mark = Some(Mark { sole_replica, ..after.clone() });
         (container.mark == *before).then(|| Container { mark, ..container.clone() })
     })?;

@@ -7,6 +7,7 @@ use ozone_consensus::timeline::Mark;
 use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply, adoption};
+use crate::tables::RECOVERY_EVIDENCE_LAYOUT;
 use crate::tables::marks::{self, NodeMark, TIMELINE};
 use crate::tables::node;
 use crate::tables::recovery::Recovery;
@@ -95,13 +96,13 @@ pub(super) fn apply_change(view: &dyn Read, stamp: Stamp, apply_change: MarkChan
             for (node, incarnation) in nodes {
                 let mark = marks::node(view, node)?;
                 if mark.incarnation == incarnation {
-                    NodeMark { rolled_back_ms: 0, last_container: 0, ..mark }.put(&mut rows, node);
+                    mark.cleared().put(&mut rows, node);
                 }
             }
         }
         MarkChange::AcceptNodeRollbacks => {
             for (node, mark) in marks::rolled_back(view)? {
-                NodeMark { rolled_back_ms: 0, last_container: 0, ..mark }.put(&mut rows, node);
+                mark.cleared().put(&mut rows, node);
             }
         }
     }
@@ -120,6 +121,9 @@ fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut
         // A new leader may have seen fewer reports from this process than the previous leader did.
         next.saves = next.saves.max(stored.saves);
     } else if progress.saves_at_start < stored.saves {
+        next.has_only_lost_marks = stamp.layout >= RECOVERY_EVIDENCE_LAYOUT
+            && progress.saves_at_start == 0
+            && (stored.rolled_back_ms == 0 || stored.has_only_lost_marks);
         next.rolled_back_ms = stamp.now_ms.max(1);
         next.last_container = Sequence::Container.last(view)?;
     }

@@ -42,15 +42,23 @@ fn is_proven(comparison: Comparison<'_>, node: DatanodeId) -> bool {
             && !review(comparison, true).rolled_back
 }
 
+/// Returns the flagged datanodes that started without marks, each with the last container that may be affected.
+fn without_marks(scm: &Scm) -> Result<Vec<(DatanodeId, u64)>> {
+    let (affected, mut flagged) = (scm.witnesses.0.lock().affected.nodes.clone(), Vec::new());
+    for (node, last_container) in affected {
+        // Until the upgrade is finalized, only the datanode's present run shows this.
+        let has_none = scm.witnesses.0.lock().nodes.get(&node).is_some_and(|it| it.marks.saves_at_start == 0);
+        if has_none || marks::node(&scm.log.view(), node).map_err(storage_error)?.has_only_lost_marks {
+            flagged.push((node, last_container));
+        }
+    }
+    Ok(flagged)
+}
+
 impl Verifier {
     /// Verifies the waiting datanodes if a scan is due. Returns whether it cleared any.
     pub async fn tick(&mut self, scm: &Arc<Scm>) -> Result<bool> {
-        let flagged: Vec<(DatanodeId, u64)> = {
-            let state = scm.witnesses.0.lock();
-            let has_lost_marks = |node| state.nodes.get(node).is_some_and(|it| it.marks.saves_at_start == 0);
-            let nodes = state.affected.nodes.iter().filter(|(node, _)| has_lost_marks(*node));
-            nodes.map(|(node, last_container)| (*node, *last_container)).collect()
-        };
+        let flagged = without_marks(scm)?;
         let (waiting, now) = (flagged.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>(), scm.env.clock.boot());
         if waiting != self.waiting {
             *self = Self { waiting, pause: PAUSE_MIN, due: now + PAUSE_MIN };

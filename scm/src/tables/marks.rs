@@ -44,9 +44,18 @@ pub struct NodeMark {
     /// The last container ID at that time. Later containers are not affected.
     #[prost(uint64, tag = "4")]
     pub last_container: u64,
+    /// Whether the datanode had no marks at all, as after a reinstallation, and has never had older ones since. Stored
+    /// from layout version 3 on.
+    #[prost(bool, tag = "5")]
+    pub has_only_lost_marks: bool,
 }
 
 impl NodeMark {
+    /// Returns the mark of a datanode whose files count as current again.
+    pub(crate) fn cleared(self) -> Self {
+        Self { incarnation: self.incarnation, saves: self.saves, ..Self::default() }
+    }
+
     pub(crate) fn put(&self, batch: &mut Batch, node: DatanodeId) {
         batch.put(SEQUENCES, node_key(node), self.encode_to_vec());
     }
