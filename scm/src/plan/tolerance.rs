@@ -151,10 +151,11 @@ fn split(datanodes: Spaces<'_>, level: Option<Level>) -> impl Iterator<Item = Sp
 }
 
 /// Returns the bytes of user data that fit on datanodes with the given space, if each container keeps within the
-/// [`Limits`] of those datanodes.
+/// [`Limits`] of those datanodes. Space for fewer replicas counts only if datanodes are missing, not if they are full.
 pub fn usable_bytes(replication: Replication, mut datanodes: Vec<(FailureDomain, u64)>) -> u64 {
+    let needed = datanodes.len().min(replication.replicas()).max(replication.min_replicas());
     datanodes.retain(|(_, space)| *space > 0);
-    if datanodes.len() < replication.min_replicas() {
+    if datanodes.len() < needed {
         return 0;
     }
     datanodes.sort_unstable();
@@ -193,6 +194,8 @@ mod tests {
             let usable = usable_bytes(replication.parse().unwrap(), datanodes.collect());
             assert_eq!(usable, expected, "{replication} on {disks:?}");
         }
+        let one_full = (0..3).map(|disk| (FailureDomain { rack: 0, machine: 0, disk }, u64::from(disk) * 1000));
+        assert_eq!(usable_bytes(Replication::THREE, one_full.collect()), 0);
         assert_eq!(usable_bytes(Replication::THREE, vec![(FailureDomain::default(), 900); 5]), 300, "on one device");
     }
 

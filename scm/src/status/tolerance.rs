@@ -77,14 +77,12 @@ pub(crate) fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteT
     let reserve = scm.config.min_free_space.get();
     let media = Policy::current(replication, reserve, &healthy).media;
     let space = |bytes: &dyn Fn(&Candidate) -> u64| {
-        let spaces = healthy.iter().map(|node| (node.failure_domain, bytes(node).saturating_sub(reserve)));
+        let with_disks = healthy.iter().filter(|node| node.capacity_of(media) > 0);
+        let spaces = with_disks.map(|node| (node.failure_domain, bytes(node).saturating_sub(reserve)));
         usable_bytes(written_as, spaces.collect())
     };
     let blocks = blocks_by_disk(scm, &healthy, media);
-    let without_blocks = |node: &Candidate| match node.capacity_of(media) {
-        0 => 0,
-        _ => node.free_space(media).saturating_add(blocks[&node.failure_domain]),
-    };
+    let without_blocks = |node: &Candidate| node.free_space(media).saturating_add(blocks[&node.failure_domain]);
     Ok(wire::WriteTolerance {
         replication: replication.to_string(),
         survives: survival(written_as, domains),
