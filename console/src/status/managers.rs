@@ -232,7 +232,8 @@ fn check_disks<'a>(
         (Code::ManagerDiskNearlyFull, "is nearly full", nearly_full),
     ] {
         if !listed.is_empty() {
-            let text = format!("The metadata disk of the {name} {state} at {}. Free space there.", names(&listed));
+            let text =
+                format!("The metadata disk of the {name} {state} at {}. Free space or inodes there.", names(&listed));
             problems.push(code.with(text));
         }
     }

@@ -280,7 +280,8 @@ impl Disk for RealDisk {
     }
     fn space(&self, path: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(Space { capacity: stat.f_blocks * stat.f_frsize, available: stat.f_bavail * stat.f_frsize })
+        let available = limit_by_inodes(stat.f_bavail * stat.f_frsize, stat.f_favail, stat.f_files);
+        Ok(Space { capacity: stat.f_blocks * stat.f_frsize, available })
     }
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         Storage::of(path)?.is_rotational()
@@ -435,11 +436,27 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     [Errno::IO, Errno::NODATA, Errno::ILSEQ].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
+/// Returns the `available` bytes of a file system that count. One that is about to run out of inodes counts as full,
+/// but keeps enough for deletes. Some file systems have no limit, and report a `total` of 0.
+fn limit_by_inodes(available: u64, free: u64, total: u64) -> u64 {
+    const INODES_KEPT_MAX: u64 = 1000;
+    const FULL_BYTES: u64 = 12 << 20;
+    let is_exhausted = total > 0 && free <= (total / 100).min(INODES_KEPT_MAX);
+    if is_exhausted { available.min(FULL_BYTES) } else { available }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn a_file_system_without_inodes_counts_as_full() {
+        let cases = [(0, 0), (0, 50), (100, 10_000), (101, 10_000), (1000, 1 << 30), (1001, 1 << 30)];
+        let is_full = cases.map(|(free, total)| limit_by_inodes(1 << 40, free, total) < 1 << 24);
+        assert_eq!(is_full, [false, true, true, false, true, false]);
+    }
 
     #[test]
     fn new_files_and_directories_are_private() {
