@@ -15,7 +15,7 @@ use ozone_common::id::DiskVolumeId;
 use ozone_server::{DISK_WAIT_MAX, DiskChange, Hangups, HostCertificates, Role, Settings};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::disks::{describe, has_moved, set_up};
@@ -174,15 +174,17 @@ impl Keeper<'_> {
         let settings = self.settings();
         let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
         let check = async |datanode: Role| (datanode, check_health(&status_address(datanode, &settings)).await);
-        let (mut failed, mut full) = (Vec::new(), Vec::new());
-        for scm in settings.roles().into_iter().filter(|role| matches!(role, Role::Scm(_))) {
-            let Some((_, datanode)) = settings.disk_for(scm) else { continue };
-            if block_in_place(|| settings.stores_on_full_disk(scm.number(), &env)).is_some() {
-                full.push(scm.number());
-            } else if has_lost_all_disks(&check(datanode).await.1) {
-                failed.push(scm.number());
-            }
+        let scms = settings.roles().into_iter().filter(|role| matches!(role, Role::Scm(_)));
+        let pairs = Vec::from_iter(scms.filter_map(|scm| Some((scm.number(), settings.disk_for(scm)?.1))));
+        let mut failed = Vec::new();
+        for (pair, datanode) in &pairs {
+            failed.extend(has_lost_all_disks(&check(*datanode).await.1).then_some(*pair));
         }
+        let find_full = move |settings: &Settings, env: &Env| -> Result<Vec<u32>> {
+            let pairs = pairs.into_iter().map(|(pair, _)| pair);
+            Ok(pairs.filter(|pair| settings.stores_on_full_disk(*pair, env).is_some()).collect())
+        };
+        let mut full = self.surveying(find_full).await?;
         unusable_since.retain(|pair, _| failed.contains(pair) || full.contains(pair));
         let mut is_due = |pair: &u32| {
             unusable_since.entry(*pair).or_insert_with(Instant::now).elapsed() >= settings.scm.dead_after.duration()
@@ -195,13 +197,21 @@ impl Keeper<'_> {
         let datanodes = settings.roles().into_iter().filter(|role| matches!(role, Role::Datanode(_)));
         let checked = join_all(datanodes.map(check)).await.into_iter();
         let working = Vec::from_iter(checked.filter_map(|(role, health)| (health == Health::Ready).then_some(role)));
-        // ORDER: a full disk comes first, because a rebuild needs space on a majority.
-        let mut change =
-            block_in_place(|| full.iter().find_map(|pair| settings.plan_evacuation(*pair, &working, &env)));
-        if let (None, Some(pair)) = (&change, failed.first()) {
-            change = settings.plan_rebuild(*pair, &working, &env).await?;
-        }
-        let Some(change) = change else { return Ok(()) };
+        // ORDER: a rebuild comes first, because a disk that is full and has failed may not be readable.
+        let rebuild = match failed.first() {
+            Some(pair) => settings.plan_rebuild(*pair, &working, &env).await,
+            None => Ok(None),
+        };
+        let evacuate = move |settings: &Settings, env: &Env| -> Result<_> {
+            Ok(full.iter().find_map(|pair| settings.plan_evacuation(*pair, &working, env)))
+        };
+        let change = match rebuild {
+            Ok(Some(change)) => change,
+            refusal => match self.surveying(evacuate).await? {
+                Some(change) => change,
+                None => return Ok(refusal.map(drop)?),
+            },
+        };
         unusable_since.retain(|pair, _| !change.roles(&settings).contains(&Role::Scm(*pair)));
         // After a failure, the pair returns to its old disk.
         self.apply(change).await.inspect_err(|_| drop(self.plan.send_replace(Settings::clone(&settings).into())))

@@ -17,6 +17,7 @@ use crate::volume::MountGuard;
 pub use crate::volume::identity::MANAGER_DIRECTORY;
 use crate::volume::identity::{self, Contents};
 pub use crate::volume::index_dir::lock_file;
+pub use crate::volume::manager_space::COMPACTION_BYTES_MAX;
 use crate::volume_history;
 
 /// Returns the owner of the disk volume at `path`, unless there is none or it was drained.

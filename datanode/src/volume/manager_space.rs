@@ -7,7 +7,7 @@ const BASE_BYTES: u64 = 256 << 20;
 /// The managers get this fraction (1/n) of the disk in addition.
 const DISK_DIVISOR: u64 = 100;
 /// A manager counts its disk as full below the size of one step of compaction, which is at most this.
-const COMPACTION_BYTES_MAX: u64 = 2 << 30;
+pub const COMPACTION_BYTES_MAX: u64 = 2 << 30;
 /// Replicas leave once the managers have used this fraction (1/n) of their space. Blocks fill a disk up to that space,
 /// so without a margin, each new key would move a replica.
 const MARGIN_DIVISOR: u64 = 4;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use ozone_common::env::Env;
 use ozone_consensus::generation;
 use ozone_consensus::network::recovery;
-use ozone_datanode::offline::{self, MANAGER_DIRECTORY};
+use ozone_datanode::offline::{self, COMPACTION_BYTES_MAX, MANAGER_DIRECTORY};
 use tokio::task::block_in_place;
 
 use super::{DiskChange, host_error, io_error};
@@ -15,8 +15,6 @@ use crate::groups::{GROUPS, Groups, Members, is_healthy_voter};
 use crate::recovery::member_config;
 use crate::{Error, Role, Settings};
 
-/// A manager needs as much free space as one step of compaction writes, which is at most this.
-const COMPACTION_BYTES_MAX: u64 = 2 << 30;
 /// The space for the logs and reserves of a pair that moves to another disk.
 const LOG_BYTES: u64 = 1 << 30;
 /// A pair that moves needs this many times the size of its stores: for them, for their snapshots, and to keep working.
@@ -81,8 +79,8 @@ impl Settings {
         Ok((!is_working).then_some(DiskChange::Rebuild { pair, disk }))
     }
 
-    /// Deletes the files of a pair that has left the disk of `datanode`, once all of the host's
-    /// pairs are healthy voters. The caller's runtime must allow blocking.
+    /// Deletes the files of a pair that has left the disk of `datanode`, once all of the host's pairs are healthy
+    /// voters. The caller's runtime must allow blocking.
     ///
     /// # Errors
     /// Fails if a group does not respond, or if the files cannot be deleted.
@@ -100,7 +98,7 @@ impl Settings {
         }
         let guarded = offline::guarded(disk.path(), volume, env);
         block_in_place(|| guarded.disk.remove_dir_all(&files)).map_err(io_error(&files))?;
-        tracing::info!(path = %files.display(), "deleted the old files of a copy of the metadata that is on another disk now");
+        tracing::info!(path = %files.display(), "deleted the old files of a pair that has moved");
         Ok(())
     }
 

@@ -58,7 +58,7 @@ pub fn take_over_disks(settings: &Settings, env: &Env) -> Takeover {
                 takeover.warnings.push(format!("failed to give `{}` to the user {user}: {error}", path.display()));
             }
             None if settings.has_recovered_disks() => takeover.warnings.push(format!(
-                "`{}` is not listed, or has no disk of this host; once it has, run this command again",
+                "`{}` is not listed, or has no disk of this host; if one arrives with another owner, run `ozone init`",
                 path.display()
             )),
             None => {}
