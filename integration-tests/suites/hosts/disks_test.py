@@ -193,9 +193,16 @@ def test_a_conversion_asks_first_if_one_small_disk_limits_it(site):
     host, _ = create(site, 3)
     host.run("sh bucket create /s3v/kept -r ONE -u alice")
     objects = Objects(host.s3(), "kept")
-    host.shell("for number in 1 2; do mount -o remount,size=8G /data$number; done; mount -o remount,size=1G /data3")
+    host.shell("for number in 1 2 3; do mount -o remount,size=8G /data$number; done")
     for _ in range(90):
         objects.put(size=16 << 20)
+    used = int(host.shell("df --output=used -BM /data3 | tr -dc 0-9"))
+    host.shell(f"mount -o remount,size={used + 900}M /data3")
+
+    def usable():
+        return json.loads(host.attempt("admin status --json").stdout)["capacity"]["usable"]["available"]
+
+    wait_for("the SCM knows the disk's size", lambda: usable() < 1 << 30, TIMEOUT)
     host.fails("sh bucket convert /s3v/kept -r THREE", "free for RATIS/THREE")
 
 
@@ -284,6 +291,21 @@ def test_disks_move_without_a_metadata_disk_and_stay_one_host(site):
     wait_until_repaired(host)
 
 
+def test_a_disk_that_is_late_after_a_reinstallation_counts_as_current_also_after_a_restart(site):
+    host, _ = create(site, 3)
+    objects = fill(host)
+    host.shell("systemctl stop ozone; rm -r /var/lib/ozone/*")
+    pull(host, 3)
+    host.run("init")
+    start(host)
+    wait_for("the datanode is flagged", lambda: "h1:21003" in host.attempt("admin rollback status").stdout, TIMEOUT)
+    wait_for("it has marks", host.machine.path("/var/lib/ozone/datanode3/MARKS").exists, TIMEOUT)
+    host.shell("systemctl stop ozone; mount --bind /pulled3 /data3")
+    start(host)
+    wait_for("no datanode is flagged", lambda: host.json("admin rollback status")["datanodes"], TIMEOUT, [])
+    objects.check()
+
+
 def test_disks_return_to_a_system_disk_that_has_missed_a_replacement(site):
     host, _ = create(site, 4)
     objects = fill(host)
@@ -303,7 +325,7 @@ def test_disks_return_to_a_system_disk_that_has_missed_a_replacement(site):
     host.fails("init", "already belongs to a cluster")
 
 
-def test_writes_resume_after_other_files_have_filled_two_metadata_disks(site):
+def test_writes_resume_after_two_metadata_disks_have_filled_up(site):
     host = install(site, "h1", 4)
     host.configure("scm", 'dead_after = "20s"')
     host.run(f"init --disks {','.join(paths(1, 2, 3, 4))}")
@@ -312,7 +334,8 @@ def test_writes_resume_after_other_files_have_filled_two_metadata_disks(site):
     objects = fill(host)
 
     def fill_up(number):
-        host.shell(f"fallocate -l $(($(df --output=avail -BM /data{number} | tr -dc 0-9) - 2))M /data{number}/filler")
+        used = int(host.shell(f"df --output=used -BM /data{number} | tr -dc 0-9"))
+        host.shell(f"mount -o remount,size={used + 8}M /data{number}")
 
     def probe():
         try:
@@ -325,10 +348,22 @@ def test_writes_resume_after_other_files_have_filled_two_metadata_disks(site):
         fill_up(number)
     wait_for("the status says so", lambda: "accepts only reads" in host.attempt("admin status").stdout, TIMEOUT)
     assert probe() == 503
-    host.shell("rm /data4/filler")
+    host.shell("mount -o remount,size=2G /data4")
     wait_for("the metadata has moved", lambda: host.shell("ls -d /data4/ozone/*").count("manager"), TIMEOUT, 1)
     wait_for("the probe succeeds", probe, TIMEOUT, 200)
     write(objects)
+
+
+def test_a_reserve_that_fits_no_disk_is_refused_and_a_disk_without_inodes_counts_as_full(site):
+    host, _ = create(site, 3)
+    host.wait_for_voters(3, TIMEOUT)
+    host.fails("config check", "om.disk_reserve: must be at most 1GiB", OZONE__OM__DISK_RESERVE="2GiB")
+    used = int(host.shell("df --output=iused /data2 | tr -dc 0-9"))
+    host.shell(f"mount -o remount,nr_inodes={used + 2000} /data2; mkdir /data2/other")
+    host.shell("cd /data2/other; seq $(($(df --output=iavail . | tr -dc 0-9) - 10)) | xargs touch")
+    wait_for("the status names the disk", lambda: "/data2/ozone/manager" in host.attempt("admin status").stdout, TIMEOUT)
+    host.shell("rm -r /data2/other")
+    wait_for("the status forgets it", lambda: "/data2/" not in host.attempt("admin status").stdout, TIMEOUT)
 
 
 def test_a_standalone_server_gets_disks_later(site):
