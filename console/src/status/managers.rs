@@ -139,7 +139,7 @@ pub(super) fn assess(
     problems.extend(views.iter().filter_map(time_problem).min_by_key(|problem| !problem.needs_action));
     if best.is_out_of_space {
         let text =
-            format!("The {name} accepts only reads and deletes, because too few of its members have disk space.");
+            format!("The {name} accepts only reads and deletes, because its leader or its quorum lacks disk space.");
         problems.push(Problem { command: "ozone admin status --json", ..Code::WritesRefused.with(text) });
     }
     check_disks(name, best.members.iter().zip(&members), &groups, problems);

@@ -552,7 +552,7 @@ impl<E: Executor> Group<E> {
         self.shared.is_disk_full()
     }
 
-    /// Returns whether the group accepts only commands that free space, because too many voters' disks are full.
+    /// Returns whether the group accepts only commands that free space, because its leader or its quorum lacks some.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.shared.is_out_of_space()
     }

@@ -120,13 +120,16 @@ impl<E: Executor> Member<E> {
         self.hand_over_if_full(now);
     }
 
-    /// Returns whether a voter's disk is full, and the voters that have space are no quorum.
+    /// Returns whether the leader's disk is full, or another voter's is and those that have space are no quorum.
     fn is_out_of_space(&self, now: Duration) -> bool {
-        let members = self.parts.raft.members();
-        let own = (!self.parts.reserve.is_low_on_space()).then(|| self.parts.raft.id());
-        let is_any_full =
-            own.is_none() || members.voters().iter().any(|id| self.monitor.peers.is_disk_full(*id) == Some(true));
-        is_any_full && !members.is_quorum(self.voters_with_space(now).chain(own))
+        let raft = &self.parts.raft;
+        let is_full = |member: MemberId| match member == raft.id() {
+            true => self.parts.reserve.is_low_on_space(),
+            false => self.monitor.peers.is_disk_full(member) == Some(true),
+        };
+        let with_space = self.voters_with_space(now).chain((!is_full(raft.id())).then(|| raft.id()));
+        raft.leader().is_some_and(is_full)
+            || raft.members().voters().iter().any(|voter| is_full(*voter)) && !raft.members().is_quorum(with_space)
     }
 
     /// Returns the other voters that respond, and have not reported a full disk.
