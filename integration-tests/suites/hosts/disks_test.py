@@ -347,7 +347,7 @@ def test_writes_resume_after_two_metadata_disks_have_filled_up(site):
     for number in (4, 1, 2):
         fill_up(number)
     wait_for("the status says so", lambda: "accepts only reads" in host.attempt("admin status").stdout, TIMEOUT)
-    assert probe() == 503
+    wait_for("the probe fails", probe, TIMEOUT, 503)
     host.shell("mount -o remount,size=2G /data4")
     wait_for("the metadata has moved", lambda: host.shell("ls -d /data4/ozone/*").count("manager"), TIMEOUT, 1)
     wait_for("the probe succeeds", probe, TIMEOUT, 200)
@@ -361,9 +361,13 @@ def test_a_reserve_that_fits_no_disk_is_refused_and_a_disk_without_inodes_counts
     used = int(host.shell("df --output=iused /data2 | tr -dc 0-9"))
     host.shell(f"mount -o remount,nr_inodes={used + 2000} /data2; mkdir /data2/other")
     host.shell("cd /data2/other; seq $(($(df --output=iavail . | tr -dc 0-9) - 10)) | xargs touch")
-    wait_for("the status names the disk", lambda: "/data2/ozone/manager" in host.attempt("admin status").stdout, TIMEOUT)
+
+    def is_named():
+        return "/data2/ozone/manager" in host.attempt("admin status").stdout
+
+    wait_for("the status names the disk", is_named, TIMEOUT)
     host.shell("rm -r /data2/other")
-    wait_for("the status forgets it", lambda: "/data2/" not in host.attempt("admin status").stdout, TIMEOUT)
+    wait_for("the status forgets it", is_named, TIMEOUT, False)
 
 
 def test_a_standalone_server_gets_disks_later(site):

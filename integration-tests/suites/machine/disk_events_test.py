@@ -199,8 +199,13 @@ class Server:
         if len(self.vacant()) == FAULTS_MAX:
             return False
         slot = self.rng.choice(self.metadata_slots())
-        self.host.shell(f"fallocate -l $(df --output=avail -B1 {slot} | tail -1) {slot}/filler")
-        wait_for("the metadata has left the disk", lambda: slot not in self.metadata_slots(), TIMEOUT)
+
+        def fill_and_look():
+            # The replicas that leave would free enough space. On ext4, a request for too much takes what there is.
+            self.host.machine.attempt(f"fallocate -l 5T {slot}/filler")
+            return slot not in self.metadata_slots()
+
+        wait_for("the metadata has left the disk", fill_and_look, TIMEOUT)
         self.host.shell(f"rm {slot}/filler")
         return True
 
