@@ -263,14 +263,15 @@ impl Keeper<'_> {
                 if volume.is_some() && !settings.admit(role, env).is_ok_and(|current| current == volume) {
                     return Ok(false);
                 }
+                // ORDER: this comes first, because the writes fail on a full disk.
+                let deleted = Handle::current().block_on(settings.delete_stale_pair(role, env));
                 settings.update_disk(role, env)?;
                 if let Some(sources) = saved
                     && Handle::current().block_on(settings.may_save_settings(role, env))
                 {
                     settings.save_settings(role, &sources, env)?;
                 }
-                Handle::current().block_on(settings.delete_stale_pair(role, env))?;
-                Ok(true)
+                Ok(deleted.map(|()| true)?)
             });
             let log = |error: &str| tracing::warn!(role = role.name(), error, "failed to update a disk");
             if failure.update(checked.await, log) == Some(false) {
