@@ -54,13 +54,14 @@ pub(super) fn describe(scm: &Scm, table: &Table, nodes: &BTreeMap<String, Vec<No
         HostState::Up if !reports.restarting.is_empty() => HostState::Degraded,
         state => state,
     };
-    let unused_disks = reports.roles.into_iter().max_by_key(|role| role.last).map(|role| role.unused_disks);
+    // The roles notice a change at different times, so the latest report alone would make a warning come and go.
+    let unused_disks: BTreeSet<String> = reports.roles.into_iter().flat_map(|role| role.unused_disks).collect();
     Ok(HostInfo {
         name: name.to_owned(),
         state: state.into(),
         roles,
         certificates: host.certificates.clone(),
-        unused_disks: unused_disks.unwrap_or_default(),
+        unused_disks: unused_disks.into_iter().collect(),
         restarting: reports.restarting,
     })
 }
