@@ -173,8 +173,10 @@ impl Store {
         let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
         {
             let mut state = replica.state.lock();
-            // ORDER: change both under one lock, so that a defective replica is never reported as healthy.
+            // ORDER: change all under one lock, so that a defective replica is never reported as healthy. With a lower
+            // epoch, the SCM could take this copy for a replica that is independent of its source.
             state.importing = false;
+            state.epoch = state.epoch.max(epoch);
             if let Some(reason) = defect {
                 state.corruption = Some(Corruption::in_index(reason));
             }

@@ -317,6 +317,28 @@ fn crash_discards_an_incomplete_import() {
 }
 
 #[test]
+fn first_report_of_an_import_has_the_containers_epoch() {
+    let fixture = Fixture::new(1);
+    let store = fixture.store();
+    for number in 1..=300 {
+        store.begin_import(container(number), 0, Default::default()).unwrap();
+        let replica = store.shared.get(container(number)).unwrap();
+        replica.state.lock().on_disk = true;
+        let started = std::sync::Barrier::new(2);
+        let first = std::thread::scope(|scope| {
+            let reporter = scope.spawn(|| {
+                started.wait();
+                std::iter::repeat_with(|| replica.report(store.shared.datanode)).flatten().next()
+            });
+            started.wait();
+            store.end_import(container(number), 7, None).unwrap();
+            reporter.join().unwrap()
+        });
+        assert_eq!(first.unwrap().epoch, 7);
+    }
+}
+
+#[test]
 fn import_with_lost_blocks_is_never_reported_healthy() {
     // Test both with one recovered block and with none.
     for has_block in [true, false] {
