@@ -155,7 +155,7 @@ impl DiskLayout {
 
 impl Settings {
     /// Prepares the directories that the stopped pair `number` has in `layout`, and then stores that layout. With
-    /// `keeps_files`, they get a copy of the pair's files, and otherwise they are empty.
+    /// `keeps_files`, they get a copy of the pair's files, which are then set aside. Otherwise they are empty.
     fn relocate_pair(&self, number: u32, layout: DiskLayout, keeps_files: bool, env: &Env) -> Result<Self, Error> {
         let mut moved = Self { disk_layout: layout.clone(), ..self.clone() };
         if number == 1 {
@@ -187,6 +187,13 @@ impl Settings {
         // Each retry would otherwise set another copy aside, until the disk is full.
         for path in copies.iter().filter(|path| outcome.is_err() && env.disk.exists(path)) {
             env.disk.remove_dir_all(path).map_err(io_error(path))?;
+        }
+        // The copy has the same member IDs. With an older layout, the old files would vote a second time.
+        for path in all(self).iter().filter(|_| keeps_files && outcome.is_ok()) {
+            // ORDER: the layout is stored, so the move must not fail any more.
+            if let Err(error) = set_aside(path, env) {
+                tracing::warn!(%error, "failed to rename the old files of a pair that has moved");
+            }
         }
         outcome
     }

@@ -245,12 +245,11 @@ fn a_pair_moves_off_a_removed_disk_and_a_retired_one_is_deleted() {
     let (host, all) = (Host::new(""), "a/o3 b/o3 c/o3 d/o3");
     let settings = host.found(all);
     host.env.disk.write_atomic(&host.path("a/o3/DRAINED"), b"").unwrap();
+    let identity = RealDisk.read(&host.path("a/o3/manager/om/OM")).unwrap();
     let settings = DiskChange::Move(1).apply(&settings, &host.env).unwrap();
     let settings = DiskChange::Remove(1, host.path("a/o3")).apply(&settings, &host.env).unwrap();
-    assert_eq!(
-        RealDisk.read(&host.path("d/o3/manager/om/OM")).ok(),
-        RealDisk.read(&host.path("a/o3/manager/om/OM")).ok()
-    );
+    assert_eq!(RealDisk.read(&host.path("d/o3/manager/om/OM")).unwrap(), identity);
+    assert!(!host.path("a/o3/manager/om").exists());
     assert!(host.path("d/o3/manager/certificates/scm/trust").exists());
     settings.retire_pair(2, &host.env).unwrap();
     let change = settings.next_disk_change(&host.env).unwrap().unwrap();
@@ -429,11 +428,14 @@ fn a_pair_leaves_a_full_disk_with_its_files_for_one_that_has_space() {
     host.env.disk.write_atomic(&host.path("d/full"), b"").unwrap();
     assert_eq!(plan(4), None);
 
+    let identity = |disk: &str| host.env.disk.read(&host.path(disk).join("o3/manager/om/OM")).unwrap();
+    let before = identity("a");
     change.apply(&settings, &host.env).unwrap();
+    // The earlier layout must not find a second member with this ID.
+    assert!(!host.path("a/o3/manager/om").exists() && !host.path("a/o3/manager/scm").exists());
     let settings = host.start(all);
     assert_eq!(host.places(&settings, "om"), "1@d 2@b 3@c");
-    let identity = |disk: &str| host.env.disk.read(&host.path(disk).join("o3/manager/om/OM")).unwrap();
-    assert!(settings.disk_layout.disks[0].has_stale_pair && identity("a") == identity("d"));
+    assert!(settings.disk_layout.disks[0].has_stale_pair && identity("d") == before);
 }
 
 #[test]
