@@ -168,23 +168,53 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Moves a pair to another disk once its own has been full or out of use for `scm.dead_after`. `unusable_since` has
-    /// the start of that time for each such pair.
-    async fn relocate(&self, unusable_since: &mut BTreeMap<u32, Instant>) -> Result<()> {
+    /// Returns the pairs whose disks have failed, and those whose disks are full.
+    async fn unusable_pairs(&self) -> Result<(Vec<u32>, Vec<u32>)> {
         let settings = self.settings();
-        let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
-        let check = async |datanode: Role| (datanode, check_health(&status_address(datanode, &settings)).await);
         let scms = settings.roles().into_iter().filter(|role| matches!(role, Role::Scm(_)));
         let pairs = Vec::from_iter(scms.filter_map(|scm| Some((scm.number(), settings.disk_for(scm)?.1))));
         let mut failed = Vec::new();
         for (pair, datanode) in &pairs {
-            failed.extend(has_lost_all_disks(&check(*datanode).await.1).then_some(*pair));
+            let health = check_health(&status_address(*datanode, &settings)).await;
+            failed.extend(has_lost_all_disks(&health).then_some(*pair));
         }
         let find_full = move |settings: &Settings, env: &Env| -> Result<Vec<u32>> {
             let pairs = pairs.into_iter().map(|(pair, _)| pair);
             Ok(pairs.filter(|pair| settings.stores_on_full_disk(*pair, env).is_some()).collect())
         };
-        let mut full = self.surveying(find_full).await?;
+        Ok((failed, self.surveying(find_full).await?))
+    }
+
+    /// Returns the change that gives one of the pairs another disk, if there is one for it.
+    async fn plan_relocation(&self, failed: &[u32], full: Vec<u32>) -> Result<Option<DiskChange>> {
+        let settings = self.settings();
+        let check = async |datanode: Role| (datanode, check_health(&status_address(datanode, &settings)).await);
+        let datanodes = settings.roles().into_iter().filter(|role| matches!(role, Role::Datanode(_)));
+        let checked = join_all(datanodes.map(check)).await.into_iter();
+        let working = Vec::from_iter(checked.filter_map(|(role, health)| (health == Health::Ready).then_some(role)));
+        // ORDER: a rebuild comes first, because a disk that is full and has failed may not be readable.
+        let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
+        let rebuild = match failed.first() {
+            Some(pair) => settings.plan_rebuild(*pair, &working, &env).await,
+            None => Ok(None),
+        };
+        if let Ok(Some(change)) = rebuild {
+            return Ok(Some(change));
+        }
+        let evacuate = move |settings: &Settings, env: &Env| -> Result<_> {
+            Ok(full.iter().find_map(|pair| settings.plan_evacuation(*pair, &working, env)))
+        };
+        match self.surveying(evacuate).await? {
+            Some(change) => Ok(Some(change)),
+            None => Ok(rebuild?),
+        }
+    }
+
+    /// Moves a pair to another disk once its own has been full or out of use for `scm.dead_after`. `unusable_since` has
+    /// the start of that time for each such pair.
+    async fn relocate(&self, unusable_since: &mut BTreeMap<u32, Instant>) -> Result<()> {
+        let settings = self.settings();
+        let (mut failed, mut full) = self.unusable_pairs().await?;
         unusable_since.retain(|pair, _| failed.contains(pair) || full.contains(pair));
         let mut is_due = |pair: &u32| {
             unusable_since.entry(*pair).or_insert_with(Instant::now).elapsed() >= settings.scm.dead_after.duration()
@@ -194,24 +224,7 @@ impl Keeper<'_> {
         if failed.is_empty() && full.is_empty() {
             return Ok(());
         }
-        let datanodes = settings.roles().into_iter().filter(|role| matches!(role, Role::Datanode(_)));
-        let checked = join_all(datanodes.map(check)).await.into_iter();
-        let working = Vec::from_iter(checked.filter_map(|(role, health)| (health == Health::Ready).then_some(role)));
-        // ORDER: a rebuild comes first, because a disk that is full and has failed may not be readable.
-        let rebuild = match failed.first() {
-            Some(pair) => settings.plan_rebuild(*pair, &working, &env).await,
-            None => Ok(None),
-        };
-        let evacuate = move |settings: &Settings, env: &Env| -> Result<_> {
-            Ok(full.iter().find_map(|pair| settings.plan_evacuation(*pair, &working, env)))
-        };
-        let change = match rebuild {
-            Ok(Some(change)) => change,
-            refusal => match self.surveying(evacuate).await? {
-                Some(change) => change,
-                None => return Ok(refusal.map(drop)?),
-            },
-        };
+        let Some(change) = self.plan_relocation(&failed, full).await? else { return Ok(()) };
         unusable_since.retain(|pair, _| !change.roles(&settings).contains(&Role::Scm(*pair)));
         // After a failure, the pair returns to its old disk.
         self.apply(change).await.inspect_err(|_| drop(self.plan.send_replace(Settings::clone(&settings).into())))

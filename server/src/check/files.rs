@@ -1,5 +1,6 @@
 //! Checks the directories that a host's roles write to, and the files that they read.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -111,8 +112,9 @@ impl Check<'_> {
         };
         let rounded = |bytes: u64| ByteSize(bytes >> 20 << 20);
         let mut largest_volume = None;
-        // `names` has the name of a setting once for each disk to which it applies.
-        let (mut names, mut too_small) = (Vec::new(), Vec::new());
+        let mut too_small = Vec::new();
+        // The settings that fit at least one of the disks to which they apply.
+        let mut fitting = BTreeSet::new();
         for role in self.roles.clone() {
             let Settings { om, scm, datanode, .. } = self.settings.for_role(role);
             let (name, reserve, paths) = match role {
@@ -127,21 +129,20 @@ impl Check<'_> {
             };
             let disks: Vec<_> = paths.iter().filter_map(|path| Some((path, capacity(path)?))).collect();
             // A disk accepts writes only while the reserve is allocated and as much again is free.
-            for (path, capacity) in disks.iter().filter(|(_, capacity)| reserve.get() > capacity / 2) {
+            let small: Vec<_> = disks.iter().filter(|(_, capacity)| reserve.get() > capacity / 2).collect();
+            fitting.extend((small.len() < paths.len()).then_some(name));
+            for (path, capacity) in small {
                 let (max, path) = (rounded(capacity / 2), path.display());
                 let text = format!("{name}: must be at most {max}, which is half of the file system of `{path}`");
                 too_small.push((name, text));
             }
-            names.extend(paths.iter().map(|_| name));
             if !role.is_manager() {
                 largest_volume = largest_volume.max(disks.iter().map(|(_, capacity)| *capacity).max());
             }
         }
-        for (name, text) in &too_small {
+        for (name, text) in too_small {
             // One small disk leaves the others usable.
-            let is_fatal =
-                too_small.iter().filter(|it| it.0 == *name).count() == names.iter().filter(|it| *it == name).count();
-            self.findings.add(is_fatal, text.clone());
+            self.findings.add(!fitting.contains(name), text);
         }
         let needed = self.settings.scm.min_free_space;
         // The datanodes of other hosts may have larger disks.
