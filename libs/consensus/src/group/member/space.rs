@@ -123,13 +123,22 @@ impl<E: Executor> Member<E> {
     /// Returns whether the leader's disk is full, or another voter's is and those that have space are no quorum.
     fn is_out_of_space(&self, now: Duration) -> bool {
         let raft = &self.parts.raft;
-        let is_full = |member: MemberId| match member == raft.id() {
+        raft.leader().is_some_and(|leader| self.is_full(leader)) || self.needed_full_voter(now).is_some()
+    }
+
+    fn is_full(&self, member: MemberId) -> bool {
+        match member == self.parts.raft.id() {
             true => self.parts.reserve.is_low_on_space(),
             false => self.monitor.peers.is_disk_full(member) == Some(true),
-        };
-        let with_space = self.voters_with_space(now).chain((!is_full(raft.id())).then(|| raft.id()));
-        raft.leader().is_some_and(is_full)
-            || raft.members().voters().iter().any(|voter| is_full(*voter)) && !raft.members().is_quorum(with_space)
+        }
+    }
+
+    /// Returns a voter whose disk is full, unless those that have space are a quorum.
+    fn needed_full_voter(&self, now: Duration) -> Option<MemberId> {
+        let raft = &self.parts.raft;
+        let full = raft.members().voters().iter().copied().find(|voter| self.is_full(*voter))?;
+        let with_space = self.voters_with_space(now).chain((!self.is_full(raft.id())).then(|| raft.id()));
+        (!raft.members().is_quorum(with_space)).then_some(full)
     }
 
     /// Returns the other voters that respond, and have not reported a full disk.
@@ -153,16 +162,12 @@ impl<E: Executor> Member<E> {
         if self.parts.reserve.is_low_on_space() {
             return Some(self.parts.reserve.disk_full_error());
         }
-        let (raft, now) = (&self.parts.raft, self.parts.clock.boot());
-        let full = raft.members().voters().iter().find(|id| self.monitor.peers.is_disk_full(**id) == Some(true))?;
-        if raft.members().is_quorum(self.voters_with_space(now).chain([raft.id()])) {
-            return None;
-        }
+        let full = self.needed_full_voter(self.parts.clock.boot())?;
         let text = format!(
             "no disk space left on the {} member {}, which the quorum needs: only reads and deletes are accepted \
              until space is freed",
             self.parts.name,
-            self.parts.transport.address(*full).unwrap_or_else(|| full.to_string())
+            self.parts.transport.address(full).unwrap_or_else(|| full.to_string())
         );
         Some(Error::new(ErrorCode::DiskFull, text).with_retry(RetryClass::Never))
     }
