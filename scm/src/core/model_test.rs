@@ -46,19 +46,20 @@ struct FakeGroup {
     log: Vec<Batch>,
     now_ms: u64,
     sequence: u64,
+    layout: u32,
 }
 
 impl FakeGroup {
     fn new() -> Self {
         let tables: Vec<_> = TABLES.into_iter().chain([(POSITION, TableOptions::Rows)]).collect();
         let store = MemStore::new(Arc::new(MemDisk::new()), &tables);
-        Self { store, log: Vec::new(), now_ms: 1_000, sequence: 0 }
+        Self { store, log: Vec::new(), now_ms: 1_000, sequence: 0, layout: FIRST_LAYOUT }
     }
 
     fn run(&mut self, command: Command) -> Outcome {
         self.now_ms += 7;
         self.sequence += 1;
-        let stamp = Stamp { now_ms: self.now_ms, term: 1, sequence: self.sequence, layout: FIRST_LAYOUT };
+        let stamp = Stamp { now_ms: self.now_ms, term: 1, sequence: self.sequence, layout: self.layout };
         let outcome = execute(&self.store, stamp, command).unwrap();
         assert!(outcome.reply.is_ok() || outcome.rows.is_empty(), "a rejected command must change no rows");
         self.apply(outcome.rows.clone());
@@ -771,4 +772,31 @@ fn packed_blocks_stay_readable_until_the_last_is_deleted() {
     assert_eq!(state(&group, third), ContainerState::Deleting);
     assert_eq!(tables::packing::all(&group.store).unwrap(), vec![]);
     assert_eq!(invariants::check_state(&group.store).unwrap(), vec![]);
+}
+
+#[test]
+fn evidence_for_a_recovery_is_stored_only_after_the_upgrade_is_finalized() {
+    use crate::core::marks::{MarkChange, NodeProgress};
+    use crate::tables::container_mark::{Mark, SoleReplica};
+
+    for (layout, is_stored) in [(tables::RECOVERY_EVIDENCE_LAYOUT - 1, false), (tables::RECOVERY_EVIDENCE_LAYOUT, true)] {
+        let mut group = FakeGroup { layout, ..FakeGroup::new() };
+        // The datanode starts again without its marks.
+        for incarnation in [1, 2] {
+            group.run(Command::RegisterNode { node: node(1, incarnation) }).reply.unwrap();
+            let incarnation = vec![incarnation; 16].into();
+            let progress = NodeProgress { node: node_id(1), incarnation, saves_at_start: 0, saves: 10 };
+            group.run(Command::Marks(MarkChange::RecordNodes(vec![progress]))).reply.unwrap();
+        }
+        assert_eq!(tables::marks::node(&group.store, node_id(1)).unwrap().has_only_lost_marks, is_stored);
+
+        let replication = "RATIS/ONE".parse().unwrap();
+        let allocate =
+            Step::Allocate { replication, count: 1, reserve: 1, usable: vec![1], placement_choices: vec![(1, 1, 1)] };
+        run_step(&mut group, &mut Model::default(), &allocate);
+        let id = *group.containers().keys().next().unwrap();
+        let mark = Mark { sole_replica: Some(SoleReplica { datanode: vec![1; 16].into(), epoch: 1 }), ..Mark::default() };
+        group.run(Command::SetContainerMarks { containers: vec![(id, None, mark)] }).reply.unwrap();
+        assert_eq!(group.containers()[&id].mark.as_ref().unwrap().sole_replica.is_some(), is_stored);
+    }
 }

@@ -99,6 +99,8 @@ fn has_only_closed_replicas(scm: &Scm, id: ContainerId) -> bool {
 
 /// Queues a container for another examination if a disk has returned with a replica that confirms its sole one. Returns
 /// whether it did. The caller must then leave the container alone, because a command would raise that replica's epoch.
+///
+/// ORDER: the caller reads the replicas that it plans with first, so that none of them is missed here.
 pub(crate) fn examine_if_confirmed(scm: &Scm, container: &Container) -> bool {
     let Some(mark) = container.mark.as_ref().filter(|mark| mark.sole_replica.is_some()) else { return false };
     let mut holders = replicas_with_epochs(scm, container.id);

@@ -246,6 +246,7 @@ impl Closer {
                 }
                 continue;
             };
+            let replicas = self.replicas(id);
             if super::adopter::examine_if_confirmed(&self.scm, &container) {
                 continue;
             }
@@ -268,7 +269,6 @@ impl Closer {
                 Some(cached) => cached,
                 none => none.insert(self.lost_nodes(leading)?),
             };
-            let replicas = self.replicas(id);
             let has_block =
                 |replica: &Replica| replica.content == Content::HasBlocks && container.has_member(replica.node);
             if !container.reported && replicas.iter().any(has_block) {

@@ -336,14 +336,14 @@ impl CheckResult {
             }
             return Placement::default();
         }
-        if super::adopter::examine_if_confirmed(scm, &container) {
-            return Placement::default();
-        }
         // ORDER: read both under one lock, or the plan could remove a replica that the comparison has not seen.
         let seen = scm.observed.lock();
         let (holders, used) = holders_in(&seen, &container, cluster);
         let replicas = observed_replicas(&seen, container.id, &cluster.node_states.stale);
         drop(seen);
+        if super::adopter::examine_if_confirmed(scm, &container) {
+            return Placement::default();
+        }
         let comparison = Comparison { container: &container, replicas: &replicas };
         let view = ContainerView { comparison, holders: &holders, used };
         let misplaced = match container.members.len() == container.replication.replicas() {
