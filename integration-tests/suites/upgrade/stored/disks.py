@@ -2,6 +2,8 @@
 
 import json
 
+from harness.wait import wait_for
+
 from . import administration, conversion, files, warehouse
 from .responses import Responses, assert_same, select
 from .server import BASE, StoredServer
@@ -9,6 +11,7 @@ from .server import BASE, StoredServer
 DISKS = [BASE / f"disk{number}/ozone" for number in (1, 2, 3)]
 # Each module has `fill`, which the release runs, `describe`, which both builds run, and `resume` for the later build.
 CONTENTS = {"conversion": conversion, "files": files, "warehouse": warehouse, "administration": administration}
+HOST_FILES_LAYOUT = 3
 TABLES = "work work_queue work_state part_run move snapshot_scope held retained pinned".split()
 
 
@@ -59,3 +62,8 @@ def check(recorded: Responses) -> None:
     with server.running():
         assert_same(describe_roles(server), recorded["roles"])
         assert_same(describe(), changed)
+        # Until the upgrade is finalized, the release must find no file that it does not know.
+        saved = DISKS[0] / "manager/settings.toml"
+        assert saved.exists() == (recorded["roles"]["scm"]["layout"] >= HOST_FILES_LAYOUT)
+        server.run("admin upgrade finalize --yes")
+        wait_for("the settings are saved", saved.exists)
