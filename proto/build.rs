@@ -70,8 +70,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // `ozone_rpc::typed` serves the typed services from their descriptors, so they need no generated code.
     descriptors.file.retain(|file| !file.name().ends_with("/service.proto"));
-    // Unboxed, this rare request would enlarge all others.
-    let builder = tonic_prost_build::configure().boxed(".ozone.om.v1.OmRequest.op.apply_mirror");
+    // Unboxed, these rare messages would enlarge all others.
+    let builder = tonic_prost_build::configure()
+        .boxed(".ozone.om.v1.OmRequest.op.apply_mirror")
+        .boxed(".ozone.om.v1.MirrorReply.pair");
     builder.bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
     Ok(())
 }

@@ -149,7 +149,9 @@ fn report_sites<L: Log>(om: &Om<L>, scraper: Scraper) -> Result<(), CoreError> {
         let bucket =
             if shows_names(&view, &om.config, scraper)? { site.address.to_string() } else { site.id.to_string() };
         let flag = |is_set: bool| f64::from(u8::from(is_set));
-        gauge!("ozone_om_site_lag_seconds", "bucket" => bucket.clone()).set(status.lag_ms as f64 / 1000.0);
+        // Any user can pair an ordinary bucket, so only its source raises alerts.
+        let lag_ms = if status.is_destination && !site.role.is_replica { 0 } else { status.lag_ms };
+        gauge!("ozone_om_site_lag_seconds", "bucket" => bucket.clone()).set(lag_ms as f64 / 1000.0);
         gauge!("ozone_om_site_interval_seconds", "bucket" => bucket.clone()).set(status.interval_ms as f64 / 1000.0);
         gauge!("ozone_om_site_failing", "bucket" => bucket.clone()).set(flag(!status.error.is_empty()));
         gauge!("ozone_om_site_fenced", "bucket" => bucket.clone()).set(flag(site.role.is_fenced()));

@@ -95,7 +95,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The other site lacks changes of bucket {{ $labels.bucket }} that are over 15 minutes late.
+          summary: The copy lacks changes of bucket {{ $labels.bucket }} that are over 15 minutes late.
           runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
       - alert: OzoneSiteFenced
         expr: max by (cluster, bucket) (ozone_om_site_fenced) == 1

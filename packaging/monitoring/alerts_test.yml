@@ -739,7 +739,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: a, bucket: /v/b}
             exp_annotations:
-              summary: The other site lacks changes of bucket /v/b that are over 15 minutes late.
+              summary: The copy lacks changes of bucket /v/b that are over 15 minutes late.
               runbook_url: docs/operations/troubleshooting.md#site-replication-fails-or-lags
       - {alertname: OzoneSiteFenced, eval_time: 0m, exp_alerts: []}
       - alertname: OzoneSiteFenced

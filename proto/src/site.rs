@@ -1,7 +1,7 @@
 //! The meaning of the roles and rules of site replication, on which the OM and its clients must agree.
 
 use crate::om::v1::site_rules::Rule;
-use crate::om::v1::{BucketAddress, SiteRole, SiteRules};
+use crate::om::v1::{BucketAddress, SitePartner, SiteRole, SiteRules};
 
 /// The default time between the rounds of a mirror.
 const INTERVAL_MS: u64 = 5 * 60_000;
@@ -32,13 +32,31 @@ impl SiteRole {
         self.is_replica || !self.has_rules && self.epoch == 0 && self.peer_epoch == 0
     }
 
-    /// Returns `primary`, `replica` or `fenced`.
+    /// Returns whether clients cannot see the copies of versions that the other site has erased.
+    pub const fn conceals_erased(&self) -> bool {
+        self.is_paired && !self.receives()
+    }
+
+    /// Returns `primary`, `replica`, `fenced`, or `destination` for a copy that also takes ordinary writes.
     pub const fn name(&self) -> &'static str {
         match (self.is_replica, self.is_superseded()) {
             (true, _) => "replica",
             (false, true) => "fenced",
+            (false, false) if self.is_paired && self.receives() => "destination",
             (false, false) => "primary",
         }
+    }
+}
+
+impl SitePartner {
+    /// Returns whether both describe one bucket, whatever its name and owner.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.cluster, self.bucket_id, self.created_ms) == (&other.cluster, other.bucket_id, other.created_ms)
+    }
+
+    /// Returns `/VOLUME/BUCKET`.
+    pub fn path(&self) -> String {
+        self.bucket.as_ref().map(|it| format!("/{}/{}", it.volume, it.bucket)).unwrap_or_default()
     }
 }
 
@@ -55,6 +73,23 @@ impl SiteRules {
         let volume = if is_mirror && !name.contains('/') { format!("{}/", source.volume) } else { String::new() };
         let interval_ms = interval_ms.map_or(if is_mirror { INTERVAL_MS } else { 0 }, |ms| ms.max(1));
         Self::whole_bucket(remote, &(volume + name), interval_ms)
+    }
+
+    /// Returns the destination. Its volume is empty unless the rules name one.
+    pub fn destination_address(&self) -> BucketAddress {
+        let (volume, bucket) = self.destination.split_once('/').unwrap_or(("", &self.destination));
+        BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() }
+    }
+
+    /// Returns whether the destination can mean `partner`.
+    pub fn names(&self, partner: &SitePartner) -> bool {
+        let BucketAddress { volume, bucket } = self.destination_address();
+        partner.bucket.as_ref().is_some_and(|it| it.bucket == bucket && (volume.is_empty() || it.volume == volume))
+    }
+
+    /// Returns whether an enabled rule replicates the deletion of versions.
+    pub fn sends_deletes(&self) -> bool {
+        self.rules.iter().any(|rule| rule.sends_deletes && !rule.disabled)
     }
 
     /// Returns the name of the remote, which is the role or the last component of its ARN.

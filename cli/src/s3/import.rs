@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use ozone_client::credentials::Sources;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_http_client::TlsConfig;
-use ozone_s3_copy::{BANDWIDTH_MIN, Credentials, Finding, Import, Mode, Options, Outcome, Report, Store};
+use ozone_s3_copy::{Access, BANDWIDTH_MIN, Finding, Import, Mode, Options, Outcome, Report, Store};
 use serde::Serialize;
 
+use super::keys::KeySource;
 use crate::exit::{self, Usage};
 use crate::progress::Progress;
 use crate::render::{self, Output};
@@ -35,6 +35,18 @@ pub struct ImportArgs {
     /// AWS profile with the source's keys [default: SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "NAME")]
     source_profile: Option<String>,
+    /// Read a public bucket without keys; implies --skip-settings
+    #[arg(long, conflicts_with_all = ["source_profile", "source_requester_pays"])]
+    source_anonymous: bool,
+    /// Name the source's bucket in the host, as BUCKET.HOST, and not in the path
+    #[arg(long)]
+    source_virtual_host: bool,
+    /// Accept the charges of a requester-pays bucket
+    #[arg(long)]
+    source_requester_pays: bool,
+    /// Reach the source through this proxy, as http://[USER:PASSWORD@]HOST:PORT
+    #[arg(long, value_name = "URL", env = "SOURCE_PROXY", hide_env_values = true)]
+    source_proxy: Option<String>,
     /// Region of the source
     #[arg(long, value_name = "REGION", default_value = "us-east-1")]
     source_region: String,
@@ -50,7 +62,10 @@ pub struct ImportArgs {
     /// CA certificates to trust for that gateway, in addition to the system's
     #[arg(long, value_name = "FILE", env = "AWS_CA_BUNDLE")]
     endpoint_ca_file: Option<PathBuf>,
-    /// List what would be copied, and change nothing
+    /// Delete the unchanged copies of objects and versions that the source no longer has
+    #[arg(long)]
+    delete: bool,
+    /// List what would be copied and what would fail, and change nothing
     #[arg(long)]
     dry_run: bool,
     /// Read all data from both sides, list the differences, and change nothing
@@ -86,6 +101,7 @@ struct Summary {
     updated: u64,
     equal: u64,
     kept: u64,
+    deleted: u64,
     warnings: u64,
     failed: u64,
     bytes: u64,
@@ -104,10 +120,15 @@ impl ImportArgs {
         let is_valid = self.bucket.as_ref().is_none_or(|bucket| !bucket.is_empty() && !name.is_empty());
         ensure!(is_valid, Usage("the name of a target bucket needs one source bucket, and must not be empty".into()));
         let options = self.options()?;
-        let keys = credentials("SOURCE", self.source_profile.as_deref(), "--source-profile")?;
-        let source = open(source_endpoint, &self.source_region, keys, self.source_ca_file.as_deref(), "source")?;
-        let target =
-            open(&self.endpoint, &self.region, own_credentials()?, self.endpoint_ca_file.as_deref(), "endpoint")?;
+        let source = open(
+            source_endpoint,
+            &self.source_region,
+            self.source_access()?,
+            self.source_ca_file.as_deref(),
+            "source",
+        )?;
+        let own = KeySource::own().into_access()?;
+        let target = open(&self.endpoint, &self.region, own, self.endpoint_ca_file.as_deref(), "endpoint")?;
 
         let (mode, progress) = (options.mode, Arc::new(Progress::bytes(String::new(), None)));
         let bar = progress.clone();
@@ -129,9 +150,19 @@ impl ImportArgs {
         })?;
         output.show(&summary, || format!("{}, {}", summary.counts(mode), render::bytes(summary.bytes)))?;
         Ok(match mode {
-            Mode::Verify => exit::after_check(summary.copied + summary.updated + summary.failed == 0),
+            Mode::Verify => exit::after_check(summary.copied + summary.updated + summary.deleted + summary.failed == 0),
             _ if summary.failed == 0 => ExitCode::SUCCESS,
             _ => ExitCode::FAILURE,
+        })
+    }
+
+    fn source_access(&self) -> Result<Access> {
+        let keys = KeySource { prefix: "SOURCE", profile: self.source_profile.clone(), option: "--source-profile" };
+        Ok(Access {
+            proxy: self.source_proxy.clone().filter(|proxy| !proxy.is_empty()),
+            is_virtual_hosted: self.source_virtual_host,
+            pays: self.source_requester_pays,
+            ..if self.source_anonymous { Access::default() } else { keys.into_access()? }
         })
     }
 
@@ -149,7 +180,8 @@ impl ImportArgs {
             bandwidth,
             prefix: self.prefix.to_vec(),
             is_quick: self.quick,
-            skips_settings: self.skip_settings,
+            skips_settings: self.skip_settings || self.source_anonymous,
+            deletes: self.delete,
             has_opaque_etags: self.opaque_etags,
             storage_class: None,
             kms_key: self.kms_key.clone(),
@@ -157,44 +189,20 @@ impl ImportArgs {
     }
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// Returns the keys for O3, from where AWS's programs take theirs.
-fn own_credentials() -> Result<Credentials> {
-    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-    credentials("AWS", variable("AWS_ACCESS_KEY_ID").is_none().then_some(&*profile), "AWS_PROFILE")
-}
-
-/// Returns the keys of `profile`, or else those in the variables that start with `prefix`.
-pub fn credentials(prefix: &str, profile: Option<&str>, option: &str) -> Result<Credentials> {
-    let names = ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"].map(|name| format!("{prefix}_{name}"));
-    let keys = match profile {
-        Some(profile) => Sources::of_process().profile_keys(profile)?,
-        None => names.each_ref().map(|name| variable(name)),
-    };
-    let [Some(access_key), Some(secret_key), session_token] = keys else {
-        let problem = profile.map_or("keys are missing".to_owned(), |name| format!("profile `{name}` has no keys"));
-        return Err(Usage(format!("{problem}; set {} and {}, or {option}", names[0], names[1])).into());
-    };
-    Ok(Credentials { access_key, secret_key, session_token })
-}
-
-fn open(endpoint: &str, region: &str, keys: Credentials, ca_file: Option<&Path>, argument: &str) -> Result<Store> {
+fn open(endpoint: &str, region: &str, access: Access, ca_file: Option<&Path>, argument: &str) -> Result<Store> {
     let context = || format!("--{argument}-ca-file");
     let pem = ca_file.map(|path| ozone_common::text::read_file(path, CA_FILE_MAX)).transpose().with_context(context)?;
     let tls = TlsConfig::new(pem.as_ref().map(String::as_bytes), None).with_context(context)?;
-    let store = Store::new(endpoint, region, keys, &tls, Env::system());
+    let store = Store::new(endpoint, region, access, &tls, Env::system());
     Ok(store.map_err(|error| Usage(format!("invalid {argument}: {error}")))?)
 }
 
-/// Returns the words for [`Outcome::Copied`] and [`Outcome::Updated`].
-const fn change_words(mode: Mode) -> (&'static str, &'static str) {
+/// Returns the words for [`Outcome::Copied`], [`Outcome::Updated`] and [`Outcome::Deleted`].
+const fn change_words(mode: Mode) -> (&'static str, &'static str, &'static str) {
     match mode {
-        Mode::Copy => ("copied", "updated"),
-        Mode::DryRun => ("to copy", "to update"),
-        Mode::Verify => ("missing", "different"),
+        Mode::Copy => ("copied", "updated", "deleted"),
+        Mode::DryRun => ("to copy", "to update", "to delete"),
+        Mode::Verify => ("missing", "different", "extra"),
     }
 }
 
@@ -205,6 +213,7 @@ fn describe(mode: Mode, Finding { outcome, bucket, key, version, detail }: Findi
         Outcome::Copied if mode == Mode::Copy => return None,
         Outcome::Copied => change_words(mode).0,
         Outcome::Updated => change_words(mode).1,
+        Outcome::Deleted => change_words(mode).2,
         Outcome::Kept => "kept",
         Outcome::Warning => "warning",
         Outcome::Failed => "failed",
@@ -233,6 +242,7 @@ impl Summary {
             updated: report.count(Outcome::Updated),
             equal: report.count(Outcome::Equal),
             kept: report.count(Outcome::Kept),
+            deleted: report.count(Outcome::Deleted),
             warnings: report.count(Outcome::Warning),
             failed: report.count(Outcome::Failed),
             bytes: report.bytes(),
@@ -240,7 +250,8 @@ impl Summary {
     }
 
     fn counts(&self, mode: Mode) -> String {
-        let (Self { copied, updated, equal, kept, failed, .. }, words) = (self, change_words(mode));
-        format!("{copied} {}, {updated} {}, {equal} equal, {kept} kept, {failed} failed", words.0, words.1)
+        let (Self { copied, updated, equal, kept, deleted, failed, .. }, words) = (self, change_words(mode));
+        let deleted = if *deleted == 0 { String::new() } else { format!(" {deleted} {},", words.2) };
+        format!("{copied} {}, {updated} {},{deleted} {equal} equal, {kept} kept, {failed} failed", words.0, words.1)
     }
 }

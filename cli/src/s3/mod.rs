@@ -2,6 +2,7 @@
 
 pub mod identity;
 pub mod import;
+pub mod keys;
 mod policy;
 mod unknown;
 mod user;

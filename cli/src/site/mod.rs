@@ -2,10 +2,13 @@
 
 mod remote;
 mod status;
+mod switch;
+mod verify;
 
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1::change_site::{Change, Demote, Promote, Resync};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
@@ -13,9 +16,11 @@ use ozone_common::config::TimeSpan;
 use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
 use ozone_common::telemetry::print_stderr;
 use ozone_console::status::SiteStatus;
+use ozone_s3_copy::STORAGE_CLASSES;
 use prost::Message;
 
 use self::status::{fetch, wait};
+use self::switch::{Choice, Selection};
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::Output;
 
@@ -42,40 +47,53 @@ enum Command {
     Replicate {
         #[command(flatten)]
         bucket: Bucket,
-        /// REMOTE for a bucket of the same name, REMOTE/BUCKET, or for a mirror REMOTE/VOLUME/BUCKET
+        /// REMOTE for a bucket of the same name, REMOTE/BUCKET or REMOTE/VOLUME/BUCKET
         destination: String,
         /// Time between the rounds of a mirror [default: 5min]
         #[arg(long, value_name = "TIME")]
         every: Option<TimeSpan>,
+        /// Delete the copy of each deleted or expired version [default: O3 hides it, and another store keeps it]
+        #[arg(long)]
+        deletes: bool,
+        /// Storage class of the copies [default: that of the original, if the destination has it]
+        #[arg(long, value_name = "CLASS", value_parser = PossibleValuesParser::new(STORAGE_CLASSES))]
+        storage_class: Option<String>,
     },
     /// Remove a bucket's rules; the destination keeps what it has received
     Stop(Bucket),
     /// Compare a whole bucket with its destination again, and send the difference
     Resync(Bucket),
+    /// Compare the keys, versions, tags and locks of buckets with those of the other site, and change nothing
+    Verify(verify::VerifyArgs),
     /// Show the role, the lag and the failures of replicated buckets
     Status(status::StatusArgs),
     /// Make replicas the primaries, which fences the old primaries
+    ///
+    /// Prints what the replicas lack. At a terminal, it then asks before it goes on.
     Promote {
         #[command(flatten)]
         selection: Selection,
-        /// Replicate the changes back to this destination, once it is demoted
+        /// Replicate each bucket back to its partner at this remote, once that is demoted
         #[arg(long, value_name = "DESTINATION")]
         replicate_to: Option<String>,
         /// Time between the rounds of the mirrors to that destination [default: 5min]
         #[arg(long, value_name = "TIME", requires = "replicate_to")]
         every: Option<TimeSpan>,
-        /// Also promote a fenced bucket, or a mirror whose first round has not finished
+        /// Also promote a fenced bucket, or an incomplete copy
         #[arg(long)]
         force: bool,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Make buckets replicas, which refuse ordinary writes, and wait until they have sent their last changes
     Demote {
         #[command(flatten)]
         selection: Selection,
-        /// User with whose access key the other site updates the mirrors [default: unchanged; admins always may]
+        /// User with whose access key the other site updates the replicas [default: unchanged; admins always may]
         #[arg(long, value_name = "USER")]
         writer: Option<String>,
-        /// Accept open files and a missing rule, and let a mirror's next round bring an unrelated or empty tree
+        /// Accept open files and a missing rule, and let a replica take another, restored or empty source
         #[arg(long)]
         force: bool,
         /// Do not wait for the last changes
@@ -91,17 +109,6 @@ struct Bucket {
     bucket: om::BucketAddress,
 }
 
-#[derive(Args, Debug)]
-#[group(required = true, multiple = false)]
-struct Selection {
-    /// BUCKET in the volume s3v, or /VOLUME/BUCKET
-    #[arg(value_parser = parse_bucket)]
-    buckets: Vec<om::BucketAddress>,
-    /// All buckets that are replicated between two O3 clusters
-    #[arg(long)]
-    all: bool,
-}
-
 fn parse_bucket(text: &str) -> Result<om::BucketAddress> {
     let (volume, bucket) = match text.trim_matches('/').split_once('/') {
         None if text.starts_with('/') => bail!("expected BUCKET or /VOLUME/BUCKET"),
@@ -113,6 +120,30 @@ fn parse_bucket(text: &str) -> Result<om::BucketAddress> {
 fn rules_for(site: &om::BucketSite, destination: &str, every: Option<TimeSpan>) -> om::SiteRules {
     let (source, every) = (site.bucket.clone().unwrap_or_default(), every.map(TimeSpan::as_millis));
     om::SiteRules::for_destination(destination, &source, site.is_mirror, every)
+}
+
+/// Returns the rules with which a promoted bucket replicates to `to`, unless it keeps its own.
+fn way_back(site: &om::BucketSite, to: &str, every: Option<TimeSpan>) -> Option<om::SiteRules> {
+    let (own, every) = (site.bucket.clone().unwrap_or_default(), every.filter(|_| site.is_mirror));
+    let partner = site.partner.as_ref().filter(|_| !to.contains('/'));
+    let resumed = om::SiteRules { destination: site.destination.clone(), ..Default::default() };
+    // A former primary resumes its own rules, which may have filters and another bucket's name.
+    if to == site.remote && partner.is_none_or(|partner| resumed.names(partner)) {
+        return every.map(|_| rules_for(site, &format!("{to}/{}", site.destination), every));
+    }
+    let address = partner.and_then(|partner| partner.bucket.as_ref()).unwrap_or(&own);
+    let destination = match (to.contains('/'), site.is_mirror || address.volume != S3_VOLUME) {
+        (true, _) => to.to_owned(),
+        (false, true) => format!("{to}/{}/{}", address.volume, address.bucket),
+        (false, false) => format!("{to}/{}", address.bucket),
+    };
+    let mut rules = rules_for(site, &destination, every);
+    let progress = site.progress.clone().unwrap_or_default();
+    if every.is_none() && site.is_mirror && progress.interval_ms != 0 {
+        rules.interval_ms = progress.interval_ms;
+    }
+    rules.rules.iter_mut().for_each(|rule| rule.sends_deletes = progress.sends_deletes);
+    Some(rules)
 }
 
 impl Site {
@@ -133,67 +164,58 @@ impl Command {
         let (changed, is_complete) = match self {
             Self::Remote(command) => return command.run(connection, output).await.map(|()| ExitCode::SUCCESS),
             Self::Status(arguments) => return arguments.run(connection, output).await.map(|()| ExitCode::SUCCESS),
-            Self::Replicate { bucket: Bucket { bucket }, destination, every } => {
+            Self::Verify(arguments) => return arguments.run(connection, output).await,
+            Self::Replicate { bucket: Bucket { bucket }, destination, every, deletes, storage_class } => {
                 for site in fetch(connection, std::slice::from_ref(&bucket)).await? {
-                    put_rules(&bucket, Some(rules_for(&site, &destination, every))).await?;
+                    let mut rules = rules_for(&site, &destination, every);
+                    for rule in &mut rules.rules {
+                        rule.sends_deletes = deletes;
+                        rule.storage_class = storage_class.clone().unwrap_or_default();
+                    }
+                    put_rules(&bucket, Some(rules)).await?;
                 }
                 (vec![bucket], true)
             }
             Self::Stop(Bucket { bucket }) => put_rules(&bucket, None).await.map(|_| (vec![bucket], true))?,
             Self::Resync(Bucket { bucket }) => {
                 let selection = Selection { buckets: vec![bucket], all: false };
-                selection.change(connection, |_| true, |_| Change::Resync(Resync {})).await?
+                let chosen = selection.choose(connection, async |_| Ok(Choice::Take)).await?;
+                chosen.change(connection, |_| Change::Resync(Resync {})).await?
             }
-            Self::Promote { selection, replicate_to, every, force } => {
+            Self::Promote { selection, replicate_to, every, force, yes } => {
+                let names_bucket = replicate_to.as_ref().is_some_and(|to| to.contains('/'));
+                let choose = async |site: &om::BucketSite| {
+                    let info = om::InfoBucket { address: site.bucket.clone() };
+                    let owner = connection.client.info_bucket(&connection.context(), info).await?.owner;
+                    Ok(switch::for_promotion(site, &owner))
+                };
+                let chosen = selection.choose(connection, choose).await?;
+                ensure!(!names_bucket || chosen.sites.len() == 1, "--replicate-to names one bucket for several");
+                let guesses = |site: &&om::BucketSite| site.partner.is_none() && site.destination.is_empty();
+                for site in chosen.sites.iter().filter(guesses).filter(|_| replicate_to.is_some() && !names_bucket) {
+                    let bucket = SiteStatus::from(site).bucket;
+                    print_stderr(format_args!(
+                        "warning: {bucket}: it has no partner, so the way back goes by its name"
+                    ));
+                }
+                chosen.confirm_promotion(yes)?;
                 let change = |site: &om::BucketSite| {
-                    let every = every.filter(|_| site.is_mirror);
-                    // A former primary resumes its own rules, which may have filters and another bucket's name.
-                    let rules = replicate_to.as_ref().and_then(|to| match *to == site.remote {
-                        true => every.map(|_| rules_for(site, &format!("{to}/{}", site.destination), every)),
-                        false => Some(rules_for(site, to, every)),
-                    });
+                    let rules = replicate_to.as_ref().and_then(|to| way_back(site, to, every));
                     Change::Promote(Promote { rules, force })
                 };
-                let is_replica = |site: &om::BucketSite| site.role.is_some_and(|role| role.is_replica);
-                let outcome = selection.change(connection, is_replica, change).await?;
-                wait(connection, &outcome.0, is_replica).await?;
+                let outcome = chosen.change(connection, change).await?;
+                wait(connection, &outcome.0, |site| site.role.is_some_and(|role| role.is_replica)).await?;
                 outcome
             }
             Self::Demote { selection, writer, force, no_wait } => {
                 let change = Change::Demote(Demote { writer: writer.unwrap_or_default(), force });
-                let outcome = selection.change(connection, |site| site.can_switch, |_| change.clone()).await?;
+                let chosen = selection.choose(connection, async |site| Ok(switch::for_demotion(site))).await?;
+                let outcome = chosen.change(connection, |_| change.clone()).await?;
                 wait(connection, &outcome.0, |site| site.is_behind && !no_wait).await?;
                 outcome
             }
         };
         status::show(output, &fetch(connection, &changed).await?)?;
         Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-    }
-}
-
-impl Selection {
-    /// Changes each bucket, even if another fails. Returns the changed ones, and whether those are all. `is_in_all`
-    /// selects the buckets for `--all`.
-    async fn change(
-        self,
-        connection: &Connection,
-        is_in_all: impl Fn(&om::BucketSite) -> bool,
-        change: impl Fn(&om::BucketSite) -> Change,
-    ) -> Result<(Vec<om::BucketAddress>, bool)> {
-        let mut sites = fetch(connection, &self.buckets).await?;
-        sites.retain(|site| !self.all || is_in_all(site));
-        ensure!(!sites.is_empty(), "--all selects no bucket; `ozone site status` shows their roles");
-        let mut changed = Vec::new();
-        for site in &sites {
-            let request = om::ChangeSite { bucket: site.bucket.clone(), change: Some(change(site)) };
-            match connection.client.change_site(&connection.context(), request).await {
-                Ok(_) => changed.extend(site.bucket.clone()),
-                Err(error) if sites.len() == 1 => return Err(error.into()),
-                Err(error) => print_stderr(format_args!("error: {}: {error}", SiteStatus::from(site).bucket)),
-            }
-        }
-        ensure!(!changed.is_empty(), "no bucket was changed");
-        let is_complete = changed.len() == sites.len();
-        Ok((changed, is_complete))
     }
 }

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::connect::Connection;
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
-use crate::s3::import::{CA_FILE_MAX, credentials};
+use crate::s3::import::CA_FILE_MAX;
+use crate::s3::keys::KeySource;
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
@@ -52,11 +53,17 @@ pub struct SetArgs {
     /// Key in the remote's KMS that encrypts all objects with SSE-KMS [default: the key of the same name]
     #[arg(long, value_name = "NAME")]
     kms_key: Option<String>,
+    /// Reach the remote through this proxy, as http://HOST:PORT
+    #[arg(long, value_name = "URL")]
+    proxy: Option<String>,
+    /// Name the bucket in the host, as BUCKET.HOST, and not in the path
+    #[arg(long)]
+    virtual_host: bool,
 }
 
 impl SetArgs {
     fn into_remote(self) -> Result<om::Remote> {
-        let keys = credentials("REMOTE", self.remote_profile.as_deref(), "--remote-profile")?;
+        let keys = KeySource { prefix: "REMOTE", profile: self.remote_profile, option: "--remote-profile" }.read()?;
         ensure!(keys.session_token.is_none(), Usage("a remote needs a permanent key, without a session token".into()));
         let pem = self.remote_ca_file.map(|path| ozone_common::text::read_file(&path, CA_FILE_MAX)).transpose();
         Ok(om::Remote {
@@ -69,14 +76,17 @@ impl SetArgs {
             allowed: self.allow,
             bandwidth: self.bandwidth.unwrap_or_default().get(),
             kms_key: self.kms_key.unwrap_or_default(),
+            proxy: self.proxy.unwrap_or_default(),
+            is_virtual_hosted: self.virtual_host,
         })
     }
 }
 
-fn to_json(om::Remote { name, endpoint, region, access_key, allowed, bandwidth, kms_key, .. }: &om::Remote) -> Value {
+fn to_json(remote: &om::Remote) -> Value {
+    let om::Remote { name, endpoint, region, access_key, allowed, bandwidth, kms_key, proxy, .. } = remote;
     json!({
         "name": name, "endpoint": endpoint, "region": region, "accessKey": access_key, "allowed": allowed,
-        "bandwidth": bandwidth, "kmsKey": kms_key,
+        "bandwidth": bandwidth, "kmsKey": kms_key, "proxy": proxy, "virtualHost": remote.is_virtual_hosted,
     })
 }
 

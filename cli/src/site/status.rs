@@ -26,14 +26,17 @@ pub struct StatusArgs {
     /// List the bucket's keys that are pending, have failed, or have changes that only this site keeps
     #[arg(long, requires = "bucket")]
     keys: bool,
-    /// First wait until nothing is left to send; a mirror sends only on its schedule
+    /// First wait until each primary is current; a mirror sends only on its schedule
     #[arg(long)]
     wait: bool,
 }
 
 impl StatusArgs {
     pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
-        let sites = wait(connection, self.bucket.as_slice(), |site| self.wait && site.is_behind).await?;
+        let is_failing =
+            |site: &om::BucketSite| !site.error.is_empty() && site.role.is_some_and(|it| !it.is_read_only());
+        let is_busy = |site: &om::BucketSite| self.wait && (site.is_behind || is_failing(site));
+        let sites = wait(connection, self.bucket.as_slice(), is_busy).await?;
         if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }
     }
 }
@@ -99,11 +102,13 @@ pub fn show(output: Output, sites: &[om::BucketSite]) -> Result<()> {
     let row = |site: &SiteStatus| {
         let destination = site.destination.as_deref().unwrap_or("-");
         let texts = [&site.bucket, site.role, destination, site.state, &duration(site.lag_seconds)].map(str::to_owned);
-        texts.into_iter().chain([site.pending_keys, site.failed_keys].map(|keys| keys.to_string())).collect()
+        let counts = [site.pending_keys, site.failed_keys].map(|keys| keys.to_string());
+        texts.into_iter().chain(counts).chain([site.complete_at.clone().unwrap_or_else(|| "-".to_owned())]).collect()
     };
     Ok(output.show(&sites, || {
         let texts = ["BUCKET", "ROLE", "DESTINATION", "STATE"].map(Column::Text);
-        let columns: Vec<_> = texts.into_iter().chain(["LAG", "PENDING", "FAILED"].map(Column::Number)).collect();
+        let numbers = ["LAG", "PENDING", "FAILED"].map(Column::Number);
+        let columns: Vec<_> = texts.into_iter().chain(numbers).chain([Column::Text("COMPLETE UP TO")]).collect();
         let table = render::table(&columns, sites.iter().map(row));
         [table.trim_end().to_owned()].into_iter().chain(sites.iter().flat_map(notes)).collect::<Vec<_>>().join("\n")
     })?)
@@ -113,6 +118,11 @@ fn notes(site: &SiteStatus) -> Vec<String> {
     let (bucket, mut notes) = (&site.bucket, Vec::new());
     notes.extend(site.error.as_ref().map(|error| render::name(error.as_bytes())));
     notes.extend(site.mirrored_at.as_ref().map(|time| format!("the last finished round has the tree of {time}")));
+    if let Some(source) = &site.source {
+        let state = if site.complete_at.is_some() { "a copy" } else { "an incomplete copy" };
+        notes.push(format!("{state} of {}", render::name(source.as_bytes())));
+    }
+    notes.extend(site.settings_note().map(|note| render::name(note.as_bytes())));
     if site.kept_keys != 0 {
         let keys = count(site.kept_keys, "key");
         notes.push(format!("only this site has changes of {keys}; see `ozone site status {bucket} --keys`"));

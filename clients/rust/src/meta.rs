@@ -333,6 +333,8 @@ operations! {
     change_site: ChangeSite => Empty(om::Empty);
     /// Returns the role, the lag and the failures of replicated buckets. For admins and consoles only.
     get_site_status: GetSiteStatus => SiteStatus(om::SiteStatus);
+    /// Compares the next keys of a bucket with those of its partner. For admins only.
+    verify_site: VerifySite => SiteVerified(om::SiteVerified);
     /// Leases buckets that have changes for another site. Only S3 gateways may call this.
     lease_sites: LeaseSites => SitesLeased(om::SitesLeased);
     /// Reports the results for a leased bucket, and returns its next keys. Only S3 gateways may call this.

@@ -1,6 +1,7 @@
 //! Reports the buckets that are replicated to or from another site.
 
 use ozone_client::proto::om::v1 as om;
+use ozone_common::name::S3_VOLUME;
 use ozone_common::time::Utc;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -17,7 +18,7 @@ const LAG_MAX_SECONDS: u64 = 15 * 60;
 pub struct SiteStatus {
     /// The bucket, as `/VOLUME/BUCKET`.
     pub bucket: String,
-    /// `primary`, `replica` or `fenced`.
+    /// `primary`, `replica`, `fenced`, or `destination` for a copy that also takes ordinary writes.
     #[schema(value_type = String)]
     pub role: &'static str,
     /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`.
@@ -26,9 +27,17 @@ pub struct SiteStatus {
     /// The remote and its bucket, if the bucket has a rule.
     #[schema(required = true)]
     pub destination: Option<String>,
+    /// The bucket of which this one is a copy, as `/VOLUME/BUCKET`.
+    #[schema(required = true)]
+    pub source: Option<String>,
+    /// The time up to which the destination has all changes, unless it is incomplete.
+    #[schema(required = true)]
+    pub complete_at: Option<String>,
+    /// The names of the bucket settings in which the two sites differ.
+    pub differing_settings: Vec<String>,
     /// The time between the rounds of a mirror, or 0.
     pub interval_seconds: u64,
-    /// The age of the oldest change that has yet to be sent.
+    /// The age of the oldest change that has yet to be sent. In a copy, the age of `completeAt`.
     pub lag_seconds: u64,
     /// The number of keys that wait to be sent.
     pub pending_keys: u64,
@@ -67,11 +76,20 @@ impl From<&om::BucketSite> for SiteStatus {
             (role.sends(), "current"),
         ];
         let kept = |it: &om::KeptSnapshot| KeptSnapshot { name: it.name.clone(), base: present(&it.base) };
+        let om::SiteProgress { complete_ms, differing_settings, .. } = site.progress.clone().unwrap_or_default();
+        let partner = site.partner.as_ref();
+        // A rule need not name the volume.
+        let path =
+            partner.filter(|it| !site.is_destination && it.bucket.as_ref().is_some_and(|it| it.volume != S3_VOLUME));
+        let path = path.map_or(format!("/{}", site.destination), om::SitePartner::path);
         Self {
             bucket: site.bucket.as_ref().map(|it| format!("/{}/{}", it.volume, it.bucket)).unwrap_or_default(),
             role: role.name(),
             state: states.into_iter().find_map(|(applies, name)| applies.then_some(name)).unwrap_or("idle"),
-            destination: role.has_rules.then(|| format!("{}/{}", site.remote, site.destination)),
+            destination: role.has_rules.then(|| format!("{}{path}", site.remote)),
+            source: partner.filter(|_| site.is_destination).map(om::SitePartner::path),
+            complete_at: (complete_ms != 0).then(|| Utc::from_ms(complete_ms).to_string()),
+            differing_settings,
             interval_seconds: site.interval_ms / 1000,
             lag_seconds: site.lag_ms / 1000,
             pending_keys: site.pending_keys,
@@ -81,6 +99,14 @@ impl From<&om::BucketSite> for SiteStatus {
             mirrored_at: (site.mirrored_ms != 0).then(|| Utc::from_ms(site.mirrored_ms).to_string()),
             error: present(&site.error),
         }
+    }
+}
+
+impl SiteStatus {
+    /// Returns the sentence that names the differing settings, if there are any.
+    pub fn settings_note(&self) -> Option<String> {
+        let names = Some(self.differing_settings.join(", ")).filter(|names| !names.is_empty())?;
+        Some(format!("the sites differ in these settings: {names}"))
     }
 }
 
@@ -95,9 +121,15 @@ pub(super) fn assess(status: &om::SiteStatus, problems: &mut Vec<Problem>) -> Ve
     if let Some((buckets, SiteStatus { error: Some(error), .. })) = having(|site| site.error.is_some()) {
         problems.push(Code::SiteFailing.with(format!("Replicating {buckets} fails, and is retried: {error}.")));
     }
-    if let Some((buckets, worst)) = having(|site| site.lag_seconds > site.interval_seconds + LAG_MAX_SECONDS) {
-        let lag = duration(worst.lag_seconds);
-        problems.push(Code::SiteLagging.with(format!("The other site lacks up to {lag} of the changes in {buckets}.")));
+    // Any user can pair an ordinary bucket, so only its source reports a problem.
+    let lags =
+        |site: &&SiteStatus| site.role != "destination" && site.lag_seconds > site.interval_seconds + LAG_MAX_SECONDS;
+    if let Some((buckets, worst)) = having(lags) {
+        let (side, lag) = (if worst.source.is_some() { "This" } else { "The other" }, duration(worst.lag_seconds));
+        problems.push(Code::SiteLagging.with(match worst.source.is_some() && worst.complete_at.is_none() {
+            true => format!("This site has had no complete copy of {buckets} for {lag}."),
+            false => format!("{side} site lacks up to {lag} of the changes in {buckets}."),
+        }));
     }
     if let Some((buckets, _)) = having(|site| site.role == "fenced") {
         let text =

@@ -27,7 +27,7 @@ use hyper_util::client::legacy::Builder;
 use tokio_util::sync::CancellationToken;
 
 pub use error::Error;
-pub use pool::{Body, Chunks, Pool};
+pub use pool::{Body, Chunks, Pool, Proxy};
 pub use tls::{ClientIdentity, TlsConfig};
 
 /// The maximum size of a response body in bytes, and how the client handles a longer body.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::TokioExecutor;
 use tokio::sync::Notify;
@@ -35,24 +36,49 @@ pub enum Body {
     Stream(Chunks),
 }
 
-/// Sends requests over a pool of connections. Like [`Client`](crate::Client), it follows no redirect and uses no proxy.
+/// An HTTP proxy that opens tunnels with CONNECT.
+#[derive(Clone, Debug)]
+pub struct Proxy {
+    /// `http://HOST:PORT`.
+    pub address: Uri,
+    /// The value of `Proxy-Authorization`.
+    pub authorization: Option<HeaderValue>,
+}
+
+#[derive(Clone, Debug)]
+enum Route {
+    Direct(Client<HttpsConnector<HttpConnector>, UnsyncBoxBody<Bytes, Error>>),
+    Tunnel(Client<HttpsConnector<Tunnel<HttpConnector>>, UnsyncBoxBody<Bytes, Error>>),
+}
+
+/// Sends requests over a pool of connections. Like [`Client`](crate::Client), it follows no redirect and takes no proxy
+/// from the environment.
 #[derive(Clone, Debug)]
 pub struct Pool {
-    client: Client<HttpsConnector<HttpConnector>, UnsyncBoxBody<Bytes, Error>>,
+    route: Route,
     stall_timeout: Duration,
 }
 
 impl Pool {
-    /// Creates a pool whose transfers may take any time, but fail after `stall_timeout` without progress.
-    pub fn new(tls: &TlsConfig, stall_timeout: Duration) -> Self {
+    /// Creates a pool whose transfers may take any time, but fail after `stall_timeout` without progress. With a
+    /// `proxy`, an `http` URL must have a port.
+    pub fn new(tls: &TlsConfig, proxy: Option<Proxy>, stall_timeout: Duration) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let secure = HttpsConnectorBuilder::new().with_tls_config(tls.rustls().as_ref().clone());
-        let connector = secure.https_or_http().enable_http1().wrap_connector(tcp);
-        let client = Builder::new(TokioExecutor::new()).pool_idle_timeout(IDLE_TIMEOUT).build(connector);
-        Self { client, stall_timeout }
+        let secure = secure.https_or_http().enable_http1();
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder.pool_idle_timeout(IDLE_TIMEOUT);
+        let route = match proxy {
+            None => Route::Direct(builder.build(secure.wrap_connector(tcp))),
+            Some(Proxy { address, authorization }) => {
+                let tunnel = authorization.into_iter().fold(Tunnel::new(address, tcp), Tunnel::with_auth);
+                Route::Tunnel(builder.build(secure.wrap_connector(tunnel)))
+            }
+        };
+        Self { route, stall_timeout }
     }
 
     /// Sends `request`, and returns as soon as the response's headers have arrived, whatever its status code.
@@ -68,7 +94,10 @@ impl Pool {
                 StreamBody::new(chunks.inspect(move |_| sent.notify_one()).map_ok(Frame::data)).boxed_unsync()
             }
         });
-        let mut pending = pin!(self.client.request(request));
+        let mut pending = pin!(match &self.route {
+            Route::Direct(client) => client.request(request),
+            Route::Tunnel(client) => client.request(request),
+        });
         let response = loop {
             tokio::select! {
                 biased;

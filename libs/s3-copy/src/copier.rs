@@ -1,8 +1,10 @@
 //! Makes one key equal in two buckets.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use http::Method;
+use ozone_common::limits::{KEY_LENGTH_MAX, OBJECT_LENGTH_MAX, USER_METADATA_MAX};
 use ozone_common::time::Utc;
 use ozone_s3::replica;
 use quick_xml::escape::escape;
@@ -40,6 +42,8 @@ pub(crate) struct Copier {
     pub source_kind: Kind,
     /// Whether the source has object lock.
     pub has_lock: bool,
+    /// Whether the source is known to send the user metadata with a GET. Apache Ozone sends it only with a HEAD.
+    pub get_has_metadata: AtomicBool,
     pub target: Bucket,
     pub target_kind: Kind,
 }
@@ -58,6 +62,10 @@ impl Copier {
         self.report.add(Finding { outcome, bucket: &self.source.name, key: b"", version: "", detail });
     }
 
+    pub fn is_foreign(&self) -> bool {
+        self.destination == Destination::Foreign
+    }
+
     pub fn may_write(&self) -> bool {
         self.options.mode == Mode::Copy
     }
@@ -69,6 +77,22 @@ impl Copier {
     pub async fn reconcile(&self, key: &[u8], mut source: Vec<Version>, mut target: Vec<Version>) -> Result<()> {
         let mut has_compared = false;
         for replans in 0.. {
+            if self.source_kind != Kind::Objects && source.len() <= VERSIONS_MAX {
+                match self.recognize(key, &mut source, &target).await {
+                    // The key has changed, which the plan finds too.
+                    Err(error) if error.status() == 404 => {}
+                    Err(error) if !error.is_transient() => {
+                        let bucket = &self.source.name;
+                        let detail = &format!("failed to read the metadata: {error}");
+                        self.report.add(Finding { outcome: Outcome::Failed, bucket, key, version: "", detail });
+                        break;
+                    }
+                    outcome => outcome?,
+                }
+            }
+            if replans == 0 && source.len() <= VERSIONS_MAX {
+                self.delete_stale_copies(key, &source, &mut target).await?;
+            }
             let Err((item, error)) = self.run_plan(key, &source, &target, &mut has_compared).await else { break };
             // A write whose response was lost also ends here, because its repetition finds another latest version.
             let has_changed = matches!(error.status(), 404 | 412) && replans < REPLANS_MAX;
@@ -139,20 +163,27 @@ impl<'a> Item<'a> {
 
     /// Starts a request for the version in the source.
     pub fn original(self, method: Method) -> Request<'a> {
-        let id = if self.copier.source_kind == Kind::Objects { "" } else { &self.version.id };
+        let id = self.source_copy_id().unwrap_or(&self.version.id);
+        let id = if self.copier.source_kind == Kind::Objects { "" } else { id };
         self.copier.source.object(method, self.key).optional_query("versionId", id)
     }
 
     /// Starts a request for the version in the target.
     pub fn duplicate(self, method: Method) -> Request<'a> {
-        self.copier
-            .target
-            .object(method, self.key)
-            .query("versionId", self.version.copy_id.as_ref().unwrap_or(&self.version.id))
+        self.copier.target.object(method, self.key).query("versionId", self.target_id())
+    }
+
+    /// Returns the version's ID in the source of an import, if it was replicated there from the target.
+    pub fn source_copy_id(self) -> Option<&'a String> {
+        self.version.copy_id.as_ref().filter(|_| self.copier.destination == Destination::Import)
+    }
+
+    fn target_id(self) -> &'a str {
+        self.version.copy_id.as_ref().filter(|_| self.is_foreign()).unwrap_or(&self.version.id)
     }
 
     pub fn is_foreign(self) -> bool {
-        self.copier.destination == Destination::Foreign
+        self.copier.is_foreign()
     }
 
     /// Starts the request that creates the version in the target, directly above the version `after`.
@@ -175,6 +206,10 @@ impl<'a> Item<'a> {
             ["tagging", "retention", "legal-hold"].into_iter().take(if self.copier.has_lock { 3 } else { 1 })
         {
             match self.original(Method::GET).query(resource, "").fetch().await {
+                Err(error) if error.status() == 403 && self.copier.source.store.is_anonymous() => {
+                    self.copier
+                        .record(Outcome::Warning, &format!("without keys, the {resource} of objects is not copied"));
+                }
                 Err(error) if error.status() == 403 || error.is_transient() => {
                     return Err(Error::invalid(format_args!("cannot read the {resource} of objects: {error}")));
                 }
@@ -193,16 +228,58 @@ impl<'a> Item<'a> {
             }
             Mode::Copy if self.version.is_marker => drop(self.replica_write(Method::DELETE, after)?.fetch().await?),
             Mode::Copy => self.copy_data(after).await?,
-            Mode::DryRun => self.copier.report.add_bytes(self.version.size),
+            Mode::DryRun => {
+                self.predict().await?;
+                self.copier.report.add_bytes(self.version.size);
+            }
             Mode::Verify => {}
         }
         self.record(Outcome::Copied, if self.version.is_marker { "delete marker" } else { "" });
         Ok(())
     }
 
+    /// Fails if copying the version would, as far as its listing and its headers show.
+    async fn predict(self) -> Result<()> {
+        let Self { copier, key, version } = self;
+        if key.len() > KEY_LENGTH_MAX {
+            return Err(Error::invalid(format_args!("the key exceeds the maximum of {KEY_LENGTH_MAX} bytes")));
+        } else if version.size > OBJECT_LENGTH_MAX {
+            return Err(Error::invalid(format_args!("the object exceeds the maximum of {OBJECT_LENGTH_MAX} bytes")));
+        } else if version.is_marker || copier.options.is_quick && !version.is_archived {
+            return Ok(());
+        }
+        let metadata = match self.original(Method::HEAD).fetch().await {
+            Err(error) if error.status() == 400 => return Err(Error::Unreadable(error.into())),
+            head => Metadata(head?.into_parts().0.headers),
+        };
+        // Other stores accept the names of Amazon's archives, but serve the data at once.
+        let may_be_archived = version.is_archived || metadata.0.contains_key("x-amz-archive-status");
+        if may_be_archived && version.size != 0 {
+            let first = self.original(Method::GET).header("range", "bytes=0-0")?;
+            match copier.source.store.retry(|| first.clone().open()).await {
+                Err(error) if error.code() == "InvalidObjectState" => {
+                    let advice = "restore it first, because it cannot be inserted below later versions";
+                    return Err(Error::Unreadable(Error::invalid(format_args!("{error}; {advice}")).into()));
+                }
+                outcome => drop(outcome?),
+            }
+        }
+        if metadata.user_size().0 > USER_METADATA_MAX
+            && metadata.0.values().all(|value| !value.as_bytes().starts_with(b"=?"))
+        {
+            return Err(Error::invalid(format_args!(
+                "the user metadata exceeds the maximum of {USER_METADATA_MAX} bytes"
+            )));
+        }
+        if let Some(loss) = metadata.loss() {
+            self.record(Outcome::Warning, &loss);
+        }
+        Ok(())
+    }
+
     pub async fn remove_marker(self) -> Result<()> {
         if self.copier.may_write() {
-            let id = self.version.copy_id.as_ref().unwrap_or(&self.version.id);
+            let id = self.target_id();
             self.replica_write(Method::DELETE, id)?.query("versionId", id).fetch().await?;
         }
         self.record(Outcome::Updated, "the source no longer has this delete marker");
@@ -241,7 +318,7 @@ impl<'a> Item<'a> {
     async fn changes(self) -> Result<Vec<(&'static str, String)>> {
         let original = Metadata(self.original(Method::HEAD).fetch().await?.into_parts().0.headers);
         let copy = Metadata(self.duplicate(Method::HEAD).fetch().await?.into_parts().0.headers);
-        if let Some(name) = original.immutable_difference(&copy, self.is_foreign())? {
+        if let Some(name) = original.immutable_difference(&copy, self.version.copy_id.is_some() || self.is_foreign())? {
             return Err(Error::invalid(format_args!("the copy differs in {name}")));
         }
         let (tags, mut changes) = (Tags::read(self.original(Method::GET)).await?, Vec::new());

@@ -33,6 +33,9 @@ pub enum Error {
     /// The target would take, or has taken, a replica write for an ordinary one.
     #[error("the target is not O3, has a gateway of 0.1, or needs `ozone admin upgrade finalize`")]
     Unsupported,
+    /// A store has refused temporary keys, and there are newer ones.
+    #[error("the keys have expired")]
+    Renewed,
     /// An argument or a response is malformed, or the two sides disagree.
     #[error("{0}")]
     Invalid(String),
@@ -55,8 +58,13 @@ impl Error {
 
     /// Returns whether the same request may succeed later.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Connection { .. })
+        matches!(self, Self::Connection { .. } | Self::Renewed)
             || matches!(self.status(), 408 | 429 | 500 | 502..=504)
-            || matches!(self.code(), "RequestTimeout" | "IncompleteBody")
+            || matches!(self.code(), "RequestTimeout" | "IncompleteBody" | "InternalError" | "SlowDown")
+    }
+
+    /// Returns whether the store does not know the access key or its secret.
+    pub fn is_login(&self) -> bool {
+        matches!(self.code(), "SignatureDoesNotMatch" | "InvalidAccessKeyId")
     }
 }

@@ -1,16 +1,17 @@
 //! Recognizes the copies in a store that assigns its own version IDs and times.
 //!
 //! A version's copy has a *label* in its user metadata. A delete marker has no metadata, so it is known by its position
-//! after a labelled version.
+//! after a labelled version. A copy whose metadata has no space for a label is known by its size and its ETag.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use http::Method;
 
 use crate::copier::Copier;
 use crate::error::Result;
-use crate::listing::Version;
-use crate::store::text;
+use crate::listing::{Listing, NULL, Version};
+use crate::metadata::Metadata;
+use crate::store::{Bucket, text};
 
 /// The source's time in milliseconds and its version ID, separated by `-`.
 pub(crate) const LABEL: &str = "x-amz-meta-ozone-source";
@@ -27,6 +28,44 @@ struct Origin {
     modified_ms: Option<u64>,
 }
 
+/// Finds the originals of the copies of one key.
+struct Originals<'a> {
+    versions: &'a [Version],
+    indexes: HashMap<String, usize>,
+}
+
+impl<'a> Originals<'a> {
+    fn new(versions: &'a [Version]) -> Self {
+        Self { versions, indexes: versions.iter().map(label).zip(0..).collect() }
+    }
+
+    /// Returns the origin of a version in `bucket`. Its index is below `end`.
+    async fn find(&self, bucket: &Bucket, key: &[u8], copy: &Version, end: usize) -> Result<Origin> {
+        // A version that was imported from this store has its ID and time there.
+        let mut found = Some(label(copy)).filter(|own| self.indexes.contains_key(own));
+        if found.is_none() && !copy.is_marker {
+            let head = match bucket.object(Method::HEAD, key).query("versionId", &copy.id).fetch().await {
+                // It needs a customer's key, so it is no copy.
+                Err(error) if error.status() == 400 => return Ok(Origin::default()),
+                head => Metadata(head?.into_parts().0.headers),
+            };
+            // Another store has its own ETag for encrypted data, and for data that has no MD5 here.
+            let is_like = |original: &&Version| {
+                let has_etag = head.encryption().is_none() && original.storable_etag().is_some();
+                !original.is_marker && original.size == copy.size && (!has_etag || original.etag == copy.etag)
+            };
+            let unlabelled = || {
+                let alike = self.versions[..end].iter().filter(is_like);
+                alike.map(label).rfind(|label| head.is_too_large_for(label))
+            };
+            found = text(&head.0, LABEL).map(str::to_owned).or_else(unlabelled);
+        }
+        let index = found.as_ref().and_then(|label| self.indexes.get(label).copied());
+        let modified_ms = found.and_then(|label| label.split('-').next()?.parse().ok());
+        Ok(Origin { index: index.filter(|index| *index < end), modified_ms })
+    }
+}
+
 impl Copier {
     /// Gives the copies in `target` the identity of their originals, and removes those before the last copy of a version
     /// up to `source[changed]`. Returns whether there is such a copy.
@@ -37,20 +76,13 @@ impl Copier {
         target: &mut Vec<Version>,
         changed: usize,
     ) -> Result<bool> {
-        let indexes: HashMap<_, _> = source.iter().map(label).zip(0..).collect();
-        let (mut origins, mut end) = (Vec::new(), source.len());
+        let (originals, mut origins, mut end) = (Originals::new(source), Vec::new(), source.len());
         for copy in target.iter().rev() {
-            // A version that was imported from this store has its ID and time there.
-            let mut found = Some(label(copy)).filter(|own| indexes.contains_key(own));
-            if found.is_none() && !copy.is_marker {
-                let head = self.target.object(Method::HEAD, key).query("versionId", &copy.id).fetch().await?;
-                found = text(head.headers(), LABEL).map(str::to_owned);
-            }
             // A late duplicate hides the newer versions below it, which are therefore copied again.
-            let index = found.as_ref().and_then(|label| indexes.get(label).copied()).filter(|index| *index < end);
-            origins.push(Origin { index, modified_ms: found.and_then(|label| label.split('-').next()?.parse().ok()) });
-            end = index.unwrap_or(end);
-            if index.is_some_and(|index| index <= changed) {
+            let origin = originals.find(&self.target, key, copy, end).await?;
+            origins.push(origin);
+            end = origin.index.unwrap_or(end);
+            if origin.index.is_some_and(|index| index <= changed) {
                 break;
             }
         }
@@ -58,6 +90,74 @@ impl Copier {
         target.drain(..target.len() - origins.len());
         assign(source, target, &origins);
         Ok(end <= changed && end < source.len())
+    }
+
+    /// Returns the copies in `target` whose originals had one of the `times`, and are no longer in `source`.
+    pub async fn erased_copies<'v>(
+        &self,
+        key: &[u8],
+        (source, target): (&[Version], &'v [Version]),
+        times: &HashSet<u64>,
+    ) -> Result<Vec<&'v Version>> {
+        let (originals, mut erased) = (Originals::new(source), Vec::new());
+        for copy in target {
+            let Origin { index, modified_ms } = originals.find(&self.target, key, copy, source.len()).await?;
+            erased.extend((index.is_none() && modified_ms.is_some_and(|ms| times.contains(&ms))).then_some(copy));
+        }
+        Ok(erased)
+    }
+
+    /// For an import, gives the versions that were replicated from the target the identity that they have there.
+    pub async fn recognize(&self, key: &[u8], source: &mut Vec<Version>, target: &[Version]) -> Result<()> {
+        let originals = Originals::new(target);
+        // An import has made the copies of these, and replication the others.
+        let is_own = |version: &Version| version.id == NULL || originals.indexes.contains_key(&label(version));
+        let own: HashSet<_> = source.iter().filter(|version| is_own(version)).map(label).collect();
+        if target.iter().all(|version| own.contains(&label(version))) {
+            return Ok(());
+        }
+        let (mut distinct, mut origins, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+        for copy in source.iter() {
+            let origin = originals.find(&self.source, key, copy, target.len()).await?;
+            // A timeout can leave a version twice.
+            if origin.index.is_none_or(|index| seen.insert(index)) {
+                distinct.push(copy.clone());
+                origins.push(origin);
+            }
+        }
+        if origins.iter().zip(&distinct).all(|(origin, copy)| origin.index.is_none() || is_own(copy) && copy.id != NULL)
+        {
+            return Ok(());
+        }
+        *source = distinct.clone();
+        assign(target, source, &origins);
+        for ((version, listed), origin) in source.iter_mut().zip(distinct).zip(origins) {
+            let is_unknown = origin.index.is_none() && version.id.starts_with(' ');
+            if is_unknown || label(version) == label(&listed) {
+                *version = listed;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the newest versions of a key in another store, and whether it has no others. MinIO stores `a/b` beside
+    /// `a`, but does not list it. Only its latest version can be seen then, and the flag for that is returned too.
+    pub async fn foreign_versions(&self, key: &[u8], count: usize) -> Result<(Vec<Version>, bool, bool)> {
+        let (versions, is_whole) = Listing::newest(&self.target, self.target_kind, key, count).await?;
+        if !versions.is_empty() || !key.contains(&b'/') {
+            return Ok((versions, is_whole, false));
+        }
+        let Some(head) = self.target.object(Method::HEAD, key).find_latest().await? else {
+            return Ok((versions, true, false));
+        };
+        let latest = Version {
+            id: text(&head, "x-amz-version-id").unwrap_or(NULL).to_owned(),
+            etag: text(&head, "etag").unwrap_or_default().trim_matches('"').to_owned(),
+            is_marker: text(&head, "x-amz-delete-marker") == Some("true"),
+            size: Metadata(head).number("content-length").unwrap_or(0),
+            ..Version::default()
+        };
+        Ok((vec![latest], true, true))
     }
 }
 

@@ -41,6 +41,8 @@ pub struct Options {
     pub is_quick: bool,
     /// Whether only versioning and object lock are copied, of all settings.
     pub skips_settings: bool,
+    /// Whether unchanged copies are deleted if the source no longer has their versions.
+    pub deletes: bool,
     /// Whether the source's ETags only look like MD5s.
     pub has_opaque_etags: bool,
     /// The key in the target's KMS that replaces all keys of the source's.
@@ -71,8 +73,8 @@ impl Import {
     /// # Errors
     /// Fails if the buckets cannot be listed. All other failures go to the report.
     pub async fn all_buckets(&self) -> Result<()> {
-        for name in listing::buckets(&self.source).await? {
-            self.bucket(&name, &name).await;
+        for (name, region) in listing::buckets(&self.source).await? {
+            self.copy_bucket(Bucket::new(&self.source.in_region(&region), &name), &name).await;
         }
         Ok(())
     }
@@ -81,14 +83,19 @@ impl Import {
     ///
     /// cancel-safe: each version is committed whole or not at all, but multipart uploads may remain.
     pub async fn bucket(&self, source: &str, target: &str) {
+        self.copy_bucket(Bucket::new(&self.source, source), target).await;
+    }
+
+    async fn copy_bucket(&self, source: Bucket, target: &str) {
         let mut copier = Copier {
             options: self.options.clone(),
             limits: self.limits.clone(),
             report: self.report.clone(),
             destination: Destination::Import,
-            source: Bucket::new(&self.source, source),
+            source,
             source_kind: Kind::Absent,
             has_lock: false,
+            get_has_metadata: false.into(),
             target: Bucket::new(&self.target, target),
             target_kind: Kind::Absent,
         };
@@ -135,6 +142,11 @@ async fn copy_keys(copier: &Arc<Copier>) -> Result<()> {
     let (mut next_copy, mut highest, mut is_permitted) = (copies.next().await?, Vec::new(), false);
     loop {
         let original = originals.next().await?;
+        if options.deletes && original.is_none() && highest.is_empty() && next_copy.is_some() {
+            return Err(Error::invalid(
+                "the source is empty, so --delete would remove every copy; delete them yourself",
+            ));
+        }
         while let Some(copy) = next_copy.take_if(|(key, _)| original.as_ref().is_none_or(|(next, _)| *key < *next)) {
             tasks.spawn(copy.1.len(), report_unless_listed_later(copier.clone(), copy)).await?;
             next_copy = copies.next().await?;

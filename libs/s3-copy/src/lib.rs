@@ -8,11 +8,14 @@
 //!   import     walks both `listing`s of a bucket, and copies its `settings`
 //!   replicate  sends the changes of one key to a `remote`, which may be `foreign`
 //!   copier     makes one key equal on both sides, according to its `plan`
+//!   erase      removes or hides the copies of versions that the source no longer has
 //!   transfer   moves the data of one version, with its `metadata`, at the `pace` that the user allows
-//!   store      signs, sends and repeats requests
+//!   store      signs, sends and repeats requests, with its `access`
 //! ```
 
+mod access;
 mod copier;
+mod erase;
 mod error;
 mod foreign;
 mod import;
@@ -27,10 +30,12 @@ mod settings;
 mod store;
 mod transfer;
 
+pub use access::{Access, Credentials, Renew};
 pub use error::Error;
 pub use import::{Import, Mode, Options};
+pub use ozone_s3::upload::STORAGE_CLASSES;
 pub use pace::BANDWIDTH_MIN;
-pub use remote::{Remote, mirror_address};
+pub use remote::Remote;
 pub use replicate::Kept;
 pub use report::{Finding, Outcome, Report};
-pub use store::{Credentials, Handler, Store};
+pub use store::{Handler, Store};

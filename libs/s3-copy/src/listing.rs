@@ -29,8 +29,10 @@ pub(crate) struct Version {
     pub etag: String,
     pub is_marker: bool,
     pub is_latest: bool,
-    /// The ID of the copy, in a target that assigns its own.
+    /// The ID of the copy, in a store that assigns its own.
     pub copy_id: Option<String>,
+    /// Whether it is listed with a storage class whose data must be restored before it can be read.
+    pub is_archived: bool,
 }
 
 impl Version {
@@ -94,6 +96,7 @@ struct Entry {
     is_latest: Option<bool>,
     size: Option<u64>,
     e_tag: Option<String>,
+    storage_class: Option<String>,
 }
 
 /// The keys of a bucket in the order of its pages, which is by name in most stores.
@@ -222,6 +225,7 @@ impl Entry {
             is_marker,
             is_latest: self.is_latest.unwrap_or(true),
             copy_id: None,
+            is_archived: matches!(self.storage_class.as_deref(), Some("GLACIER" | "DEEP_ARCHIVE")),
         })
     }
 }
@@ -237,8 +241,8 @@ fn interleave(versions: &mut [Version]) {
     versions.sort_by_key(|version| !version.is_latest);
 }
 
-/// Returns the names of the user's buckets.
-pub(crate) async fn buckets(store: &Store) -> Result<Vec<String>> {
+/// Returns the names of the user's buckets, each with its region if the store has several.
+pub(crate) async fn buckets(store: &Store) -> Result<Vec<(String, String)>> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Page {
@@ -254,12 +258,15 @@ pub(crate) async fn buckets(store: &Store) -> Result<Vec<String>> {
     #[serde(rename_all = "PascalCase")]
     struct Named {
         name: String,
+        #[serde(default)]
+        bucket_region: String,
     }
     let (mut names, mut token) = (Vec::new(), String::new());
     loop {
-        let page: Page =
-            store.request(Method::GET).optional_query("continuation-token", &token).fetch_document().await?;
-        names.extend(page.buckets.entries.into_iter().map(|bucket| bucket.name));
+        // Amazon lists the regions, and more than 10,000 buckets, only with a limit.
+        let request = store.request(Method::GET).query("max-buckets", PAGE_MAX.to_string());
+        let page: Page = request.optional_query("continuation-token", &token).fetch_document().await?;
+        names.extend(page.buckets.entries.into_iter().map(|bucket| (bucket.name, bucket.bucket_region)));
         match page.continuation_token.filter(|next| !next.is_empty() && *next != token) {
             Some(next) => token = next,
             None => return Ok(names),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
+use ozone_common::limits::USER_METADATA_MAX;
 use ozone_common::time::Utc;
 use ozone_s3::checksum::Algorithm;
 use ozone_s3::signature::canonical_query;
@@ -13,6 +14,7 @@ use quick_xml::escape::escape;
 use serde::Deserialize;
 
 use crate::error::Result;
+use crate::foreign::LABEL;
 use crate::import::Options;
 use crate::store::{Request, parse_time, text, value};
 
@@ -26,7 +28,7 @@ const STORED_HEADERS: [&str; 7] = [
     "expires",
     "x-amz-website-redirect-location",
 ];
-const STORAGE_CLASS: &str = "x-amz-storage-class";
+pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const LOCK_MODE: &str = "x-amz-object-lock-mode";
@@ -58,8 +60,10 @@ impl Tags {
             #[serde(default)]
             value: String,
         }
+        let is_anonymous = get.is_anonymous();
         match get.query("tagging", "").fetch_document::<Tagging>().await {
             Err(error) if error.status() == 501 || error.code() == "NoSuchTagSet" => Ok(Self::default()),
+            Err(error) if error.status() == 403 && is_anonymous => Ok(Self::default()),
             found => Ok(Self(found?.tag_set.tags.into_iter().map(|tag| (tag.key, tag.value)).collect())),
         }
     }
@@ -101,6 +105,29 @@ impl Metadata {
 
     pub fn is_held(&self) -> bool {
         text(&self.0, LEGAL_HOLD) == Some("ON")
+    }
+
+    /// Returns the bytes of the user metadata as Amazon counts them, and the number of its entries.
+    pub fn user_size(&self) -> (usize, usize) {
+        let sizes = self
+            .0
+            .iter()
+            .filter_map(|(name, value)| Some(name.as_str().strip_prefix(USER_PREFIX)?.len() + value.len()));
+        sizes.fold((0, 0), |(bytes, count), size| (bytes + size, count + 1))
+    }
+
+    /// Returns whether the user metadata has no space left for a label. MinIO also counts the prefix of each name.
+    pub fn is_too_large_for(&self, label: &str) -> bool {
+        let (bytes, count) = self.user_size();
+        bytes + count * USER_PREFIX.len() + LABEL.len() + label.len() > USER_METADATA_MAX
+    }
+
+    /// Takes the stored headers from a HEAD of the same version.
+    pub fn complete(&mut self, head: &Self) {
+        for name in head.0.keys().filter(|name| is_stored(name.as_str()) || *name == STORAGE_CLASS) {
+            self.0.remove(name);
+            self.0.extend(head.0.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+        }
     }
 
     /// Returns what the source has and a copy cannot get, if anything.
@@ -153,7 +180,6 @@ impl Metadata {
     }
 
     fn stored(&self) -> Result<HeaderMap> {
-        let is_stored = |name: &str| name.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name);
         let stored = self.0.iter().filter(|(name, _)| is_stored(name.as_str()));
         let mut headers: HeaderMap = stored.map(|(name, value)| (name.clone(), value.clone())).collect();
         // Some stores keep this coding, although it described only the body of the upload.
@@ -164,6 +190,10 @@ impl Metadata {
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("binary/octet-stream"));
         Ok(headers)
     }
+}
+
+fn is_stored(name: &str) -> bool {
+    name.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name)
 }
 
 /// Returns a header's values as O3 shows user metadata: joined, and encoded by RFC 2047 unless they are ASCII.

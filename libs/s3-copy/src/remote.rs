@@ -12,19 +12,14 @@ use ozone_proto::om::v1 as om;
 use ozone_s3::replica;
 use prost::Message;
 
+use crate::access::{Access, Credentials};
 use crate::error::{Error, Result};
 use crate::pace::Limits;
 use crate::settings::Document;
-use crate::store::{Bucket, Credentials, Store, text};
+use crate::store::{Bucket, Store, text};
 
 /// LIMIT: transfers to one remote.
 const TRANSFERS_MAX: usize = 32;
-
-/// Returns the bucket that a mirror's rules name. Without a volume, the address is invalid.
-pub fn mirror_address(rules: &om::SiteRules) -> om::BucketAddress {
-    let (volume, bucket) = rules.destination.split_once('/').unwrap_or(("", &rules.destination));
-    om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() }
-}
 
 /// The client of a remote.
 pub struct Remote {
@@ -43,7 +38,13 @@ impl Remote {
         let om::Remote { endpoint, region, access_key, secret_key, ca_pem, bandwidth, kms_key, .. } = remote.clone();
         let tls = TlsConfig::new((!ca_pem.is_empty()).then_some(ca_pem.as_bytes()), None).map_err(Error::invalid)?;
         let keys = Credentials { access_key, secret_key, session_token: None };
-        let mut store = Store::new(&endpoint, &region, keys, &tls, env)?;
+        if remote.proxy.contains('@') {
+            return Err(Error::invalid("the proxy of a remote cannot have a login, because admins can read it"));
+        }
+        let proxy = Some(remote.proxy.clone()).filter(|proxy| !proxy.is_empty());
+        let is_virtual_hosted = remote.is_virtual_hosted;
+        let access = Access { credentials: Some(keys), proxy, is_virtual_hosted, ..Access::default() };
+        let mut store = Store::new(&endpoint, &region, access, &tls, env)?;
         store.retry_time = retry_time;
         let limits = Limits::new(TRANSFERS_MAX, (bandwidth != 0).then_some(bandwidth));
         Ok(Self { store: store.into(), limits, kms_key: (!kms_key.is_empty()).then_some(kms_key) })
@@ -54,23 +55,12 @@ impl Remote {
         &self.store.endpoint
     }
 
-    /// Checks the destination of the bucket `source`. Returns its description if it is in O3.
+    /// Checks the destination of the versioned bucket `source` with S3's own requests. Returns its description if it is
+    /// in O3.
     ///
     /// # Errors
     /// Fails with the cause if the destination is unreachable, refuses the key or cannot store the source's versions.
     pub async fn probe(&self, rules: &om::SiteRules, source: &str, has_lock: bool) -> Result<Option<om::SitePeer>> {
-        if rules.interval_ms != 0 {
-            return match self
-                .mirror(&om::ApplyMirror { bucket: Some(mirror_address(rules)), ..Default::default() })
-                .await
-            {
-                Ok(reply) => reply.peer.map(Some).ok_or(Error::Unsupported),
-                Err(error) if matches!(error.status(), 400 | 405 | 412 | 501) => {
-                    Err(Error::invalid(format_args!("a mirror needs a bucket with directories in O3: {error}")))
-                }
-                Err(error) => Err(error),
-            };
-        }
         let bucket = Bucket::new(&self.store, &rules.destination);
         // Unlike a HEAD, this request gets the reason for a refusal.
         let is_versioned = Document::read(&bucket, "versioning").await?.texts("/Status").any(|it| it == "Enabled");
@@ -93,7 +83,51 @@ impl Remote {
         }
     }
 
-    /// Sends a step of a mirror's round.
+    /// Describes a bucket in O3, and with `pair` also its side of a pair.
+    ///
+    /// # Errors
+    /// Fails with the cause if the destination is unreachable, refuses the key or is no such bucket.
+    pub async fn describe(
+        &self,
+        address: om::BucketAddress,
+        pair: Option<om::DescribePair>,
+        is_mirror: bool,
+    ) -> Result<om::MirrorReply> {
+        let step = pair.map(om::apply_mirror::Step::Describe);
+        match self.mirror(&om::ApplyMirror { bucket: Some(address), step, ..Default::default() }).await {
+            Ok(reply) if reply.peer.is_none() => Err(Error::Unsupported),
+            Err(error) if matches!(error.status(), 400 | 405 | 412 | 501) => {
+                let need = if is_mirror {
+                    "a mirror needs a bucket with directories in O3"
+                } else {
+                    "a destination with a volume needs O3 0.3; set the rule again without it"
+                };
+                Err(Error::invalid(format_args!("{need}: {error}")))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns whether a bucket has lost the object `key`, which its own lifecycle rules cannot have expired. A refusal
+    /// shows nothing.
+    ///
+    /// # Errors
+    /// Fails if the store is unreachable.
+    pub async fn has_lost(&self, bucket: &str, key: &[u8]) -> Result<bool> {
+        let bucket = Bucket::new(&self.store, bucket);
+        match bucket.object(Method::HEAD, key).fetch().await {
+            Err(error) if error.is_transient() => return Err(error),
+            Err(error) if error.status() == 404 => {}
+            _ => return Ok(false),
+        }
+        match Document::read(&bucket, "lifecycle").await {
+            Ok(rules) => Ok(rules.texts("/Expiration/Days").chain(rules.texts("/Expiration/Date")).next().is_none()),
+            Err(error) if error.is_transient() => Err(error),
+            Err(_) => Ok(true),
+        }
+    }
+
+    /// Sends a step of a pair, or of a mirror's round.
     ///
     /// # Errors
     /// Fails if the mirror refuses the step or stays unreachable.

@@ -12,12 +12,14 @@ use crate::listing::{Kind, Listing, VERSIONS_MAX, Version};
 use crate::plan::{Conflict, Step, plan};
 use crate::remote::Remote;
 use crate::report::{Finding, Outcome, Report};
-use crate::store::{Bucket, Store};
+use crate::store::{Bucket, Store, value};
 
 /// The numbers of newest versions that are listed, until they include one that both sites have.
 const WINDOWS: [usize; 3] = [8, 1000, VERSIONS_MAX];
 /// LIMIT: parts of one object in transfer.
 const PARTS_MAX: usize = 8;
+
+const UNLISTED: &str = "the destination does not list the versions that it has accepted";
 
 /// The versions of a key that the destination can never get, each with the reason.
 pub type Kept = Vec<(String, String)>;
@@ -36,6 +38,8 @@ struct Replication<'a> {
     skips_markers: bool,
     has_compared: bool,
     kept: Kept,
+    /// The versions that another store has accepted, once for each time.
+    uploaded: Vec<String>,
 }
 
 impl Remote {
@@ -58,6 +62,8 @@ impl Remote {
             storage_class: chosen(&rule.storage_class),
             ..Options::default()
         };
+        let name = lease.destination.as_ref().map_or(&rules.destination, |address| &address.bucket);
+        let volume = lease.destination.as_ref().map(|address| value(&address.volume)).transpose()?;
         let copier = Copier {
             options,
             limits: self.limits.clone(),
@@ -66,12 +72,18 @@ impl Remote {
             source: Bucket::new(source, &address.bucket),
             source_kind: Kind::Versions,
             has_lock: false,
-            target: Bucket { is_site: !lease.is_foreign, ..Bucket::new(&self.store, &rules.destination) },
+            get_has_metadata: true.into(),
+            target: Bucket { is_site: !lease.is_foreign, volume, ..Bucket::new(&self.store, name) },
             target_kind: if lease.is_foreign { Kind::ForeignVersions } else { Kind::Versions },
         };
-        Replication { copier, work, skips_markers: rule.skips_markers, has_compared: false, kept: Kept::new() }
-            .run()
-            .await
+        // The rule may have changed since the version was erased.
+        let follows = lease.destination.is_some() || rule.sends_deletes && lease.is_foreign;
+        let kept = match follows && (work.hides_surplus || !work.erased_ms.is_empty()) {
+            true => Box::pin(copier.erase_copies(work, rule.sends_deletes)).await?,
+            false => Kept::new(),
+        };
+        let (skips_markers, uploaded) = (rule.skips_markers, Vec::new());
+        Replication { copier, work, skips_markers, has_compared: false, kept, uploaded }.run().await
     }
 }
 
@@ -93,7 +105,7 @@ impl Replication<'_> {
             }
             let error = match self.run_plan(&tails).await {
                 Ok(true) => return Ok(self.kept),
-                Ok(false) => Error::invalid("the destination does not list the versions that it has accepted"),
+                Ok(false) => Error::invalid(UNLISTED),
                 // A write whose response was lost also ends here, because its repetition finds another latest version.
                 Err(error) if matches!(error.status(), 404 | 412) => error,
                 Err(error) => return Err(error),
@@ -108,10 +120,22 @@ impl Replication<'_> {
     async fn tails(&self) -> Result<Tails> {
         let (copier, key) = (&self.copier, &self.work.key[..]);
         for count in WINDOWS {
-            let ((mut source, is_whole), (mut target, is_target_whole)) = tokio::try_join!(
-                Listing::newest(&copier.source, copier.source_kind, key, count),
-                Listing::newest(&copier.target, copier.target_kind, key, count),
-            )?;
+            let copies = async {
+                match copier.is_foreign() {
+                    true => copier.foreign_versions(key, count).await,
+                    false => Listing::newest(&copier.target, copier.target_kind, key, count)
+                        .await
+                        .map(|it| (it.0, it.1, false)),
+                }
+            };
+            let ((mut source, mut is_whole), (mut target, is_target_whole, is_unlisted)) =
+                tokio::try_join!(Listing::newest(&copier.source, copier.source_kind, key, count), copies)?;
+            // MinIO keeps no history of a folder marker, and an empty object has none that matters.
+            if copier.is_foreign() && key.ends_with(b"/") && source.iter().all(|version| version.size == 0) {
+                source.retain(|version| !(version.is_marker && self.skips_markers));
+                source.drain(..source.len().saturating_sub(1));
+                is_whole = true;
+            }
             let oldest = match &*self.work.oldest_version {
                 "" => Some(source.len()),
                 // The version may have been deleted since.
@@ -122,7 +146,26 @@ impl Replication<'_> {
                 |it: &Version| !(it.is_marker && self.skips_markers) && self.kept.iter().all(|kept| kept.0 != it.id);
             let changed = source[..oldest].iter().filter(|version| is_sent(version)).count();
             source.retain(is_sent);
-            if copier.destination == Destination::Foreign
+            if is_unlisted {
+                copier.identify(key, &source, &mut target, source.len()).await?;
+                // The versions were sent in order, so the destination has all up to its latest.
+                let is_latest =
+                    |it: &Version| target.iter().any(|copy| it.matches(copy) || it.is_marker && copy.is_marker);
+                match source.iter().rposition(is_latest) {
+                    Some(own) => {
+                        let copy_id = target.pop().and_then(|copy| copy.copy_id);
+                        let target = vec![Version { copy_id, ..source[own].clone() }];
+                        return Ok(Tails {
+                            source: source.split_off(own),
+                            target,
+                            changed: changed.saturating_sub(own),
+                        });
+                    }
+                    None if is_whole => return Ok(Tails { source, target, changed }),
+                    None => continue,
+                }
+            }
+            if copier.is_foreign()
                 && !copier.identify(key, &source, &mut target, changed).await?
                 && !(is_whole && is_target_whole)
             {
@@ -145,7 +188,7 @@ impl Replication<'_> {
     async fn run_plan(&mut self, Tails { source, target, changed }: &Tails) -> Result<bool> {
         let item = |version| Item { copier: &self.copier, key: &self.work.key, version };
         let is_changed = |version: &Version| source.iter().take(*changed).all(|older| older.id != version.id);
-        let (is_foreign, mut is_final) = (self.copier.destination == Destination::Foreign, true);
+        let (is_foreign, mut is_final) = (self.copier.is_foreign(), true);
         let (mut latest, mut failure) = (target.last(), None);
         let (compares, known) = (!self.has_compared, self.kept.len());
         for step in plan(source, target) {
@@ -158,7 +201,13 @@ impl Replication<'_> {
                 Step::Reveal(marker, hidden)
                     if compares && !self.skips_markers && source.last().is_some_and(is_changed) =>
                 {
-                    item(marker).remove_marker().await?;
+                    match item(marker).remove_marker().await {
+                        Err(error) if error.code() == "InvalidBucketState" && !is_foreign => {
+                            self.kept.extend(source.last().map(|current| (current.id.clone(), error.to_string())));
+                            break;
+                        }
+                        removed => removed?,
+                    }
                     latest = Some(hidden);
                 }
                 // A marker is known only by its position, which each unreadable version before it has shifted.
@@ -169,10 +218,19 @@ impl Replication<'_> {
                     break;
                 }
                 Step::Copy(version) | Step::Conflict(version, Conflict::Older) => {
+                    // A late duplicate can make a second upload necessary. Any further one would only add a version.
+                    let uploads = self.uploaded.iter().filter(|id| **id == version.id).count();
+                    if uploads > usize::from(!target.is_empty()) {
+                        self.kept.push((version.id.clone(), UNLISTED.to_owned()));
+                        continue;
+                    }
                     // MinIO accepts a marker that hides nothing, but does not store it.
                     let hides_nothing = version.is_marker && latest.is_none_or(|latest| latest.is_marker);
                     match item(version).copy(latest.map_or("", |latest| &latest.id)).await {
-                        Ok(()) => (latest, is_final) = (Some(version), is_final && (!is_foreign || hides_nothing)),
+                        Ok(()) => {
+                            self.uploaded.extend((is_foreign && !version.is_marker).then(|| version.id.clone()));
+                            (latest, is_final) = (Some(version), is_final && (!is_foreign || hides_nothing));
+                        }
                         Err(error @ Error::Unreadable(_)) => self.kept.push((version.id.clone(), error.to_string())),
                         Err(error) => return Err(error),
                     }

@@ -13,6 +13,8 @@ pub enum Outcome {
     Equal,
     /// The target has it, but the source does not, or has another one. It stays.
     Kept,
+    /// The target had a copy that the source no longer has.
+    Deleted,
     /// It was copied with a change that the user must know.
     Warning,
     /// It could not be copied or compared.

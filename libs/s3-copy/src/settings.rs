@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use http::Method;
+use ozone_s3::replica::OBJECT_COUNT;
 use quick_xml::Reader;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
@@ -12,7 +13,7 @@ use crate::copier::Copier;
 use crate::error::{Error, Result};
 use crate::listing::Kind;
 use crate::report::Outcome;
-use crate::store::Bucket;
+use crate::store::{Bucket, text};
 
 /// LIMIT: bytes in a setting. Its comparison takes more memory the deeper it is nested.
 const DOCUMENT_MAX: usize = 1 << 20;
@@ -124,7 +125,14 @@ fn add_xml(values: &mut BTreeSet<(String, String)>, text: &str) -> Result<()> {
 impl Copier {
     /// Creates the target bucket, and gives it what the source's versions need.
     pub async fn prepare(&mut self) -> Result<()> {
-        let versioning = Document::read(&self.source, "versioning").await?;
+        let versioning = match Document::read(&self.source, "versioning").await {
+            Err(error) if error.status() == 403 && self.source.store.is_anonymous() => {
+                self.record(Outcome::Warning, "without keys, only the current versions are copied");
+                Document::default()
+            }
+            found => found?,
+        };
+        self.get_has_metadata = self.is_known_source().await?.into();
         let status = versioning.texts("/Status").next();
         self.source_kind = if status.is_some() { Kind::ForeignVersions } else { Kind::Objects };
         let is_new = self.create_target().await?;
@@ -147,6 +155,16 @@ impl Copier {
         self.copy_settings(&BEFORE_OBJECTS.map(|(name, own)| (name, if is_new { Precedence::Source } else { own })))
             .await;
         Ok(())
+    }
+
+    /// Returns whether the source is O3, MinIO or Amazon's.
+    async fn is_known_source(&self) -> Result<bool> {
+        let headers = match self.source.request(Method::HEAD).fetch().await {
+            Err(error) if error.is_transient() => return Err(error),
+            // The next requests get the reason for a refusal.
+            found => found.map(|response| response.into_parts().0.headers).unwrap_or_default(),
+        };
+        Ok(headers.contains_key(OBJECT_COUNT) || matches!(text(&headers, "server"), Some("MinIO" | "AmazonS3")))
     }
 
     /// Returns whether the bucket was missing.
@@ -239,7 +257,9 @@ impl Copier {
     }
 
     async fn write_setting(&self, resource: &'static str, document: &Document, precedence: Precedence) -> Result<()> {
-        if document.text.trim().is_empty() {
+        // SeaweedFS sends a document without values for a setting that was never made. Only a public access block
+        // says something by that.
+        if document.text.trim().is_empty() || document.values.is_empty() && resource != "publicAccessBlock" {
             return Ok(());
         }
         let existing = self.target_setting(resource).await?.values;

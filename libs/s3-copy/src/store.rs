@@ -1,13 +1,14 @@
 //! Signs, sends and repeats the requests to one S3 store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Bytes, BytesMut};
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Uri};
 use ozone_common::backoff::{Backoff, BackoffPolicy};
@@ -15,11 +16,13 @@ use ozone_common::env::Env;
 use ozone_http_client::{Body, Chunks, Pool, TlsConfig};
 use ozone_s3::replica;
 use ozone_s3::signature::{self, RESERVED, RESERVED_IN_PATH, Signer};
+use parking_lot::Mutex;
 use percent_encoding::percent_encode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::access::{Access, Credentials, Keys, parse_endpoint, parse_proxy, regional_host};
 use crate::error::{Error, Result};
 
 /// LIMIT: time without progress after which a request fails.
@@ -29,25 +32,25 @@ const RETRY_TIME: Duration = Duration::from_secs(60);
 /// LIMIT: bytes in a response that is read into memory. A page of 1,000 encoded keys takes up to 4 MiB.
 const DOCUMENT_MAX: usize = 16 << 20;
 
-/// The keys that sign requests. They contain a secret, so they do not implement `Debug`.
-pub struct Credentials {
-    /// The access key's ID.
-    pub access_key: String,
-    /// The access key's secret.
-    pub secret_key: String,
-    /// The token of a temporary key.
-    pub session_token: Option<String>,
-}
-
 /// Responds to a request without a body, in this process.
 pub type Handler = Box<dyn Fn(http::request::Parts) -> BoxFuture<'static, Response<Chunks>> + Send + Sync>;
 
 enum Transport {
-    Network { pool: Box<Pool>, host: HeaderValue, credentials: Credentials },
+    Network(Network),
     Local(Handler),
 }
 
-/// An S3 store, whose buckets are addressed by path.
+#[derive(Clone)]
+struct Network {
+    pool: Arc<Pool>,
+    scheme: String,
+    host: String,
+    keys: Option<Arc<Keys>>,
+    is_virtual_hosted: bool,
+    pays: bool,
+}
+
+/// An S3 store.
 pub struct Store {
     /// `SCHEME://HOST`.
     pub(crate) endpoint: String,
@@ -59,6 +62,8 @@ pub struct Store {
     has_responded: AtomicBool,
     /// Whether the store has shown that it follows the headers for encryption.
     pub(crate) encrypts: AtomicBool,
+    /// Whether the store has each storage class that was tried.
+    pub(crate) classes: Mutex<BTreeMap<String, bool>>,
 }
 
 /// A bucket in a store.
@@ -67,6 +72,8 @@ pub(crate) struct Bucket {
     pub name: String,
     /// Whether writes are marked as those of site replication.
     pub is_site: bool,
+    /// The volume, in a site that knows pairs.
+    pub volume: Option<HeaderValue>,
 }
 
 /// A request without its body.
@@ -74,31 +81,52 @@ pub(crate) struct Bucket {
 pub(crate) struct Request<'a> {
     store: &'a Store,
     method: Method,
-    path: String,
+    /// The bucket and the key, percent-encoded. Either may be empty.
+    bucket: String,
+    key: String,
     query: Vec<(&'static str, Vec<u8>)>,
     headers: HeaderMap,
+}
+
+/// An error document.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Failure {
+    code: String,
+    #[serde(default)]
+    message: String,
 }
 
 impl Store {
     /// Creates the client of a store, without connecting to it.
     ///
     /// # Errors
-    /// Fails unless `endpoint` is `http://HOST` or `https://HOST`, with an optional port.
-    pub fn new(endpoint: &str, region: &str, credentials: Credentials, tls: &TlsConfig, env: Env) -> Result<Self> {
-        // The error omits the URL, which may contain a password.
-        let invalid = || Error::invalid("expected http://HOST or https://HOST, with an optional port and no user");
-        let uri: Uri = endpoint.parse().map_err(|_| invalid())?;
-        let (Some(scheme @ ("http" | "https")), Some(host), "/", None) =
-            (uri.scheme_str(), uri.authority(), uri.path(), uri.query())
-        else {
-            return Err(invalid());
-        };
-        if host.as_str().contains('@') || host.port().is_none() && host.as_str() != host.host() {
-            return Err(invalid());
+    /// Fails unless `endpoint` is `http://HOST` or `https://HOST`, with an optional port, and the proxy is valid.
+    pub fn new(endpoint: &str, region: &str, access: Access, tls: &TlsConfig, env: Env) -> Result<Self> {
+        let Access { credentials, renew, proxy, is_virtual_hosted, pays } = access;
+        let (scheme, host) = parse_endpoint(endpoint)?;
+        let pool = Arc::new(Pool::new(tls, proxy.as_deref().map(parse_proxy).transpose()?, STALL_TIMEOUT));
+        let keys = credentials.map(|credentials| Arc::new(Keys::new(credentials, renew)));
+        let endpoint = format!("{scheme}://{host}");
+        let network = Network { pool, scheme, host, keys, is_virtual_hosted, pays };
+        Ok(Self::with(endpoint, region, Transport::Network(network), env))
+    }
+
+    /// Returns the client for the buckets in another region.
+    pub(crate) fn in_region(self: &Arc<Self>, region: &str) -> Arc<Self> {
+        let is_name = !region.is_empty() && region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let Transport::Network(network) = &self.transport else { return self.clone() };
+        if !is_name || region == self.region {
+            return self.clone();
         }
-        let pool = Box::new(Pool::new(tls, STALL_TIMEOUT));
-        let transport = Transport::Network { pool, host: value(host.as_str())?, credentials };
-        Ok(Self::with(format!("{scheme}://{host}"), region, transport, env))
+        let network = Network { host: regional_host(&network.host, region), ..network.clone() };
+        let endpoint = format!("{}://{}", network.scheme, network.host);
+        Arc::new(Self::with(endpoint, region, Transport::Network(network), self.env.clone()))
+    }
+
+    /// Returns whether the requests are not signed.
+    pub(crate) const fn is_anonymous(&self) -> bool {
+        matches!(&self.transport, Transport::Network(Network { keys: None, .. }))
     }
 
     /// Creates the client with which a gateway reads from itself. The gateway already repeats its calls.
@@ -116,6 +144,7 @@ impl Store {
             env,
             has_responded,
             encrypts: AtomicBool::new(false),
+            classes: Mutex::default(),
         }
     }
 
@@ -125,7 +154,8 @@ impl Store {
 
     /// Starts a request for the store itself.
     pub(crate) fn request(&self, method: Method) -> Request<'_> {
-        Request { store: self, method, path: "/".to_owned(), query: Vec::new(), headers: HeaderMap::new() }
+        let (bucket, key, query, headers) = Default::default();
+        Request { store: self, method, bucket, key, query, headers }
     }
 
     pub(crate) fn connection_error(&self, source: ozone_http_client::Error) -> Error {
@@ -162,20 +192,12 @@ impl Store {
 
     /// Takes only the code and the message, because AWS repeats the session token in other elements.
     async fn refusal(&self, request: String, response: Response<Chunks>) -> Error {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct Document {
-            code: String,
-            #[serde(default)]
-            message: String,
-        }
         let (head, body) = response.into_parts();
         // A HEAD has no document, and a proxy sends its own.
-        let Document { code, mut message } =
-            self.collect(body).await.and_then(|body| parse(&body)).unwrap_or(Document {
-                code: head.status.as_str().to_owned(),
-                message: head.status.canonical_reason().unwrap_or_default().to_owned(),
-            });
+        let Failure { code, mut message } = self.collect(body).await.and_then(|body| parse(&body)).unwrap_or(Failure {
+            code: head.status.as_str().to_owned(),
+            message: head.status.canonical_reason().unwrap_or_default().to_owned(),
+        });
         if let Some(region) = text(&head.headers, "x-amz-bucket-region").filter(|region| *region != self.region) {
             message += &format!(" (the bucket is in the region {region})");
         }
@@ -185,12 +207,14 @@ impl Store {
 
 impl Bucket {
     pub fn new(store: &Arc<Store>, name: &str) -> Self {
-        Self { store: store.clone(), name: name.to_owned(), is_site: false }
+        Self { store: store.clone(), name: name.to_owned(), is_site: false, volume: None }
     }
 
     /// Starts a request for the bucket itself.
     pub fn request(&self, method: Method) -> Request<'_> {
-        Request { path: format!("/{}", percent_encode(self.name.as_bytes(), RESERVED)), ..self.store.request(method) }
+        let mut request = self.store.request(method);
+        request.headers.extend(self.volume.clone().map(|volume| (HeaderName::from_static(replica::VOLUME), volume)));
+        Request { bucket: percent_encode(self.name.as_bytes(), RESERVED).to_string(), ..request }
     }
 
     /// Starts a request for a key.
@@ -199,11 +223,15 @@ impl Bucket {
         if self.is_site && !request.method.is_safe() {
             request.headers.insert(replica::OTHER_SITE, HeaderValue::from_static("true"));
         }
-        Request { path: format!("{}/{}", request.path, percent_encode(key, RESERVED_IN_PATH)), ..request }
+        Request { key: percent_encode(key, RESERVED_IN_PATH).to_string(), ..request }
     }
 }
 
 impl Request<'_> {
+    pub const fn is_anonymous(&self) -> bool {
+        self.store.is_anonymous()
+    }
+
     pub fn query(mut self, name: &'static str, value: impl AsRef<[u8]>) -> Self {
         self.query.push((name, value.as_ref().to_vec()));
         self
@@ -243,6 +271,20 @@ impl Request<'_> {
         self.submit("").await
     }
 
+    /// Sends a HEAD, and returns the headers of the key's latest version or delete marker, if it has one.
+    pub async fn find_latest(self) -> Result<Option<HeaderMap>> {
+        let attempt = || async {
+            let response = self.clone().exchange(Body::Whole(Bytes::new()), &signature::sha256_hex(b"")).await?;
+            let is_marker = text(response.headers(), "x-amz-delete-marker") == Some("true");
+            match response.status().as_u16() {
+                404 if !is_marker => Ok(None),
+                200 | 404 | 405 => Ok(Some(response.into_parts().0.headers)),
+                _ => Err(self.store.refusal(format!("HEAD at {}", self.store.endpoint), response).await),
+            }
+        };
+        self.store.retry(attempt).await
+    }
+
     /// Like [`Self::fetch`], and parses the response.
     pub async fn fetch_document<T: DeserializeOwned>(self) -> Result<T> {
         parse(self.fetch().await?.body())
@@ -258,43 +300,111 @@ impl Request<'_> {
         let hash = signature::sha256_hex(&body);
         let attempt = || async {
             let (head, chunks) = self.clone().send(Body::Whole(body.clone()), &hash).await?.into_parts();
-            Ok(Response::from_parts(head, self.store.collect(chunks).await?))
+            let (response, is_post) = (self.store.collect(chunks).await?, self.method == Method::POST);
+            // S3 sends the status of a completion before it knows the outcome.
+            if is_post && parse::<Failure>(&response).is_ok() {
+                let response = Response::from_parts(head, stream::iter([Ok(response)]).boxed());
+                return Err(self.store.refusal(format!("POST at {}", self.store.endpoint), response).await);
+            }
+            Ok(Response::from_parts(head, response))
         };
         self.store.retry(attempt).await
     }
 
     async fn send(self, body: Body, payload_hash: &str) -> Result<Response<Chunks>> {
-        let Self { store, method, path, query, mut headers } = self;
-        let resource = query.iter().find(|(_, value)| value.is_empty()).map(|(name, _)| *name);
-        let (query, is_replica_write) = (signature::canonical_query(query), headers.contains_key(replica::VERSION_ID));
-        let build = |endpoint: &str, headers| {
-            let uri = format!("{endpoint}{path}{}{query}", if query.is_empty() { "" } else { "?" });
-            let mut request = http::Request::builder().method(&method).uri(uri).body(body).map_err(Error::invalid)?;
-            *request.headers_mut() = headers;
-            Ok::<_, Error>(request)
-        };
-        let response = match &store.transport {
-            Transport::Local(handler) => handler(build("", headers)?.into_parts().0).await,
-            Transport::Network { pool, host, credentials: Credentials { access_key, secret_key, session_token } } => {
-                let signer = Signer { region: &store.region, access_key, secret: secret_key, now_ms: store.now_ms() };
-                headers.insert(HOST, host.clone());
-                headers.insert("x-amz-date", value(&signer.date())?);
-                headers.insert("x-amz-content-sha256", value(payload_hash)?);
-                if let Some(token) = session_token.as_ref().filter(|token| !token.is_empty()) {
-                    headers.insert("x-amz-security-token", value(token)?);
-                }
-                let authorization = signer.authorization(&method, &path, &query, &headers, payload_hash);
-                headers.insert(AUTHORIZATION, value(&authorization)?);
-                pool.send(build(&store.endpoint, headers)?).await.map_err(|error| store.connection_error(error))?
-            }
-        };
-        store.has_responded.store(true, Ordering::Relaxed);
+        let (store, method) = (self.store, self.method.clone());
+        let resource = self.query.iter().find(|(_, value)| value.is_empty()).map(|(name, _)| *name);
+        let is_replica_write = self.headers.contains_key(replica::VERSION_ID);
+        let response = self.exchange(body, payload_hash).await?;
         if !response.status().is_success() {
             let resource = resource.map(|name| format!(" ?{name}")).unwrap_or_default();
             return Err(store.refusal(format!("{method}{resource} at {}", store.endpoint), response).await);
         }
         if is_replica_write && !response.headers().contains_key(replica::SUPPORTED) {
             return Err(Error::Unsupported);
+        }
+        Ok(response)
+    }
+
+    /// Sends the request once, and returns the response whatever its status.
+    async fn exchange(self, body: Body, payload_hash: &str) -> Result<Response<Chunks>> {
+        let Self { store, method, bucket, key, query, headers } = self;
+        let query = signature::canonical_query(query);
+        let mut request = http::Request::new(body);
+        (*request.method_mut(), *request.headers_mut()) = (method, headers);
+        let address = Address { bucket: &bucket, key: &key, query: &query };
+        let response = match &store.transport {
+            Transport::Local(handler) => {
+                *request.uri_mut() = address.uri("", &address.path())?;
+                handler(request.into_parts().0).await
+            }
+            Transport::Network(network) => network.send(store, request, address, payload_hash).await?,
+        };
+        store.has_responded.store(true, Ordering::Relaxed);
+        Ok(response)
+    }
+}
+
+/// What a request is for. All parts are percent-encoded.
+#[derive(Clone, Copy)]
+struct Address<'a> {
+    bucket: &'a str,
+    key: &'a str,
+    query: &'a str,
+}
+
+impl Address<'_> {
+    fn path(self) -> String {
+        if self.key.is_empty() { format!("/{}", self.bucket) } else { format!("/{}/{}", self.bucket, self.key) }
+    }
+
+    fn uri(self, endpoint: &str, path: &str) -> Result<Uri> {
+        let separator = if self.query.is_empty() { "" } else { "?" };
+        format!("{endpoint}{path}{separator}{}", self.query).parse().map_err(Error::invalid)
+    }
+}
+
+impl Network {
+    /// Addresses, signs and sends a request.
+    async fn send(
+        &self,
+        store: &Store,
+        mut request: http::Request<Body>,
+        address: Address<'_>,
+        payload_hash: &str,
+    ) -> Result<Response<Chunks>> {
+        let (host, path) = match self.is_virtual_hosted && !address.bucket.is_empty() {
+            true => (format!("{}.{}", address.bucket, self.host), format!("/{}", address.key)),
+            false => (self.host.clone(), address.path()),
+        };
+        // A tunnel takes a missing port for that of HTTPS.
+        let lacks_port = self.scheme == "http" && (host.ends_with(']') || !host.contains(':'));
+        let endpoint = format!("{}://{host}{}", self.scheme, if lacks_port { ":80" } else { "" });
+        *request.uri_mut() = address.uri(&endpoint, &path)?;
+        let (method, credentials) = (request.method().clone(), self.keys.as_ref().map(|keys| keys.current()));
+        let headers = request.headers_mut();
+        headers.insert(HOST, value(&host)?);
+        if self.pays {
+            headers.insert("x-amz-request-payer", HeaderValue::from_static("requester"));
+        }
+        if let Some(Credentials { access_key, secret_key, session_token }) = credentials.as_deref() {
+            let signer = Signer { region: &store.region, access_key, secret: secret_key, now_ms: store.now_ms() };
+            headers.insert("x-amz-date", value(&signer.date())?);
+            headers.insert("x-amz-content-sha256", value(payload_hash)?);
+            if let Some(token) = session_token.as_ref().filter(|token| !token.is_empty()) {
+                headers.insert("x-amz-security-token", value(token)?);
+            }
+            let authorization = signer.authorization(&method, &path, address.query, headers, payload_hash);
+            headers.insert(AUTHORIZATION, value(&authorization)?);
+        }
+        let response = self.pool.send(request).await.map_err(|error| store.connection_error(error))?;
+        // Stores differ in their code for expired keys, and a HEAD has none.
+        if let Some((keys, used)) = self.keys.as_ref().zip(credentials)
+            && matches!(response.status().as_u16(), 400 | 403)
+            && keys.replace(&used).await?
+        {
+            store.has_responded.store(true, Ordering::Relaxed);
+            return Err(Error::Renewed);
         }
         Ok(response)
     }

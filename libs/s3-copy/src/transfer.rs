@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_http_client::{Body, Chunks};
 use ozone_s3::checksum::Algorithm;
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::copier::Item;
 use crate::error::{Error, Result};
 use crate::foreign::{LABEL, label};
-use crate::metadata::{Metadata, Tags};
+use crate::metadata::{Metadata, STORAGE_CLASS, Tags};
 use crate::report::Outcome;
 use crate::store::{Request, parse, text, value};
 
@@ -35,8 +35,9 @@ enum Parts {
 
 /// A part in the target.
 struct Part {
-    /// Its bytes in the source.
-    range: std::ops::Range<u64>,
+    length: u64,
+    /// Its offset in the source. Apache Ozone and Ceph do not send it.
+    start: Option<u64>,
     /// The response to its upload.
     headers: HeaderMap,
 }
@@ -96,7 +97,7 @@ impl<'a> Item<'a> {
 
     /// Starts a read that fails if the `null` version was replaced after it was listed.
     fn pinned(self, method: Method) -> Result<Request<'a>> {
-        let etag = Some(&self.version.etag).filter(|etag| !etag.is_empty());
+        let etag = Some(&self.version.etag).filter(|etag| !etag.is_empty() && self.source_copy_id().is_none());
         self.original(method).header("if-match", &etag.map(|etag| format!("\"{etag}\"")).unwrap_or_default())
     }
 
@@ -118,12 +119,54 @@ impl<'a> Item<'a> {
         (is_digest && own_parts == parts && !self.copier.options.has_opaque_etags).then_some(md5)
     }
 
-    fn headers(self, metadata: &Metadata, tags: &Tags) -> Result<HeaderMap> {
+    /// Returns the headers that create the copy, apart from its lock and checksum.
+    async fn headers(self, metadata: &Metadata, tags: &Tags) -> Result<HeaderMap> {
         let mut headers = metadata.to_headers(tags, &self.copier.options)?;
-        if self.is_foreign() {
+        if !self.is_foreign() {
+            return Ok(headers);
+        }
+        // A version that was imported has the label of an earlier original.
+        headers.remove(LABEL);
+        if !Metadata(headers.clone()).is_too_large_for(&label(self.version)) {
             headers.insert(LABEL, value(&label(self.version))?);
         }
+        let own_class = text(&headers, STORAGE_CLASS).filter(|_| self.copier.options.storage_class.is_none());
+        if let Some(class) = own_class.filter(|class| *class != "STANDARD")
+            && !Box::pin(self.has_class(class)).await?
+        {
+            self.record(Outcome::Warning, &format!("the destination has no storage class {class}"));
+            headers.remove(STORAGE_CLASS);
+        }
         Ok(headers)
+    }
+
+    /// Returns whether another store has a storage class. It may refuse an upload before it has read the data, and the
+    /// reason is then lost, so the test sends none.
+    async fn has_class(self, class: &str) -> Result<bool> {
+        let target = &self.copier.target;
+        if let Some(known) = target.store.classes.lock().get(class) {
+            return Ok(*known);
+        }
+        let create = target.object(Method::POST, self.key).query("uploads", "").header(STORAGE_CLASS, class)?;
+        let has_class = match create.fetch_document().await {
+            Ok(Initiated { upload_id }) => {
+                target.object(Method::DELETE, self.key).query("uploadId", &upload_id).fetch().await.map(|_| true)?
+            }
+            Err(error) if error.code() == "InvalidStorageClass" => false,
+            Err(error) => return Err(error),
+        };
+        target.store.classes.lock().insert(class.to_owned(), has_class);
+        Ok(has_class)
+    }
+
+    /// Reads data of this site an additional time, and returns its `Content-MD5`. Under object lock, Amazon takes no
+    /// upload without a digest.
+    async fn content_md5(self, get: Request<'_>) -> Result<HeaderValue> {
+        let (mut chunks, mut md5) = (get.open().await?.into_body(), ozone_md5::Context::default());
+        while let Some(chunk) = chunks.try_next().await.map_err(|it| self.copier.source.store.connection_error(it))? {
+            md5.update(&chunk);
+        }
+        value(&BASE64_STANDARD.encode(md5.finish()))
     }
 
     /// Adds the lock to a request. Only a replica write takes a retention that has ended.
@@ -139,7 +182,7 @@ impl<'a> Item<'a> {
             return Ok(());
         }
         let create = self.copier.target.object(Method::POST, self.key).query("uploads", "");
-        let created = create.headers(self.headers(metadata, &Tags::default())?).fetch().await?;
+        let created = create.headers(self.headers(metadata, &Tags::default()).await?).fetch().await?;
         let Initiated { upload_id } = parse(created.body())?;
         let upload = |method| self.copier.target.object(method, self.key).query("uploadId", &upload_id);
         let part = upload(Method::PUT).query("partNumber", "1").fetch().await;
@@ -152,12 +195,40 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
+    /// Returns the `Content-MD5` for another store, unless the ETag is that.
+    ///
+    /// ORDER: this precedes the read that is sent, because two open reads could wait for each other's memory.
+    async fn missing_digest(self) -> Result<Option<HeaderValue>> {
+        if !self.is_foreign() {
+            return Ok(None);
+        }
+        let head = match self.pinned(Method::HEAD)?.fetch().await {
+            // The read reports that it needs a customer's key.
+            Err(error) if error.status() == 400 => return Ok(None),
+            head => Metadata(head?.into_parts().0.headers),
+        };
+        match self.expected_md5(&head, 0) {
+            Some(_) => Ok(None),
+            None => self.content_md5(self.pinned(Method::GET)?).await.map(Some),
+        }
+    }
+
     async fn copy_whole(self, after: &str) -> Result<Metadata> {
         let size = self.version.size;
         let _slot = self.copier.limits.transfer_slot().await?;
-        let (metadata, chunks) = self.read(self.pinned(Method::GET)?.header(CHECKSUM_MODE, "ENABLED")?).await?;
+        let get = self.pinned(Method::GET)?.header(CHECKSUM_MODE, "ENABLED")?;
+        let digest = Box::pin(self.missing_digest()).await?;
+        let (mut metadata, chunks) = self.read(get).await?;
         if metadata.number("content-length") != Some(size) {
             return Err(Error::invalid(format_args!("the source does not send the {size} bytes that it lists")));
+        }
+        if !self.copier.get_has_metadata.load(Ordering::Relaxed) {
+            match metadata.user_size() {
+                (_, 0) => {
+                    metadata.complete(&Metadata(self.pinned(Method::HEAD)?.fetch().await?.into_parts().0.headers))
+                }
+                _ => self.copier.get_has_metadata.store(true, Ordering::Relaxed),
+            }
         }
         Box::pin(self.check_encryption(&metadata)).await?;
         let body = match size <= BUFFERED_MAX {
@@ -165,9 +236,11 @@ impl<'a> Item<'a> {
             false => Body::Stream(chunks),
         };
         let tags = if metadata.has_tags() { Tags::read(self.original(Method::GET)).await? } else { Tags::default() };
-        let mut headers = self.headers(&metadata, &tags)?;
+        let mut headers = self.headers(&metadata, &tags).await?;
         if let Some(md5) = self.expected_md5(&metadata, 0) {
             headers.insert("content-md5", value(&BASE64_STANDARD.encode(md5))?);
+        } else if let Some(digest) = digest {
+            headers.insert("content-md5", digest);
         }
         if let Some((algorithm, sum)) = metadata.checksum().filter(|(_, sum)| !sum.contains('-')) {
             headers.insert(algorithm.header().clone(), value(sum)?);
@@ -183,7 +256,7 @@ impl<'a> Item<'a> {
         let head = self.pinned(Method::HEAD)?.header(CHECKSUM_MODE, "ENABLED")?.fetch().await?;
         let (metadata, tags) = (Metadata(head.into_parts().0.headers), Tags::read(self.original(Method::GET)).await?);
         self.check_encryption(&metadata).await?;
-        let headers = self.headers(&metadata, &tags)?;
+        let headers = self.headers(&metadata, &tags).await?;
         let mut create = self.copier.target.object(Method::POST, self.key).query("uploads", "").headers(headers);
         if let Some((algorithm, sum)) = self.kept_checksum(&metadata, parts) {
             let kind = if sum.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" };
@@ -209,8 +282,8 @@ impl<'a> Item<'a> {
         let copy = move |number| self.copier.target.store.retry(move || self.copy_part(upload, parts, number));
         let mut copied = stream::iter(1..=count).map(copy).buffered(self.copier.options.jobs).boxed();
         let (mut list, mut digests, mut end) = (String::new(), Vec::new(), 0);
-        while let Some(Part { range, headers }) = copied.try_next().await? {
-            if range.start != end {
+        while let Some(Part { length, start, headers }) = copied.try_next().await? {
+            if start.is_some_and(|start| start != end) || end + length > self.version.size {
                 return Err(Error::invalid("the source's parts do not follow each other"));
             }
             let etag =
@@ -221,7 +294,7 @@ impl<'a> Item<'a> {
                 Some(ETag::Md5 { md5, .. }) if !is_opaque => Some(md5),
                 _ => None,
             });
-            end = range.end;
+            end += length;
             list += &format!("<Part><PartNumber>{}</PartNumber><ETag>{}</ETag>", digests.len(), escape(etag));
             if let Some((algorithm, _)) = checksum
                 && let Some(sum) = text(&headers, algorithm.header().as_str())
@@ -229,6 +302,11 @@ impl<'a> Item<'a> {
                 list += &format!("<{0}>{1}</{0}>", algorithm.element(), escape(sum));
             }
             list += "</Part>";
+        }
+        if end != self.version.size {
+            return Err(Error::invalid(format_args!(
+                "the source's parts have {end} bytes, which is less than it lists"
+            )));
         }
         let expected = self.expected_md5(metadata, count).filter(|_| parts == Parts::Original(count));
         let digests: Option<Vec<_>> = digests.into_iter().collect();
@@ -256,24 +334,22 @@ impl<'a> Item<'a> {
                 get.header("range", &format!("bytes={}-{}", end_of(number - 1), end_of(number) - 1))?
             }
         };
+        let digest = if self.is_foreign() { Some(Box::pin(self.content_md5(get.clone())).await?) } else { None };
         let (metadata, chunks) =
             self.read(get.header(CHECKSUM_MODE, if self.is_foreign() { "ENABLED" } else { "" })?).await?;
-        // An empty last part has no valid range, and an only part needs none.
-        let range = match (metadata.number("content-length"), range_of(&metadata.0)) {
-            (Some(0), _) => size..size,
-            (Some(length), None) => 0..length,
-            (Some(length), Some(range)) if range.end - range.start == length => range,
+        let (length, start) = match (metadata.number("content-length"), range_of(&metadata.0)) {
+            // An empty last part has no valid range.
+            (Some(length @ 0), _) | (Some(length), None) => (length, None),
+            (Some(length), Some(range)) if range.end - range.start == length => (length, Some(range.start)),
             _ => return Err(Error::invalid(format_args!("the source does not send the length of part {number}"))),
         };
         let put = self.copier.target.object(Method::PUT, self.key).query("uploadId", upload);
         let mut put = put.query("partNumber", number.to_string());
+        put = put.headers(digest.map(|digest| (HeaderName::from_static("content-md5"), digest)).into_iter().collect());
         if let Some((algorithm, sum)) = metadata.checksum().filter(|_| self.is_foreign()) {
             put = put.headers(HeaderMap::from_iter([(algorithm.header().clone(), value(sum)?)]));
         }
-        Ok(Part {
-            headers: put.upload(range.end - range.start, Body::Stream(chunks)).await?.into_parts().0.headers,
-            range,
-        })
+        Ok(Part { length, start, headers: put.upload(length, Body::Stream(chunks)).await?.into_parts().0.headers })
     }
 
     /// Reads the version from both sides, and fails at the first difference.

@@ -18,6 +18,12 @@ pub const AFTER: &str = "x-amz-ozone-replica-after";
 pub const SUPPORTED: &str = "x-ozone-replica-writes";
 /// Marks any write of site replication. A replica takes only such writes, and a primary none.
 pub const OTHER_SITE: &str = "x-amz-ozone-replica-site";
+/// The volume of the bucket, in all requests to a site that knows pairs. It also gives the bucket's writer its rights.
+pub const VOLUME: &str = "x-amz-ozone-replica-volume";
+/// Makes a DeleteObject report that the source has erased the version [`VERSION_ID`].
+pub const ERASED: &str = "x-amz-ozone-replica-erased";
+/// The response header of HeadObject and GetObject for an import's unchanged copy.
+pub const IS_COPY: &str = "x-ozone-copy";
 /// The response header of HeadBucket that describes the bucket to its source.
 pub const PEER: &str = "x-ozone-site";
 /// The response header of HeadBucket that every release of O3 sends.

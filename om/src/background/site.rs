@@ -1,7 +1,7 @@
 //! Checks the destinations of site replication, and advances the scans and rounds. Each bucket has its own tasks, so
 //! that an unreachable remote delays nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Step, run};
 use crate::core::command::SiteCommand;
-use crate::core::site::{Site, roles};
+use crate::core::site::{Site, queue, roles, status};
 use crate::log::Log;
 use crate::service::Om;
+use crate::service::site_probe::Probe;
 use crate::tables::site::{self, RemoteRow};
 
 const POLL_MS: u64 = 500;
@@ -53,7 +54,8 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
     let read = om.read_blocking(move |view| {
         let describe = |site: Site| {
             let remote = site.role.has_rules.then(|| site.remote(view)).transpose()?;
-            Ok((site.id, (site.can_advance(view, now_ms)?, remote, site)))
+            let has_news = site.is_unconfirmed() && status::backlog(view, &site, now_ms)?.is_empty;
+            Ok((site.id, (site.can_advance(view, now_ms)?, has_news, remote, site)))
         };
         Site::all(view)?.into_iter().map(describe).collect::<Result<BTreeMap<_, _>, _>>()
     });
@@ -61,7 +63,9 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
     let (now, mut running, mut sites) = (om.env.clock.boot(), running.lock(), om.sites());
     running.retain(|_, task| !task.is_finished());
     sites.buckets.retain(|id, _| all.contains_key(id));
-    for (id, (can_advance, remote, site)) in all {
+    let remotes: BTreeSet<_> = all.values().filter_map(|(_, _, it, _)| Some(&it.as_ref()?.0.remote.name)).collect();
+    sites.clients.retain(|name, _| remotes.contains(name));
+    for (id, (can_advance, has_news, remote, site)) in all {
         let tracked = sites.buckets.entry(id).or_default();
         if can_advance || site.state.mirror.incoming.as_ref().is_some_and(|incoming| incoming.is_promoting) {
             let start = || AbortOnDropHandle::new(om.tasks.spawn(advance(om.clone(), id)));
@@ -70,7 +74,11 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
             tracked.failure = None;
         }
         tracked.probe.take_if(|(checked, _)| remote.as_ref().is_none_or(|(_, revision)| revision != checked));
-        if let Some((remote, revision)) = remote.filter(|_| tracked.probe.is_none() || tracked.next_probe <= now) {
+        // A working destination learns at once that it has become complete.
+        let is_due = tracked.probe.as_ref().is_none_or(|(_, last)| {
+            tracked.next_probe <= now || has_news && last.obstacle.is_none() && last.gap.is_none()
+        });
+        if let Some((remote, revision)) = remote.filter(|_| is_due) {
             let start = || AbortOnDropHandle::new(om.tasks.spawn(probe(om.clone(), site, remote, revision)));
             running.entry((id, Job::Probe)).or_insert_with(start);
         }
@@ -84,16 +92,26 @@ async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {
             let now_ms = om.now_ms();
             let read = om.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
-                Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, site.state.mirror.incoming))
+                let scan = queue::next_digests(&site, now_ms).map(|read| site.remote(view).map(|it| (read, it)));
+                Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, scan.transpose()?, site))
             });
-            match read.await? {
-                (true, _) => om.propose_site(SiteCommand::Advance(id)).await?,
+            let (can_advance, scan, site) = read.await?;
+            match (scan, site.state.mirror.incoming.clone()) {
+                (Some((read, (remote, revision))), _) => {
+                    // The check decides whether this site may send, and may restart the scan.
+                    if om.sites().buckets.get(&id).is_none_or(|tracked| tracked.passed_probe(revision).is_none()) {
+                        return Ok(());
+                    }
+                    let copies = om.partner_digests(&site, remote, read.clone()).await?;
+                    om.propose_site(SiteCommand::Scan(id, revision, Box::new((read, copies)))).await?;
+                }
+                _ if can_advance => om.propose_site(SiteCommand::Advance(id)).await?,
                 (_, Some(incoming)) if incoming.is_promoting => om.undo_round(id, incoming).await?,
                 _ => return Ok::<_, Error>(()),
             }
         }
     };
-    let failure = steps.await.err().map(|error| error.message);
+    let failure = steps.await.err().filter(|error| error.code != ErrorCode::KeyChanged).map(|error| error.message);
     let previous = std::mem::replace(&mut om.sites().buckets.entry(id).or_default().failure, failure.clone());
     if let Some(error) = failure {
         if previous.is_none() {
@@ -107,17 +125,22 @@ async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: 
     let (id, bucket) = (site.id, &site.address);
     let check = async {
         let rules = om.read_blocking(move |view| Site::at_revision(view, id, revision)?.rules(view)).await?;
-        let probe = om.probe(&site, &rules, remote).await;
+        let mut probe = om.probe(&site, &rules, remote.clone(), false).await;
         // ORDER: a promotion is recorded before the check can let a worker send.
         if let Some(peer) = probe.peer.filter(|peer| roles::is_news(&site, *peer)) {
             om.propose_site(SiteCommand::NotePeer(id, revision, peer)).await?;
         }
-        om.job_refusal(id, SettingKind::SiteRules).await?.map_or(Ok(probe), Err)
+        om.job_refusal(id, SettingKind::SiteRules).await?.map_or(Ok(()), Err)?;
+        let site = om.read_blocking(move |view| Site::at_revision(view, id, revision)).await?;
+        if probe.obstacle.is_none() && site.role.sends() {
+            probe.gap = om.follow_probe(&site, &rules, (remote, revision), &probe).await?;
+        }
+        Ok::<_, Error>(probe)
     };
     let probe = match check.await {
         Ok(probe) => probe,
         Err(error) if error.code == ErrorCode::KeyChanged => return,
-        Err(error) => crate::service::site::Probe { obstacle: Some(error.message), ..Default::default() },
+        Err(error) => Probe { obstacle: Some(error.message), ..Default::default() },
     };
     let (obstacle, mut sites) = (probe.obstacle.clone().filter(|_| site.role.sends()), om.sites());
     let tracked = sites.buckets.entry(id).or_default();

@@ -109,7 +109,7 @@ fn list_keys(test: &MeteredBucket, expected: usize, prefix: &'static str, delimi
 fn list_versions(test: &MeteredBucket, expected: usize) {
     read_pages(test, expected, |view, address, (key_marker, version_marker)| {
         let request = om::ListVersions { key_marker, version_marker, limit: LIMIT, ..Default::default() };
-        let page = version::list(view, address, &request)?;
+        let page = version::list(view, address, &request, false)?;
         Ok((page.versions.len(), page.truncated.then_some((page.last_key, page.last_version))))
     });
 }

@@ -334,7 +334,7 @@ impl Checker {
                 self.violations.push(format!("{name} has a row of generation {}", row.generation));
             }
             self.usage.entry((id, 0)).or_default().add_version(&row);
-            let is_first = previous_key.replace((id, key.clone())) != Some((id, key.clone()));
+            let is_first = !row.is_hidden() && previous_key.replace((id, key.clone())) != Some((id, key.clone()));
             if is_first && !is_marker && key::get(view, bucket, &key)?.is_none() {
                 self.violations.push(format!("{name} is the latest version, but the key has no current row"));
             }

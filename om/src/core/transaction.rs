@@ -25,6 +25,7 @@ use super::freed::Freed;
 use super::grants::per_user::UserCounts;
 use super::identity::access_rules;
 use super::lifecycle::index::Updates;
+use super::site::queue::Erased;
 use super::site::roles::Writer;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
@@ -79,6 +80,8 @@ pub(crate) struct Tx<'a> {
     pub(super) queued_events: u16,
     /// Whether this command's deletes are lifecycle expirations.
     pub(super) is_expiry: bool,
+    /// The versions that this command has deleted for good from buckets with a role in site replication.
+    pub(super) erased: Vec<Erased>,
     /// The items whose entries in the expiry index this command updates.
     pub(super) expiry_updates: Updates,
     /// The buckets whose work this command may change.
@@ -184,6 +187,7 @@ impl<'a> Tx<'a> {
             scope_rows: BTreeMap::new(),
             queued_events: 0,
             is_expiry: false,
+            erased: Vec::new(),
             expiry_updates: Updates::new(),
             ledgers: BTreeMap::new(),
             changed_directories: BTreeSet::new(),

@@ -4,7 +4,7 @@ use ozone_common::Error;
 use ozone_common::acl::{ACL_LENGTH_MAX, Entry};
 use ozone_common::name::{BucketName, VolumeName, split_snapshot};
 use ozone_proto::om::v1 as om;
-use ozone_s3_copy::{BANDWIDTH_MIN, mirror_address};
+use ozone_s3_copy::BANDWIDTH_MIN;
 use prost::Message;
 
 use super::convert;
@@ -16,6 +16,8 @@ use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 const REMOTE_BYTES_MAX: usize = 64 << 10;
 const RULES_BYTES_MAX: usize = 32 << 10;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// LIMIT: bytes in the update of a pair.
+const UPDATE_BYTES_MAX: usize = 4 << 10;
 /// LIMIT: rules of a bucket. Each write evaluates them.
 const RULES_MAX: usize = 100;
 /// LIMIT: the shortest time between two rounds of a mirror.
@@ -60,14 +62,23 @@ pub fn check_site_rules(rules: &om::SiteRules) -> Result<(), Error> {
         _ if !(1..=RULES_MAX).contains(&rules.rules.len()) || rules.encoded_len() > RULES_BYTES_MAX => {
             return Err(Error::invalid(format!("expected 1 to {RULES_MAX} rules, in at most {RULES_BYTES_MAX} bytes")));
         }
+        0 if rules.destination.contains('/') => convert::address(Some(rules.destination_address())).map(drop),
         0 => BucketName::new(rules.destination.as_str()).map(drop),
         _ if !rules.destination.contains('/') => {
             return Err(Error::invalid("only a bucket with directories has a schedule"));
         }
-        INTERVAL_MIN_MS.. if is_whole => convert::address(Some(mirror_address(rules))).map(drop),
-        _ => return Err(Error::invalid("a mirror copies the whole bucket, at most once per second")),
+        INTERVAL_MIN_MS.. if is_whole => convert::address(Some(rules.destination_address())).map(drop),
+        _ => return Err(Error::invalid("a mirror copies the whole bucket as it is, at most once per second")),
     };
     destination.map_err(|error| Error::invalid(format!("invalid destination: {}", error.message)))
+}
+
+/// Validates what a source reports, because the destination stores and shows it.
+pub fn check_pair_update(update: &om::UpdatePair) -> Result<(), Error> {
+    if update.encoded_len() > UPDATE_BYTES_MAX {
+        return Err(Error::invalid(format!("the update of a pair exceeds {UPDATE_BYTES_MAX} bytes")));
+    }
+    convert::address(update.source.as_ref().and_then(|source| source.bucket.clone())).map(drop)
 }
 
 /// Validates an entry that another site has sent.

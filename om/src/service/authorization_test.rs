@@ -166,7 +166,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens CreateExpiringKey SetKeyExpiry"),
     (
         "rcsKW",
-        "PutPolicy ListPolicies ListUsers ChangeIdentity PutRemote CheckRemote DeleteRemote ListRemotes ChangeSite",
+        "PutPolicy ListPolicies ListUsers ChangeIdentity PutRemote CheckRemote DeleteRemote ListRemotes ChangeSite \
+         VerifySite",
     ),
     ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks NarrowPin UnpinBlocks ListDeleteHolds"),

@@ -219,9 +219,11 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn list_versions(&self, context: &Context<'_>, request: om::ListVersions) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
+        let is_for_site = context.identity.is_other_site || context.identity.is_site_worker;
         self.read_blocking_checked(context, move |view, permissions| {
-            let page =
-                list_permitted(view, permissions, &request.prefix, |view| version::list(view, &address, &request))?;
+            let page = list_permitted(view, permissions, &request.prefix, |view| {
+                version::list(view, &address, &request, is_for_site)
+            })?;
             Ok(reply(Op::Versions(page)))
         })
         .await

@@ -1,4 +1,4 @@
-//! Applies the rounds that a mirror receives, and undoes an unfinished one when the mirror is promoted.
+//! Runs the steps that a source sends to its destination, and undoes an unfinished round when a mirror is promoted.
 
 use std::sync::Arc;
 
@@ -6,15 +6,17 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::om::v1::{self as om, apply_mirror, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{CommitKey, SiteCommand};
 use crate::core::directories::tree::require_fso_layout;
 use crate::core::site::placement::{self, Step, Wanted};
-use crate::core::site::{Site, pages, rounds};
+use crate::core::site::{Site, digests, pages, pair, rounds};
 use crate::log::Log;
-use crate::prepare::{convert, operations::Action, site::wanted};
+use crate::prepare::site::{check_pair_update, wanted};
+use crate::prepare::{convert, operations::Action};
 use crate::tables::Feature;
 use crate::tables::site::IncomingRow;
 
@@ -114,39 +116,75 @@ impl<L: Log> Om<L> {
         }
         let site = match found {
             Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => site,
+            Ok(site) if caller.gateway_authorized && !site.is_mirror() => site,
             Err(error) if caller.admin || error.code != ErrorCode::BucketNotFound => return Err(error),
             _ => {
                 let user = caller.user;
                 let text =
-                    format!("user `{user}` may not mirror to it; run `ozone site demote {address} --writer {user}`");
+                    format!("user `{user}` may not replicate to it; run `ozone site demote {address} --writer {user}`");
                 return Err(Error::new(ErrorCode::PermissionDenied, text + " there"));
             }
         };
-        require_fso_layout(&site.bucket, &site.address)?;
+        let mut response = om::MirrorReply { peer: Some(site.as_peer()), ..Default::default() };
+        let Some(step) = request.step else { return Ok(reply(Op::MirrorReply(response))) };
+        let id = site.id;
+        if matches!(step, apply_mirror::Step::Begin(_) | apply_mirror::Step::Page(_) | apply_mirror::Step::File(_)) {
+            require_fso_layout(&site.bucket, &site.address)?;
+        }
         let is_undoing = |it: &IncomingRow| it.is_promoting && !it.is_complete && it.attempt == request.attempt;
         if site.state.mirror.incoming.as_ref().is_some_and(is_undoing) {
             return Err(Error::new(ErrorCode::InvalidBucketState, "the mirror is being promoted"));
         }
         let attempt = Attempt { om: self, id: site.id, attempt: request.attempt };
-        let mut response = om::MirrorReply { peer: Some(site.as_peer()), ..Default::default() };
-        match request.step {
-            None => {}
-            Some(apply_mirror::Step::Begin(round)) => {
+        match step {
+            apply_mirror::Step::Describe(om::DescribePair { seen }) => {
+                response.pair = self.describe_pair(id, address.to_wire(), seen).await?
+            }
+            apply_mirror::Step::Update(update) => {
+                check_pair_update(&update)?;
+                self.propose_site(SiteCommand::UpdatePair(id, Box::new(update))).await?;
+                response.pair = self.describe_pair(id, address.to_wire(), None).await?;
+            }
+            apply_mirror::Step::Digests(read) => {
+                let page = self.read_blocking(move |view| digests::read(view, &Site::get(view, id)?, &read, None));
+                response.digests = match page.await {
+                    // The mirror is at another round.
+                    Err(error) if error.code == ErrorCode::SnapshotNotFound => None,
+                    page => Some(page?),
+                };
+            }
+            apply_mirror::Step::Begin(round) => {
                 (response.attempt, response.is_full) = self.begin_round(site.id, round).await?
             }
-            Some(apply_mirror::Step::Page(page)) => response.missing = attempt.apply(page).await?,
-            Some(apply_mirror::Step::File(entry)) => {
+            apply_mirror::Step::Page(page) => response.missing = attempt.apply(page).await?,
+            apply_mirror::Step::File(entry) => {
                 let data = request.data.unwrap_or_default();
                 self.pool.record(&data.blocks);
                 attempt
                     .place(vec![(0, attempt.wanted(entry)?)], Some(Box::new(self.key_commit(context, data)?)))
                     .await?;
             }
-            Some(apply_mirror::Step::Finish(_)) => {
-                self.propose_site(SiteCommand::Finish(site.id, request.attempt)).await?
-            }
+            apply_mirror::Step::Finish(_) => self.propose_site(SiteCommand::Finish(site.id, request.attempt)).await?,
         }
         Ok(reply(Op::MirrorReply(response)))
+    }
+
+    /// Describes a destination that was requested as `address`, unless the upgrade has not been finalized.
+    async fn describe_pair(
+        &self,
+        id: BucketId,
+        address: om::BucketAddress,
+        seen: Option<LogMark>,
+    ) -> Result<Option<Box<om::PairState>>, Error> {
+        if !Feature::SitePairs.is_in(self.log.layout()?) {
+            return Ok(None);
+        }
+        let cluster = self.cluster;
+        let read = self.read_blocking(move |view| {
+            let site = Site::get(view, id)?;
+            pair::describe(view, &site, om::SitePartner { bucket: Some(address), ..site.as_partner(cluster) }, seen)
+        });
+        Ok(Some(Box::new(read.await?)))
     }
 
     /// Returns the round's attempt, or 0 if it is finished, and whether it compares all entries.

@@ -69,7 +69,9 @@ mod secret;
 mod service_test;
 mod session_order;
 mod setting;
-pub(crate) mod site;
+mod site;
+pub(crate) mod site_probe;
+mod site_verify;
 mod site_work;
 mod snapshot;
 mod status;
@@ -466,6 +468,7 @@ impl<L: Log> Om<L> {
             Op::ListRemotes(_) => self.list_remotes().await,
             Op::ChangeSite(request) => Box::pin(self.change_site(context, request)).await,
             Op::GetSiteStatus(request) => Box::pin(self.get_site_status(request)).await,
+            Op::VerifySite(request) => Box::pin(self.verify_site(request)).await,
             Op::LeaseSites(_) => Box::pin(self.lease_sites(context)).await,
             Op::PullSiteWork(request) => Box::pin(self.pull_site_work(context, request)).await,
             Op::ReadMirror(request) => Box::pin(self.read_mirror(request)).await,

@@ -201,6 +201,12 @@ impl<L: Log> Om<L> {
         };
         let owner = setting::owner(&view, &address)?;
         let has_lists = self.config.enforces_acls() || is_shared;
+        let site_writer = match info.site {
+            Some(_) => {
+                crate::tables::site::get(&view, BucketId(info.id)).map_err(crate::core::CoreError::from)?.mirror.writer
+            }
+            None => String::new(),
+        };
         Ok(reply(Op::BucketFound(om::BucketFound {
             info: Some(info),
             settings,
@@ -209,6 +215,7 @@ impl<L: Log> Om<L> {
             has_public_native_acl,
             tenant,
             log_author,
+            site_writer,
             has_level_two: view.is_strict(StrictLevel::Two)?,
             trash_links: row.map(|row| row.trash_links).unwrap_or_default(),
             takes_replicas: Feature::Work.is_in(self.log.layout()?),

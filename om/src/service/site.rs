@@ -11,64 +11,20 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_s3_copy::Remote;
 use prost::Message;
 
+use super::site_probe::Probe;
 use super::{Context, Om, check_identity_name, reply};
 use crate::core::CoreError;
 use crate::core::command::{Address, Command, SiteCommand};
-use crate::core::site::{Site, remotes, status};
+use crate::core::site::roles::Destination;
+use crate::core::site::{Site, pair, remotes, status};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::prepare::site::{check_remote, check_site_rules};
 use crate::tables::site::RemoteRow;
 
-/// LIMIT: the time that the check of a destination takes. It ends before the request of the user who set the rule.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The result of checking a bucket's destination.
-#[derive(Clone, Default)]
-pub(crate) struct Probe {
-    /// The destination's own description, if it is in O3.
-    pub peer: Option<om::SitePeer>,
-    /// Why it cannot take the bucket's changes.
-    pub obstacle: Option<String>,
-    pub has_wrong_secret: bool,
-}
-
-/// Returns why a bucket in O3 cannot be the destination of `site`.
-fn role_obstacle(site: &Site, peer: om::SitePeer) -> Option<&'static str> {
-    let role = peer.role.unwrap_or_default();
-    if (peer.bucket_id, peer.created_ms) == (site.bucket.id, site.bucket.created_ms) {
-        Some("it is this bucket itself, which would be a loop")
-    } else if role.is_replica || role.receives() && !site.is_mirror() {
-        None
-    } else if role.sends() {
-        Some("it is a primary with a rule of its own, which could form a loop; run `ozone site demote` there")
-    } else {
-        Some("it is not a replica; run `ozone site demote` there")
-    }
-}
-
 impl<L: Log> Om<L> {
     pub(super) fn with_secret(&self, row: RemoteRow) -> Result<om::Remote, Error> {
         Ok(om::Remote { secret_key: self.secrets.reveal_text(String::new(), &row.encrypted)?, ..row.remote })
-    }
-
-    pub(crate) async fn probe(&self, site: &Site, rules: &om::SiteRules, remote: RemoteRow) -> Probe {
-        let mut has_wrong_secret = false;
-        let check = async {
-            let remote = self.with_secret(remote).map_err(|error| error.message)?;
-            let remote = Remote::new(&remote, Duration::ZERO, self.env.clone()).map_err(|error| error.to_string())?;
-            let probe = remote.probe(rules, site.address.bucket.as_str(), site.bucket.lock.is_some());
-            let found = tokio::time::timeout(PROBE_TIMEOUT, probe).await;
-            has_wrong_secret = matches!(&found, Ok(Err(error)) if error.code() == "SignatureDoesNotMatch");
-            found.map_err(|_| format!("no response within {PROBE_TIMEOUT:?}"))?.map_err(|error| error.to_string())
-        };
-        let (peer, reason) = match Box::pin(check).await {
-            Ok(peer) => (peer, peer.and_then(|peer| role_obstacle(site, peer)).map(str::to_owned)),
-            Err(reason) => (None, Some(reason)),
-        };
-        let name =
-            |reason| format!("cannot replicate to `{}` at remote `{}`: {reason}", rules.destination, rules.remote());
-        Probe { peer, obstacle: reason.map(name), has_wrong_secret }
     }
 
     pub(super) async fn put_remote(&self, context: &Context<'_>, request: om::PutRemote) -> Result<Bytes, Error> {
@@ -105,27 +61,54 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let malformed = |error| Error::invalid(format!("malformed replication rules: {error}"));
         let rules = document.map(om::SiteRules::decode).transpose().map_err(malformed)?;
-        let command = |peer| Command::Site(SiteCommand::SetRules(address.clone(), rules.clone(), peer));
-        let Some(new) = &rules else { return self.propose_change(context, command(None)).await };
+        let command = |destination: Option<Destination>| {
+            Command::Site(SiteCommand::SetRules(address.clone(), rules.clone(), destination.map(Box::new)))
+        };
+        let Some(new) = &rules else { return self.remove_site_rules(context, address).await };
         check_site_rules(new)?;
         self.log.require_leader().await?;
         self.log.read_barrier().await?;
         // ORDER: only a caller who may set these rules makes the OM use the remote's key.
-        self.check_commit(context, command(None)).await?;
+        self.check_commit(context, command(Some(Destination { peer: Default::default(), partner: None }))).await?;
         self.check_new_job(context, &address, om::SettingKind::SiteRules, &new.encode_to_vec().into()).await?;
         let (bucket, name) = (address.clone(), new.remote().to_owned());
         let read = self.read_blocking(move |view| Ok((Site::find(view, &bucket)?, remotes::get(view, &name)?)));
         let (site, remote) = read.await?;
-        match self.probe(&site, new, remote).await {
-            Probe { obstacle: Some(reason), .. } => Err(Error::invalid(reason)),
-            // S3 has no roles. An admin's own rule must not leave the destination out of a failover.
-            Probe { peer: Some(peer), .. }
-                if context.identity.protocol != Protocol::S3 && !peer.role.unwrap_or_default().is_replica =>
-            {
-                Err(Error::invalid(format!("`{}` is not a replica; run `ozone site demote` there", new.destination)))
-            }
-            Probe { peer, .. } => self.propose_change(context, command(peer)).await,
+        let Probe { peer, found, obstacle, .. } = self.probe(&site, new, remote, true).await;
+        let refuse = |reason: &str| Err(Error::invalid(format!("`{}` {reason}", new.destination)));
+        let is_replica = peer.and_then(|peer| peer.role).is_some_and(|role| role.is_replica);
+        let taken = found.as_ref().and_then(|found| pair::taken(&site.as_partner(self.cluster), found));
+        // As in S3, an ordinary bucket can have several sources. Only the first is its partner.
+        let partner = found.and_then(|found| found.own).filter(|_| taken.is_none());
+        if let Some(reason) = obstacle {
+            Err(Error::invalid(reason))
+        } else if peer.is_some() && context.identity.protocol != Protocol::S3 && !is_replica {
+            // S3 has no roles. An admin's own rule must keep clients from writing to the copy.
+            refuse("is not a replica; run `ozone site demote` there")
+        } else if let Some(reason) = taken.filter(|_| is_replica) {
+            refuse(&format!("has a source: {reason}"))
+        } else if new.sends_deletes() && peer.is_some() && partner.is_none() {
+            refuse("cannot be paired, which replicating deletes to O3 needs")
+        } else {
+            self.propose_change(context, command(peer.map(|peer| Destination { peer, partner }))).await
         }
+    }
+
+    /// Removes a bucket's rules, and releases its destination if that can be reached.
+    async fn remove_site_rules(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
+        let bucket = address.clone();
+        let read = self.read_blocking(move |view| {
+            let site = Site::find(view, &bucket)?;
+            let is_paired = site.role.sends() && site.is_paired_source();
+            Ok(is_paired.then(|| site.remote(view)).transpose()?.map(|(remote, _)| (site, remote)))
+        });
+        // ORDER: the command's error comes first, because it has checked the caller.
+        let paired = read.await;
+        let response = self.propose_change(context, Command::Site(SiteCommand::SetRules(address, None, None))).await?;
+        if let Err(error) = async { self.release_destination(paired?).await }.await {
+            tracing::warn!(%error, "failed to release a destination; run `ozone site stop` there");
+        }
+        Ok(response)
     }
 
     pub(super) async fn change_site(&self, context: &Context<'_>, request: om::ChangeSite) -> Result<Bytes, Error> {
@@ -159,7 +142,7 @@ impl<L: Log> Om<L> {
         let (now_ms, sites, now) = (self.now_ms(), self.sites().clone(), self.env.clock.boot());
         move |view, site| {
             let found = status::describe(view, site, now_ms)?;
-            Ok(om::BucketSite { error: sites.obstacle(site, found.is_behind, now).unwrap_or(found.error), ..found })
+            Ok(sites.complete(site, found, now))
         }
     }
 }

@@ -4,15 +4,17 @@
 //! what it has already received.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, ClientId};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_s3_copy::Remote;
 use parking_lot::MutexGuard;
 
-use super::site::Probe;
+use super::site_probe::Probe;
 use super::{Context, Om, reply};
 use crate::core::buckets::job::Job;
 use crate::core::command::{Command, SiteCommand};
@@ -44,7 +46,7 @@ pub(crate) struct Tracked {
 
 impl Tracked {
     /// Returns the check of the destination if it has passed for this revision.
-    fn passed_probe(&self, revision: u64) -> Option<&Probe> {
+    pub fn passed_probe(&self, revision: u64) -> Option<&Probe> {
         self.probe.as_ref().filter(|(checked, probe)| *checked == revision && probe.obstacle.is_none()).map(|it| &it.1)
     }
 }
@@ -56,11 +58,28 @@ pub(crate) struct Sites {
     began: Duration,
     worker_seen: Duration,
     pub buckets: BTreeMap<BucketId, Tracked>,
+    /// The client of each remote that has been used, with the remote's revision.
+    pub clients: BTreeMap<String, (u64, Arc<Remote>)>,
 }
 
 impl Sites {
+    /// Adds to the status of a bucket what only the leader knows.
+    pub fn complete(&self, site: &Site, mut status: om::BucketSite, now: Duration) -> om::BucketSite {
+        let checked = self.buckets.get(&site.id).and_then(|tracked| tracked.probe.as_ref());
+        let probe = checked.filter(|(revision, _)| *revision >= site.state.revision).map(|(_, probe)| probe);
+        status.can_switch |= probe.and_then(|probe| probe.peer?.role).is_some_and(|role| role.is_replica);
+        // After a restart, either site may have been restored. Only a check can tell.
+        status.is_behind |= probe.is_none() && site.role.sends();
+        let gap = probe.and_then(|probe| probe.gap.clone());
+        if let Some(progress) = status.progress.as_mut().filter(|_| gap.is_some()) {
+            progress.complete_ms = 0;
+        }
+        status.error = self.obstacle(site, status.is_behind, now).or(gap).unwrap_or(status.error);
+        status
+    }
+
     /// Returns why a bucket makes no progress, if the cause is not one of its keys.
-    pub fn obstacle(&self, site: &Site, is_behind: bool, now: Duration) -> Option<String> {
+    fn obstacle(&self, site: &Site, is_behind: bool, now: Duration) -> Option<String> {
         let Tracked { probe, failure, .. } = self.buckets.get(&site.id)?.clone();
         let probe = probe.filter(|(revision, _)| *revision >= site.state.revision);
         let needs_destination = site.role.sends() && (is_behind || !site.role.is_replica);
@@ -79,7 +98,7 @@ impl<L: Log> Om<L> {
     pub(crate) fn sites(&self) -> MutexGuard<'_, Sites> {
         let (term, now, mut sites) = (self.log.state().term, self.env.clock.boot(), self.sites.lock());
         if sites.term != term {
-            *sites = Sites { term, began: now, worker_seen: now, buckets: BTreeMap::new() };
+            *sites = Sites { term, began: now, worker_seen: now, ..Sites::default() };
         }
         sites
     }
@@ -120,7 +139,9 @@ impl<L: Log> Om<L> {
                 _ => site.bucket.owner.clone(),
             };
             let tracked = sites.buckets.entry(site.id).or_default();
-            let Some(is_foreign) = tracked.passed_probe(revision).map(|probe| probe.peer.is_none()) else { continue };
+            let Some(probe) = tracked.passed_probe(revision) else { continue };
+            let is_foreign = probe.peer.is_none();
+            let destination = probe.found.as_ref().and_then(|found| found.own.as_ref()?.bucket.clone());
             // Another store would keep the versions of both workers.
             if leases.len() == LEASED_MAX || tracked.expires > now || is_foreign && has_earlier_leases {
                 continue;
@@ -136,6 +157,7 @@ impl<L: Log> Om<L> {
                 round: rounds::offer(&site, now_ms),
                 owner: user,
                 lease_ms: LEASE.as_millis() as u64,
+                destination,
             });
         }
         Ok(reply(Op::SitesLeased(om::SitesLeased { leases, retry_after_ms: POLL_MS })))

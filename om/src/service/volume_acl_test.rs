@@ -11,11 +11,12 @@ use crate::prepare::operations::{Action, Resource, classify};
 
 /// The operations that name a bucket but access nothing for a user: a gateway's own work, the policy tester, and the
 /// administration of sites.
-const EXEMPT: [Action; 8] = [
+const EXEMPT: [Action; 9] = [
     Action::CheckAccessLog,
     Action::ReportAccessLog,
     Action::ChangeSite,
     Action::GetSiteStatus,
+    Action::VerifySite,
     Action::LookupBucket,
     Action::GetWriteStream,
     Action::RewriteWork,

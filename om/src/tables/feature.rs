@@ -53,6 +53,9 @@ pub enum Feature {
     StreamProcess,
     /// `bucket::BucketRow::is_searched_for_fragments`. Earlier builds would not queue fragmented files.
     Fragments,
+    /// `site::SiteRow::pair`, hidden versions, and the options of rules and remotes that came with them. Earlier builds
+    /// would drop them from a changed row.
+    SitePairs,
 }
 
 impl Feature {
@@ -83,7 +86,8 @@ impl Feature {
             | Self::Authors
             | Self::TrashLinks
             | Self::StreamProcess
-            | Self::Fragments => 4,
+            | Self::Fragments
+            | Self::SitePairs => 4,
         }
     }
 

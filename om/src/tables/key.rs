@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–51 in use.
+/// A key or directory. Tags 1–29, 32 and 40–53 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -154,6 +154,13 @@ pub struct KeyRow {
     /// If a replica write has asserted `modified_ms`, the time of that write; otherwise 0.
     #[prost(uint64, tag = "51")]
     pub copied_ms: u64,
+    /// If the other site has erased the version, the time at which this copy was hidden; otherwise 0. See
+    /// `core::versions::hidden`.
+    #[prost(uint64, tag = "52")]
+    pub hidden_ms: u64,
+    /// Whether the retention of another site's version is this bucket's default, and not the original's.
+    #[prost(bool, tag = "53")]
+    pub has_default_retention: bool,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.
@@ -569,6 +576,11 @@ impl KeyRow {
     /// Returns whether a replica write copied the version from another store.
     pub const fn is_copy(&self) -> bool {
         !self.foreign_id.is_empty()
+    }
+
+    /// Returns whether the version is the copy of one that the other site has erased.
+    pub const fn is_hidden(&self) -> bool {
+        self.hidden_ms != 0
     }
 
     /// Returns the time from which lifecycle rules count the version's age. No later request can move it back.

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_kvstore::{Read, Result, Table};
+use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::om::v1 as om;
 
 use super::work::{self, Lane, WorkRow};
@@ -31,7 +32,7 @@ pub struct RemoteRow {
     pub revision: u64,
 }
 
-/// The progress of a bucket's site replication. Tags 1–8 in use.
+/// The progress of a bucket's site replication. Tags 1–12 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SiteRow {
     /// Sequence number of the last command that made the work in progress obsolete.
@@ -58,6 +59,44 @@ pub struct SiteRow {
     /// The state of a bucket with directories.
     #[prost(message, required, tag = "8")]
     pub mirror: MirrorRow,
+    /// The other bucket, if both sites know pairs.
+    #[prost(message, optional, tag = "9")]
+    pub pair: Option<PairRow>,
+    /// Whether the scan also has the versions hidden that only the destination has.
+    #[prost(bool, tag = "10")]
+    pub scan_erases: bool,
+    /// The time of the last step of a scan, or of its request. Work that was queued until then may be of any age.
+    #[prost(uint64, tag = "11")]
+    pub scanned_ms: u64,
+    /// The time of the last change that was queued, or of the last finished round.
+    #[prost(uint64, tag = "12")]
+    pub changed_ms: u64,
+}
+
+/// What either bucket of a pair knows about the other. Tags 1–7 in use.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PairRow {
+    /// The other bucket.
+    #[prost(message, required, tag = "1")]
+    pub partner: om::SitePartner,
+    /// The position of its OM at the last update. Absent before the first.
+    #[prost(message, optional, tag = "2")]
+    pub mark: Option<LogMark>,
+    /// Whether this bucket is the source in `progress`.
+    #[prost(bool, tag = "3")]
+    pub is_source: bool,
+    /// The progress of the last update.
+    #[prost(message, required, tag = "4")]
+    pub progress: om::SiteProgress,
+    /// In the source, the time of that update. In the destination, the time since which it has been incomplete.
+    #[prost(uint64, tag = "5")]
+    pub since_ms: u64,
+    /// In the destination, sequence number of the last command with which a client changed a copy.
+    #[prost(uint64, tag = "6")]
+    pub copies_changed: u64,
+    /// Whether an admin has let the next update come from another or a restored source.
+    #[prost(bool, tag = "7")]
+    pub accepts_any: bool,
 }
 
 /// The state of either side of a mirror. Tags 1–13 in use.
@@ -90,7 +129,7 @@ pub struct MirrorRow {
     /// The number of files that failed in the last attempt.
     #[prost(uint64, tag = "9")]
     pub failed_files: u64,
-    /// The user who may update the mirror in addition to admins.
+    /// The user who may update the replica without further permissions. A bucket without directories has one too.
     #[prost(string, tag = "10")]
     pub writer: String,
     /// Whether an admin has allowed the next round to bring an unrelated or empty tree.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
-use ozone_kvstore::{Read, Result, Table};
+use ozone_kvstore::{Read, Result, Rows, Table};
 
 use super::key::KeyRow;
 use super::upload::UploadId;
@@ -42,6 +42,11 @@ impl VersionRow {
     /// Returns whether this is a delete marker.
     pub const fn is_marker(&self) -> bool {
         self.removed == 0
+    }
+
+    /// Returns whether the version is hidden, which a delete marker never is.
+    pub fn is_hidden(&self) -> bool {
+        self.row.as_ref().is_some_and(KeyRow::is_hidden)
     }
 
     /// Returns the key's row as of this version.
@@ -141,10 +146,15 @@ pub fn foreign_key_of(bucket: BucketId, name: &[u8], row: &KeyRow) -> Option<Vec
     (row.versioned && row.is_copy()).then(|| foreign_key(bucket, name, &row.foreign_id))
 }
 
-/// Reads a key's newest row in this table.
+/// Decodes `rows`, and skips the hidden versions.
+pub fn visible(rows: Rows<'_>) -> impl Iterator<Item = Result<VersionRow>> {
+    let decoded = rows.map(|entry| decode::<VersionRow>(TABLE, entry?.1));
+    decoded.filter(|version| !version.as_ref().is_ok_and(VersionRow::is_hidden))
+}
+
+/// Reads a key's newest row in this table that is not hidden.
 pub fn latest(view: &dyn Read, bucket: BucketId, name: &[u8]) -> Result<Option<VersionRow>> {
-    let entry = view.scan_prefix(TABLE, &past::prefix(bucket, name), Bound::Unbounded)?.next();
-    entry.map(|entry| decode(TABLE, entry?.1)).transpose()
+    visible(view.scan_prefix(TABLE, &past::prefix(bucket, name), Bound::Unbounded)?).next().transpose()
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub enum Lane {
     Skipped = b's',
 }
 
-/// The work on one subject. Tags 1–10 in use.
+/// The work on one subject. Tags 1–12 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct WorkRow {
     /// Sequence number of the command that last wrote the row. An acknowledgment for another one has no effect.
@@ -78,6 +78,12 @@ pub struct WorkRow {
     /// For [`SEND`], the IDs of the first versions that the destination can never get.
     #[prost(string, repeated, tag = "10")]
     pub kept_versions: Vec<String>,
+    /// For [`SEND`], the times of the erased versions that the destination may still show, in the order of erasure.
+    #[prost(uint64, repeated, tag = "11")]
+    pub erased_ms: Vec<u64>,
+    /// For [`SEND`], whether the destination may show further erased versions, whose times are unknown.
+    #[prost(bool, tag = "12")]
+    pub hides_surplus: bool,
 }
 
 /// An error. Tags 1–2 in use.

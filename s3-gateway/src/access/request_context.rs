@@ -26,8 +26,10 @@ pub(crate) struct Extras {
     pub entry_etag: Option<String>,
     /// Whether the request is for a page of a website.
     pub is_website: bool,
-    /// Whether the request is an authorized write of another site.
+    /// Whether the request is an authorized write of another site, or one of its reads.
     pub is_other_site: bool,
+    /// Whether it comes from the user whom an admin has named as the replica's writer.
+    pub is_site_writer: bool,
     /// Whether the gateway itself reads a leased bucket, which no policy or rate limit restricts.
     pub is_site_worker: bool,
     /// Whether the new object is retained for 0 days without a date, although its bucket has a default retention.

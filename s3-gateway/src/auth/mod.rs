@@ -140,6 +140,13 @@ impl VerifiedIdentity {
         Self { account: Arc::new(account), ..Self::anonymous() }
     }
 
+    /// Returns the identity for a bucket in another volume. The user's policies and tenant do not apply there.
+    pub fn in_volume(&self, volume: &str) -> Self {
+        let mut account = Account::new(&self.account.user, self.account.is_admin);
+        (account.volume, account.is_strict) = (volume.into(), self.account.is_strict);
+        Self { account: Arc::new(account), ..self.clone() }
+    }
+
     /// Returns the user's name in the OM, or an empty string for the anonymous user.
     pub fn user(&self) -> &Arc<str> {
         &self.account.user

@@ -13,6 +13,7 @@
 //! leaves that call without a user. If no such call exists, as for the permission to read a copy's tags, the module
 //! asks the OM with `Authorize`, and returns a final result.
 
+use futures::future::OptionFuture;
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::name::S3_VOLUME;
@@ -144,7 +145,29 @@ impl<B: Backend> Gateway<B> {
         let existing_tags = present_tags.or(meta.map(|meta| &meta.tags));
         let (now_ms, region) = (self.env.clock.now_ms(), &*self.config.region);
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
-        evaluator(request, bucket, action).decide(action, query, &context)
+        match evaluator(request, bucket, action).decide(action, query, &context) {
+            Verdict::Undecided if request.extras.is_site_writer && super::replica::is_writers(request, action) => {
+                Verdict::Allowed
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Returns the admission of a step that another site sends to `address`. The S3 rules allow it to a user who may
+    /// replicate, list and read all keys of a bucket in her own volume. The OM decides on all others.
+    pub(super) async fn authorize_step(&self, request: &Request, address: &om::BucketAddress) -> Admission {
+        let is_own = address.volume == **request.volume();
+        // The OM reports a missing bucket, to those who may know.
+        let Some(Ok(bucket)) = OptionFuture::from(is_own.then(|| self.bucket(request, &address.bucket))).await else {
+            return Admission::ByNativeAcls;
+        };
+        let needed = [
+            (Action::ReplicateObject, Subject::key(b"*")),
+            (Action::GetObjectVersion, Subject::key(b"*")),
+            (Action::ListBucketVersions, Subject::default()),
+        ];
+        let is_allowed = |(action, subject)| self.evaluate(request, Some(&bucket), action, subject) == Verdict::Allowed;
+        if needed.into_iter().all(is_allowed) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
     }
 
     /// Authorizes an action on a bucket or on a resource in it.
@@ -213,7 +236,7 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Lets a replica take the request, if the S3 rules allow its user to replicate the key. The flag never lets a
-    /// request add a version other than by a replica write, or delete one with data.
+    /// request add a version other than by a replica write. Deleting one with data needs its own permission.
     ///
     /// # Errors
     /// `AccessDenied` if they do not.

@@ -48,6 +48,8 @@ pub(crate) struct Bucket {
     pub has_public_native_acl: bool,
     /// Whether all OMs understand replica writes.
     pub takes_replicas: bool,
+    /// The user who may copy another site's changes into it without further permissions.
+    pub site_writer: String,
     /// The user for whom the access log is written, if her permissions apply to it.
     pub log_author: Option<om::Author>,
     /// Whether the cluster has level 2 of the strict access rules.
@@ -259,6 +261,7 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         has_native_acls: found.has_lists,
         has_public_native_acl: found.has_public_native_acl,
         takes_replicas: found.takes_replicas,
+        site_writer: found.site_writer,
         log_author: found.log_author,
         has_level_two: found.has_level_two,
         trash_links: found.trash_links,

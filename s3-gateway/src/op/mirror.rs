@@ -1,4 +1,5 @@
-//! ApplyMirror, O3's extension by which a mirror receives its rounds, so that the sites need only each other's S3 port.
+//! ApplyMirror, O3's extension by which a destination receives the rounds of a mirror and the state of its pair, so
+//! that the sites need only each other's S3 port.
 //!
 //! ```text
 //!   body = ApplyMirror message [‖ the file's data ‖ its CRC32C]
@@ -48,7 +49,7 @@ async fn read_exactly(body: &mut Body, rest: &mut Bytes, length: usize) -> S3Res
 impl<B: Backend> Gateway<B> {
     pub(super) async fn apply_mirror(&self, mut request: Request) -> S3Result<Response> {
         if request.identity.user().is_empty() || request.identity.session().is_some() {
-            return Err(S3Error::new(S3Code::AccessDenied, "a mirror is updated only with an access key"));
+            return Err(S3Error::new(S3Code::AccessDenied, "another site needs an access key"));
         }
         let claimed = strict_text(&request.headers, MIRROR_STEP)?.unwrap_or_default().to_owned();
         let invalid =
@@ -61,11 +62,17 @@ impl<B: Backend> Gateway<B> {
         if describe_step(&message) != claimed {
             return Err(S3Code::BadDigest.into());
         }
-        let (ctx, mut _hold) = (self.ctx_with(&request, Admission::ByNativeAcls), None);
         // ORDER: nothing else is decoded or stored for a user whom the OM refuses.
-        let Addressed { bucket } = Addressed::decode(message.clone()).map_err(|_| invalid())?;
-        let mut reply = self.client.apply_mirror(&ctx, om::ApplyMirror { bucket, ..Default::default() }).await?;
-        let mut apply = om::ApplyMirror { data: None, ..om::ApplyMirror::decode(message).map_err(|_| invalid())? };
+        let mut address = Addressed::decode(message.clone()).map_err(|_| invalid())?.bucket.unwrap_or_default();
+        if address.volume.is_empty() {
+            address.volume = request.volume().to_string();
+        }
+        let (ctx, mut _hold) = (self.ctx_with(&request, self.authorize_step(&request, &address).await), None);
+        let bucket = Some(address);
+        let describe = om::ApplyMirror { bucket: bucket.clone(), ..Default::default() };
+        let mut reply = self.client.apply_mirror(&ctx, describe).await?;
+        let mut apply =
+            om::ApplyMirror { bucket, data: None, ..om::ApplyMirror::decode(message).map_err(|_| invalid())? };
         if let Some(Step::File(entry)) = &apply.step {
             drop(reservation);
             let address = apply.bucket.clone().unwrap_or_default();

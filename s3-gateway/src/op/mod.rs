@@ -447,6 +447,9 @@ async fn dispatch<B: Backend>(
 ) -> S3Result<Response> {
     gateway.admit_request(&request).await?;
     gateway.require_tls_for_customer_keys(&request)?;
+    if request.headers.contains_key(ozone_s3::replica::VOLUME) {
+        Box::pin(gateway.admit_source(&mut request)).await?;
+    }
     gateway.check_expected_owners(&request).await?;
     gateway.authorize(&mut request).await?;
     if replica::is_requested(&request) {

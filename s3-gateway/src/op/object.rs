@@ -196,6 +196,9 @@ pub(super) fn put_object_headers<'q>(
         let status = info.copy_status().as_str_name().trim_start_matches("COPY_STATUS_");
         out.insert("x-amz-replication-status", HeaderValue::from_static(status));
     }
+    if info.is_copy {
+        out.insert(ozone_s3::replica::IS_COPY, HeaderValue::from_static("true"));
+    }
     out.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     object_meta::to_headers(info.meta.as_ref(), overrides, out)
 }

@@ -2,14 +2,15 @@
 
 use http::{HeaderMap, HeaderValue, header};
 use ozone_client::proto::om::v1 as om;
+use ozone_common::name::VolumeName;
 use ozone_iam::Action;
 use ozone_s3::etag::ETag;
-use ozone_s3::replica::{AFTER, ETAG, MODIFIED, SUPPORTED, VERSION_ID};
+use ozone_s3::replica::{AFTER, ERASED, ETAG, MODIFIED, OTHER_SITE, SUPPORTED, VERSION_ID, VOLUME};
 
 use super::authorize::{Admission, access_denied};
 use super::object::strict_text;
-use super::{Backend, Request, append};
-use crate::error::{S3Error, S3Result};
+use super::{Backend, Bucket, Request, append};
+use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::object_meta::{parse_lock, set_lock_headers};
 use crate::response::Response;
@@ -30,7 +31,53 @@ pub(super) fn announce(mut response: Response, is_supported: bool) -> Response {
     response
 }
 
+/// Returns whether a replica's writer may take `action` without a rule that allows it. It can destroy no data.
+pub(super) fn is_writers(request: &Request, action: Action) -> bool {
+    match action {
+        Action::BypassGovernanceRetention | Action::PutObjectAcl => false,
+        // Any other replica write that names a version removes only a delete marker.
+        Action::DeleteObjectVersion => {
+            request.op == Op::DeleteObject && request.query.has("versionId") && !request.headers.contains_key(ERASED)
+        }
+        _ => true,
+    }
+}
+
 impl<B: Backend> Gateway<B> {
+    /// Moves a request of another site to the volume that it names, which only admins and the bucket's writer may do.
+    pub(super) async fn admit_source(&self, request: &mut Request) -> S3Result<()> {
+        let is_read = matches!(
+            request.op,
+            Op::ListObjectVersions
+                | Op::HeadObject
+                | Op::GetObject
+                | Op::GetObjectTagging
+                | Op::GetObjectRetention
+                | Op::GetObjectLegalHold
+        );
+        // `authorize_other_site` limits the writes.
+        if !is_read && !request.headers.contains_key(OTHER_SITE) {
+            return Err(S3Error::not_implemented(format_args!("the header {VOLUME} on this request")));
+        }
+        let volume = VolumeName::new(strict_text(&request.headers, VOLUME)?.unwrap_or_default())?;
+        let (is_own, user) = (volume.as_str() == &**request.volume(), request.identity.user().clone());
+        let has_key = !user.is_empty() && request.identity.session().is_none();
+        let denied = || S3Error::new(S3Code::AccessDenied, "only an admin or a replica's writer may name its volume");
+        if !is_own {
+            request.identity =
+                Some(request.identity.in_volume(volume.as_str())).filter(|_| has_key).ok_or_else(denied)?;
+        }
+        let bucket = self.bucket(request, request.bucket()?.as_str()).await;
+        let is_writer =
+            |bucket: &Bucket| bucket.site.is_some_and(|role| role.receives()) && bucket.site_writer == *user;
+        request.extras.is_site_writer = has_key && bucket.as_deref().is_ok_and(is_writer);
+        if !(is_own || request.extras.is_site_writer || request.identity.account().is_admin) {
+            return Err(denied());
+        }
+        request.extras.is_other_site = is_read;
+        bucket.map(drop)
+    }
+
     /// Authorizes a replica write in addition to its operation, and stores it in the request. Native ACLs cannot allow
     /// it, because they have no such permission.
     pub(super) async fn authorize_replica_write(&self, request: &mut Request) -> S3Result<()> {
@@ -51,8 +98,11 @@ impl<B: Backend> Gateway<B> {
         if let Some(headers) = request.extras.upload_headers.as_mut().filter(|_| write.lock.is_some()) {
             set_lock_headers(headers, &lock);
         }
-        // A copy never gets the default retention, so omitting the lock is a choice of retention too.
-        let has_default = action == Action::ReplicateObject && bucket.lock.is_some_and(|default| default.mode != 0);
+        // Only a paired bucket is known to give a copy its default retention. In any other, omitting the lock is a
+        // choice of retention too.
+        let gets_default = request.headers.contains_key(OTHER_SITE) && bucket.site.is_some_and(|role| role.is_paired);
+        let has_default =
+            action == Action::ReplicateObject && !gets_default && bucket.lock.is_some_and(|default| default.mode != 0);
         request.extras.skips_default_retention = has_default;
         let further = [
             write.lock.map(|_| Action::PutObject),
@@ -89,6 +139,7 @@ fn parse(headers: &HeaderMap) -> S3Result<om::ReplicaWrite> {
         etag_md5,
         etag_parts,
         lock: parse_lock(headers)?,
+        is_erased: headers.contains_key(ERASED),
     })
 }
 

@@ -73,7 +73,6 @@ fn parse_rule(element: &Element<'_>) -> S3Result<(Rule, String)> {
     let switches = ["DeleteMarkerReplication", "DeleteReplication", "ExistingObjectReplication"];
     let others = ["ID", "Priority", "Status", "Prefix", "Filter", "SourceSelectionCriteria", "Destination"];
     element.allow_only(&[&switches[..], &others].concat())?;
-    has_switch(element, "DeleteReplication", false)?;
     let mut rule = Rule {
         id: element.get("ID")?.unwrap_or_default().to_owned(),
         disabled: !is_enabled(element)?,
@@ -81,6 +80,7 @@ fn parse_rule(element: &Element<'_>) -> S3Result<(Rule, String)> {
         prefix_alone: element.child("Filter")?.is_none(),
         priority: element.number("Priority")?.unwrap_or(0),
         skips_markers: element.child("DeleteMarkerReplication")?.map(is_enabled).transpose()? == Some(false),
+        sends_deletes: element.child("DeleteReplication")?.map(is_enabled).transpose()? == Some(true),
         names_existing_objects: has_switch(element, "ExistingObjectReplication", true)?,
         ..Rule::default()
     };
@@ -128,6 +128,9 @@ fn write_rule(out: &mut Writer, rule: &Rule, destination: &str) {
     if !rule.prefix_alone || rule.priority != 0 || rule.skips_markers {
         out.value("Priority", rule.priority);
         switch(out, "DeleteMarkerReplication", !rule.skips_markers);
+    }
+    if rule.sends_deletes {
+        switch(out, "DeleteReplication", true);
     }
     if rule.names_existing_objects {
         switch(out, "ExistingObjectReplication", true);
@@ -186,7 +189,7 @@ mod tests {
             (&switch("DeleteMarkerReplication", "Disabled"), "<StorageClass>GLACIER</StorageClass>", ""),
             (&switch("ExistingObjectReplication", "Enabled"), "", ""),
             (&switch("ExistingObjectReplication", "Disabled"), "", "ExistingObjectReplication"),
-            (&switch("DeleteReplication", "Enabled"), "", "DeleteReplication"),
+            (&switch("DeleteReplication", "Enabled"), "", ""),
             (&switch("DeleteMarkerReplication", "enabled"), "", "Enabled or Disabled"),
             ("<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>", "", "tags"),
             ("<Prefix/><Filter/>", "", "both"),

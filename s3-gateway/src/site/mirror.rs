@@ -10,7 +10,6 @@ use ozone_client::proto::om::v1::apply_mirror::{Finish, Step};
 use ozone_common::Error;
 use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_http_client::Chunks;
-use ozone_s3_copy::mirror_address;
 use tokio::task::JoinSet;
 
 use super::{Job, KEYS_MAX, context, failure, local};
@@ -40,7 +39,7 @@ pub(super) async fn send(job: Arc<Job>, round: om::MirrorRound) -> om::SiteResul
 impl Round {
     fn request(&self, step: Option<Step>) -> om::ApplyMirror {
         om::ApplyMirror {
-            bucket: self.job.lease.rules.as_ref().map(mirror_address),
+            bucket: self.job.lease.rules.as_ref().map(om::SiteRules::destination_address),
             attempt: self.attempt,
             step,
             data: None,

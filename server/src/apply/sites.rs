@@ -28,6 +28,9 @@ pub(super) struct RemoteEntry {
     allow: Vec<String>,
     bandwidth: Option<ByteSize>,
     kms_key: Option<String>,
+    proxy: Option<String>,
+    #[serde(default)]
+    virtual_host: bool,
 }
 
 impl RemoteEntry {
@@ -45,6 +48,8 @@ impl RemoteEntry {
             allowed: self.allow,
             bandwidth: self.bandwidth.unwrap_or_default().get(),
             kms_key: self.kms_key.unwrap_or_default(),
+            proxy: self.proxy.unwrap_or_default(),
+            is_virtual_hosted: self.virtual_host,
         })
     }
 }

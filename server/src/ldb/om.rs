@@ -1,6 +1,10 @@
 //! Decodes the OM's rows (docs/internals/formats/om-rows.md).
 
-use ozone_client::proto::om::v1::{Author, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SiteRole};
+use ozone_client::proto::consensus::v1::LogMark;
+use ozone_client::proto::om::v1::{
+    Author, BucketAddress, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SitePartner, SiteProgress,
+    SiteRole,
+};
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
@@ -34,7 +38,7 @@ rows! {
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
-        backdated_from_ms copied_ms
+        backdated_from_ms copied_ms hidden_ms has_default_retention
     }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
@@ -71,18 +75,27 @@ rows! {
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
     expiry::ScanRow { requested not_before_day tables_done; text cursor }
     expiry::BackfillRow { done; text cursor }
-    SiteRole { is_replica has_rules epoch peer_epoch }
-    Remote { name endpoint region access_key ca_pem allowed bandwidth kms_key }
+    SiteRole { is_replica has_rules epoch peer_epoch is_paired }
+    BucketAddress { volume bucket }
+    LogMark { recovery term since_ms sequence }
+    SitePartner { cluster bucket bucket_id created_ms owner }
+    SiteProgress { complete_ms is_final kept_keys interval_ms sends_deletes differing_settings copies_compared }
+    Remote { name endpoint region access_key ca_pem allowed bandwidth kms_key proxy is_virtual_hosted }
     MirrorRound { snapshot created_ms base epoch is_empty is_full }
     KeptSnapshot { name base }
     site::RemoteRow { remote revision, secret encrypted }
-    site::SiteRow { revision ready failed kept scan_cursor scan_compares peer_created_ms mirror }
+    site::SiteRow {
+        revision ready failed kept scan_cursor scan_compares peer_created_ms mirror pair scan_erases scanned_ms
+        changed_ms
+    }
+    site::PairRow { partner mark is_source progress since_ms copies_changed accepts_any }
     site::MirrorRow {
         base base_ms outgoing incoming is_due is_full_due behind_since_ms failure failed_files writer accepts_any kept
     }
     site::IncomingRow { round attempt first_attempt previous is_complete is_promoting }
     work::WorkRow {
         sequence generation length queued_ms is_conversion cause attempts retry_ms old_version_changed kept_versions
+        erased_ms hides_surplus
     }
     work::CauseRow { code message }
     work::Amount { keys bytes }

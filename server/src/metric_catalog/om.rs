@@ -25,8 +25,11 @@ pub(super) const OM: &[Metric] = &[
     counter("ozone_om_work_copies_total", "Objects that gateways have rewritten in the background."),
     counter("ozone_om_work_copied_bytes_total", "Bytes of those objects, before replication."),
     counter("ozone_om_work_failures_total", "Failed attempts of gateways to copy an object."),
-    gauge("ozone_om_site_lag_seconds", "Age of the oldest change that a bucket has yet to send to its other site.")
-        .by(&["bucket"]),
+    gauge(
+        "ozone_om_site_lag_seconds",
+        "Age of the oldest change that a bucket has yet to send, or that a replica may lack.",
+    )
+    .by(&["bucket"]),
     gauge("ozone_om_site_interval_seconds", "Time between the rounds of a mirror; 0 for other buckets.")
         .by(&["bucket"]),
     gauge("ozone_om_site_keys", "Keys that are `pending`, have `failed`, or are `kept` only in this site.")

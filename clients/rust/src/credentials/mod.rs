@@ -156,6 +156,20 @@ impl Sources {
         Ok(keys.find(|keys| keys.iter().any(Option::is_some)).unwrap_or_default())
     }
 
+    /// Returns the `credential_process` of an AWS profile, which is a command line that prints its keys.
+    ///
+    /// ```no_run
+    /// let command = ozone_client::credentials::Sources::of_process().profile_process("default")?;
+    /// println!("{command:?}");
+    /// # Ok::<(), ozone_common::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a file is unreadable, or the profile assumes a role.
+    pub fn profile_process(&self, name: &str) -> Result<Option<String>, Error> {
+        Ok(self.profile_sections(name)?.into_iter().find_map(|(_, mut section)| section.remove("credential_process")))
+    }
+
     fn profile_sections(&self, name: &str) -> Result<Vec<(PathBuf, Section)>, Error> {
         let [credentials_file, config_file] = self.profile_files();
         let sections = profile::find(name, credentials_file.as_deref(), config_file.as_deref())?;

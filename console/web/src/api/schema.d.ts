@@ -1307,7 +1307,9 @@ export interface components {
     };
     SiteStatus: {
       bucket: string;
+      completeAt: string | null;
       destination: string | null;
+      differingSettings: string[];
       error: string | null;
       failedKeys: number;
       intervalSeconds: number;
@@ -1317,6 +1319,7 @@ export interface components {
       mirroredAt: string | null;
       pendingKeys: number;
       role: string;
+      source: string | null;
       state: string;
     };
     SmallFileDirectory: {

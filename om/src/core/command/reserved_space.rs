@@ -16,6 +16,7 @@ impl Command {
             | Self::DeleteBucket { .. }
             | Self::PutSetting { document: None, .. }
             | Self::Site(SiteCommand::SetRules(_, None, _) | SiteCommand::Settle(..) | SiteCommand::Change(..))
+            | Self::Site(SiteCommand::UpdatePair(..) | SiteCommand::ConfirmPair(..))
             | Self::ReleaseGrant { .. }
             | Self::ExpireGrants { .. }
             | Self::DeleteKey(_)

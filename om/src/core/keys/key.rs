@@ -153,7 +153,17 @@ impl Tx<'_> {
 /// Deletes a key or one of its versions.
 pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, CoreError> {
     let DeleteKey { address, key, version, conditions, must_exist, bypass } = delete;
+    if let Some(version) = version {
+        tx.admit_deleting_hidden(address, key, version)?;
+    }
     let bucket = tx.bucket(address)?;
+    if let Some(id) = version
+        && conditions.replica.as_ref().is_some_and(|write| write.is_erased && !tx.caller.is_other_site)
+    {
+        let plain = DeleteKey { conditions: Conditions::default(), ..delete.clone() };
+        let exists = tx.check_erased_copy(&bucket, key, id)?;
+        return if exists { self::delete(tx, &plain) } else { Ok(Op::KeyDeleted(om::KeyDeleted::default())) };
+    }
     if let Some(write) = &conditions.replica {
         let deleted = tx.delete_as_replica(&bucket, key, write, version.as_ref())?;
         tx.enqueue_deleted_event(&bucket, key, &deleted, version.is_some())?;

@@ -6,7 +6,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
 use crate::core::CoreError;
-use crate::core::command::{Conditions, MetaChange, SetMeta};
+use crate::core::command::{Conditions, LockChange, MetaChange, SetMeta};
 use crate::core::directories::path::find_object;
 use crate::core::transaction::Tx;
 use crate::core::versions::{object_lock, version};
@@ -18,12 +18,21 @@ use crate::tables::{encode, past};
 /// Returns a copy of `row` with `change` applied.
 fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -> Result<KeyRow, CoreError> {
     let meta = row.meta.clone().unwrap_or_default();
+    let mut has_default_retention = row.has_default_retention;
+    if let MetaChange::Lock(LockChange { retention: Some((mode, until_ms)), .. }) = *change {
+        let own = meta.lock.unwrap_or_default();
+        // The source does not know the default retention of its copy, so it can only extend that.
+        if has_default_retention && tx.caller.is_other_site && (mode < own.mode || until_ms < own.until_ms) {
+            return Ok(row.clone());
+        }
+        has_default_retention = false;
+    }
     let meta = match change {
         MetaChange::Tags(tags) => MetaRow { tags: tags.clone(), ..meta },
         MetaChange::S3Acl(acl) => MetaRow { s3_acl: Some(acl.clone()), ..meta },
         MetaChange::Lock(change) => MetaRow { lock: Some(object_lock::change(tx, bucket, meta.lock, change)?), ..meta },
     };
-    Ok(KeyRow { meta: meta.unless_empty(), ..row.clone() })
+    Ok(KeyRow { meta: meta.unless_empty(), has_default_retention, ..row.clone() })
 }
 
 /// Replaces the tags or S3 ACL of a key or version, or updates its object lock.

@@ -127,6 +127,10 @@ fn scan_versions(
             versions = Versions::from(view, bucket, b"", Bound::Included(prefix))?;
             continue;
         }
+        // Hidden versions are younger than the expiry index, which takes over from this pass.
+        if version.is_hidden() {
+            continue;
+        }
         let (is_marker, row) = (version.is_marker(), version.into_row());
         if latest {
             newer = 0;

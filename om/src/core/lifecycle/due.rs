@@ -15,7 +15,7 @@ use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::expiry::{Item, ItemRow};
 use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::version::{self, VersionRow};
-use crate::tables::{decode, past, split_u64, upload};
+use crate::tables::{past, split_u64, upload};
 
 /// LIMIT: newer versions of a key that are counted. No rule can retain this many.
 pub(super) const NEWER_MAX: usize = 1_000;
@@ -66,7 +66,7 @@ impl<'a> Evaluator<'a> {
             ItemRow::Version(version @ VersionRow { row: Some(row), .. }) if !version.is_marker() => {
                 let name = past::split(&item.row_key)?.0;
                 let keep = rules.iter().flat_map(rules::kept_versions).max().unwrap_or(0);
-                let Some((start_ms, newer)) = self.noncurrent_age(&item.row_key, &name, keep)? else {
+                let Some((start_ms, newer)) = self.noncurrent_age(&item.row_key, row, keep)? else {
                     return Ok(found);
                 };
                 (row, name.to_vec(), (start_ms, Some(newer)))
@@ -143,7 +143,7 @@ impl<'a> Evaluator<'a> {
             return Ok(None);
         }
         let keep = rules.iter().map(|rule| rule.noncurrent_keep as usize).max().unwrap_or(0).min(NEWER_MAX);
-        let Some((noncurrent_ms, newer)) = self.noncurrent_age(row_key, &name, keep)? else {
+        let Some((noncurrent_ms, newer)) = self.noncurrent_age(row_key, row, keep)? else {
             if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? {
                 return Ok(None);
             }
@@ -155,21 +155,23 @@ impl<'a> Evaluator<'a> {
 
     /// Returns when a row of `version` became noncurrent, and the number of newer noncurrent versions, of which at
     /// least `keep` are counted. Returns `None` if the row is its key's latest version.
-    fn noncurrent_age(&self, row_key: &[u8], name: &[u8], keep: usize) -> Result<Option<(u64, u32)>, CoreError> {
-        let id = BucketId(self.bucket.id);
-        let first = past::prefix(id, name);
+    fn noncurrent_age(&self, row_key: &[u8], row: &KeyRow, keep: usize) -> Result<Option<(u64, u32)>, CoreError> {
+        let (id, name) = (BucketId(self.bucket.id), past::split(row_key)?.0);
+        let first = past::prefix(id, &name);
         let rows =
             self.view.scan(version::TABLE, Bound::Included(&first), Bound::Excluded(row_key), Direction::Reverse)?;
-        let newer = rows.take(keep + 1).collect::<Result<Vec<_>, _>>()?;
-        let current = key::get(self.view, id, name)?;
-        // A version became noncurrent when its successor was written.
-        let noncurrent_ms = match (newer.first(), &current) {
-            (Some((_, value)), _) => decode::<VersionRow>(version::TABLE, value.clone())?.into_row().succession_ms(),
-            (None, Some(current)) => current.succession_ms(),
-            (None, None) => return Ok(None),
-        };
+        let current = key::get(self.view, id, &name)?;
         // Without a current row, the newest row is the latest delete marker, which is not noncurrent.
-        Ok(Some((noncurrent_ms, (newer.len() - usize::from(current.is_none())) as u32)))
+        let noncurrent = |newer: usize| newer.saturating_sub(usize::from(current.is_none())) as u32;
+        if row.is_hidden() {
+            let newer = rows.take(keep + 1).collect::<Result<Vec<_>, _>>()?;
+            return Ok(Some((row.hidden_ms, noncurrent(newer.len()))));
+        }
+        // Hidden versions do not count for the others, which must expire as they do in the source.
+        let newer = version::visible(rows).take(keep + 1).collect::<Result<Vec<_>, _>>()?;
+        // A version became noncurrent when its successor was written.
+        let successor = newer.first().map_or(current.as_ref(), |successor| successor.row.as_ref());
+        Ok(successor.map(|successor| (successor.succession_ms(), noncurrent(newer.len()))))
     }
 }
 

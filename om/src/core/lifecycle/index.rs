@@ -12,13 +12,13 @@ use ozone_consensus::overlay::{Overlay, View};
 use ozone_kvstore::{Op, Read};
 use ozone_proto::om::v1::lifecycle::Rule;
 
-use super::due::Evaluator;
+use super::due::{Evaluator, NEWER_MAX};
 use super::{day_of, rules};
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, Layout, Versioning};
 use crate::tables::expiry::{self, Item, ItemRow, Kind};
-use crate::tables::{key, past, split_u64, version};
+use crate::tables::{decode, key, past, split_u64, version};
 
 /// The items whose entries a command updates when it finishes.
 pub(crate) type Updates = BTreeMap<BucketId, BTreeMap<Item, Update>>;
@@ -164,10 +164,17 @@ fn affected_versions(view: &dyn Read, bucket: BucketId, name: &[u8], rules: &[Ru
         positions = positions.into_iter().map(|position| position + 1).chain([0]).collect();
     }
     let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, name), Bound::Unbounded)?;
-    let mut items = Vec::new();
-    for (position, row) in rows.take(positions.last().map_or(0, |last| last + 1)).enumerate() {
-        let (row_key, _) = row?;
-        items.extend(positions.contains(&position).then_some(Item { kind: Kind::Version, row_key }));
+    let (mut items, mut visible) = (Vec::new(), 0);
+    // A hidden version counts all newer ones, and any other only those that are not hidden.
+    for (position, row) in rows.enumerate() {
+        let (row_key, value) = row?;
+        let is_hidden = decode::<version::VersionRow>(version::TABLE, value)?.is_hidden();
+        let is_affected = positions.contains(if is_hidden { &position } else { &visible });
+        items.extend(is_affected.then_some(Item { kind: Kind::Version, row_key }));
+        visible += usize::from(!is_hidden);
+        if positions.last().is_none_or(|last| visible > *last || position > last + NEWER_MAX) {
+            break;
+        }
     }
     Ok(items)
 }

@@ -170,7 +170,7 @@ impl Test {
 
     fn list(&mut self) -> Vec<(Vec<u8>, Version, String)> {
         self.fixture.apply(0);
-        let page = version::list(&self.fixture.view(), &self.bucket, &om::ListVersions::default()).unwrap();
+        let page = version::list(&self.fixture.view(), &self.bucket, &om::ListVersions::default(), false).unwrap();
         let to_version = |found: om::VersionInfo| {
             let info = found.info.unwrap();
             let version = Version {

@@ -23,7 +23,7 @@ use crate::core::keys::encryption;
 use crate::core::site::queue::copy_status;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, find_bucket_or_link, volume_not_found};
-use crate::core::versions::version;
+use crate::core::versions::{replica, version};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
@@ -272,6 +272,7 @@ pub(crate) fn describe_range(
         info.version.clear();
     } else {
         info.set_copy_status(copy_status(view, bucket, name.as_bytes(), row)?);
+        info.is_copy = replica::is_imported(row);
     }
     let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     let settings_revision = bucket.settings_revision;
@@ -320,6 +321,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         part_count: 0,
         child_count: None,
         copy_status: 0,
+        is_copy: false,
         present_tags: None,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),

@@ -3,14 +3,20 @@
 //!
 //! ```text
 //!   remotes, roles     the destinations, the rules, and which site takes writes
+//!   pair               what both buckets know of each other, and up to when the destination is complete
+//!   digests            the comparison of their keys
 //!   queue              the keys that a versioned bucket has yet to send
 //!   rounds             the snapshots from which a bucket with directories is mirrored
 //!   pages, placement   a round's entries as the source reads them, and as the mirror applies them
 //! ```
 
+pub(crate) mod digests;
 #[cfg(test)]
 mod mirror_test;
 pub(crate) mod pages;
+pub(crate) mod pair;
+#[cfg(test)]
+mod pair_test;
 pub(crate) mod placement;
 pub(crate) mod queue;
 #[cfg(test)]
@@ -36,7 +42,8 @@ use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::site::{self, RemoteRow, SiteRow};
 use crate::tables::{self, Feature, encode, setting, split_u64};
 
-/// LIMIT: buckets that have a rule or a role. The leader visits each of them twice per second.
+/// LIMIT: buckets that have a rule or a role, and separately ordinary buckets that have a source, because users can
+/// pair those. The leader visits each of them twice per second.
 pub(crate) const BUCKETS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
 
 /// A command of site replication.
@@ -47,11 +54,17 @@ pub enum SiteCommand {
     /// Deletes a remote.
     DeleteRemote(String),
     /// Replaces or removes a bucket's rules. The last field describes their destination, if it is in O3.
-    SetRules(Address, Option<om::SiteRules>, Option<om::SitePeer>),
+    SetRules(Address, Option<om::SiteRules>, Option<Box<roles::Destination>>),
     /// Promotes or demotes a bucket, or has it compared again.
     Change(Address, om::change_site::Change),
     /// Records what the destination of a revision has reported.
     NotePeer(BucketId, u64, om::SitePeer),
+    /// Stores what the source of a destination reports.
+    UpdatePair(BucketId, Box<om::UpdatePair>),
+    /// Stores that the destination of a revision has taken an update.
+    ConfirmPair(BucketId, u64, Box<pair::Confirmation>),
+    /// Takes the next step of a revision's scan, with the destination's digests.
+    Scan(BucketId, u64, Box<(om::ReadDigests, om::DigestPage)>),
     /// Takes the next step of a bucket's scan or of its rounds.
     Advance(BucketId),
     /// Records a worker's results for a revision.
@@ -130,11 +143,15 @@ impl Site {
     }
 
     /// Writes the role and the state. A bucket that has neither a role nor snapshots to delete loses both rows.
-    fn save(self, tx: &mut Tx<'_>) -> Result<(), CoreError> {
+    fn save(mut self, tx: &mut Tx<'_>) -> Result<(), CoreError> {
+        self.role.is_paired = self.state.pair.is_some();
         let is_unused = self.role == om::SiteRole::default() && rounds::own_snapshots(tx.view, self.id)?.is_empty();
         let role = (!is_unused).then_some(self.role);
-        let count = || tx.view.scan_prefix(site::TABLE, &[], Bound::Unbounded).map(Iterator::count);
-        if role.is_some() && self.bucket.site.is_none() && count()? >= BUCKETS_MAX {
+        let is_ordinary = |role: &om::SiteRole| role.receives() && !role.is_replica;
+        let is_alike = |other: &om::SiteRole| is_ordinary(other) == is_ordinary(&self.role);
+        let count = || Self::all(tx.view).map(|all| all.iter().filter(|other| is_alike(&other.role)).count());
+        let is_counted = self.bucket.site.is_some_and(|old| is_alike(&old) || !is_ordinary(&old));
+        if role.is_some() && !is_counted && count()? >= BUCKETS_MAX {
             return self.refuse(format_args!("would exceed the maximum of {BUCKETS_MAX} replicated buckets"));
         }
         match role {
@@ -163,8 +180,16 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
     match command {
         C::PutRemote(row) => remotes::put(tx, *row),
         C::DeleteRemote(name) => remotes::delete(tx, &name),
-        C::SetRules(address, rules, peer) => {
-            update(Site::find(view, &address)?, &|tx, site| roles::set_rules(tx, site, &address, rules.as_ref(), peer))
+        C::SetRules(address, rules, destination) => update(Site::find(view, &address)?, &|tx, site| {
+            roles::set_rules(tx, site, &address, rules.as_ref(), destination.as_deref())
+        }),
+        C::UpdatePair(id, request) => update(Site::get(view, id)?, &|tx, site| pair::update(tx, site, &request)),
+        C::ConfirmPair(id, revision, confirmation) => update(Site::at_revision(view, id, revision)?, &|tx, site| {
+            pair::confirm(tx, site, &confirmation);
+            Ok(())
+        }),
+        C::Scan(id, revision, copies) => {
+            update(Site::at_revision(view, id, revision)?, &|tx, site| queue::scan(tx, site, Some(&copies)))
         }
         C::Change(address, change) => update(Site::find(view, &address)?, &|tx, site| roles::change(tx, site, &change)),
         C::NotePeer(id, revision, peer) => update(Site::at_revision(view, id, revision)?, &|tx, site| {
@@ -173,7 +198,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
         }),
         C::Advance(id) => update(Site::get(view, id)?, &|tx, site| match site.is_mirror() {
             true => rounds::advance(tx, site),
-            false => queue::scan(tx, site),
+            false => queue::scan(tx, site, None),
         }),
         C::Settle(id, revision, results) => {
             update(Site::at_revision(view, id, revision)?, &|tx, site| match site.is_mirror() {

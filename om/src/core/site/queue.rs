@@ -13,12 +13,13 @@ use ozone_encryption::SSE_C;
 use ozone_kvstore::{Batch, Direction, Op, Read};
 use ozone_proto::om::v1::{self as om, CopyStatus};
 
+use super::digests::{self, Difference};
 use super::roles::Writer;
-use super::{Site, rules_of};
-use crate::core::CoreError;
+use super::{Site, pair, rules_of};
+use crate::core::queries::walk::Walk;
 use crate::core::transaction::Tx;
-use crate::core::versions::version::Versions;
 use crate::core::work::queue::{cause_row, due_entries, with_failure};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::site::{self, SiteRow};
@@ -31,6 +32,10 @@ use crate::tables::{corrupt, decode, encode, past, split_u64};
 const SCAN_STEP: usize = if cfg!(test) { 4 } else { 1024 };
 /// LIMIT: failed keys at which a scan pauses, because further ones would probably fail too.
 const SCAN_FAILED_MAX: u64 = 100_000;
+/// LIMIT: erased versions of a key that wait to be sent. The copies of further ones are hidden, but not deleted.
+const ERASED_MAX: usize = if cfg!(test) { 3 } else { 4096 };
+/// LIMIT: keys among which [`sample`] chooses.
+const SAMPLED_MAX: usize = 16;
 /// LIMIT: the kept versions whose IDs a row stores.
 const KEPT_IDS_MAX: usize = 16;
 /// Stands for the generation if no version has changed, but some may be missing in the destination.
@@ -48,14 +53,36 @@ fn write(batch: &mut Batch, state: &mut SiteRow, row_key: Vec<u8>, old: Option<&
     batch.put(work::TABLE, row_key, encode(new));
 }
 
-fn enqueue(tx: &mut Tx<'_>, id: BucketId, state: &mut SiteRow, name: &[u8], generation: u64) -> Result<(), CoreError> {
+/// A version that a command has deleted for good.
+pub(crate) struct Erased {
+    pub bucket: BucketId,
+    pub name: Bytes,
+    pub modified_ms: u64,
+    /// Whether another site had sent it.
+    pub is_replica: bool,
+}
+
+/// What the destination must follow of one key.
+struct Change {
+    /// The lowest generation that is new or changed.
+    generation: u64,
+    /// See [`WorkRow::erased_ms`].
+    erased_ms: Vec<u64>,
+    hides_surplus: bool,
+}
+
+fn enqueue(tx: &mut Tx<'_>, id: BucketId, state: &mut SiteRow, name: &[u8], change: Change) -> Result<(), CoreError> {
     let (old, sequence) = (site::work_on(tx.view, id, name)?, tx.stamp.sequence);
     let mut new = WorkRow { sequence, cause: None, ..old.clone().unwrap_or_default() };
-    new.generation = old.as_ref().map_or(generation, |old| old.generation.min(generation));
+    new.generation = old.as_ref().map_or(change.generation, |old| old.generation.min(change.generation));
+    new.erased_ms.extend(change.erased_ms);
+    let hides_surplus = change.hides_surplus || new.erased_ms.len() > ERASED_MAX;
+    new.erased_ms.truncate(ERASED_MAX);
+    new.hides_surplus |= hides_surplus;
     if old.as_ref().is_none_or(|old| old.lane() == Lane::Skipped) {
         new.queued_ms = tx.stamp.now_ms;
     }
-    if generation < sequence {
+    if change.generation < sequence || hides_surplus {
         new.old_version_changed = sequence;
     }
     write(&mut tx.batch, state, site::work_key(id, name), old.as_ref(), Some(&new));
@@ -69,6 +96,7 @@ impl Tx<'_> {
             return Ok(());
         }
         let mut changes: BTreeMap<BucketId, BTreeMap<Bytes, u64>> = BTreeMap::new();
+        let mut changed_copies = BTreeSet::new();
         let batch = std::mem::take(&mut self.batch);
         for op in &batch.ops {
             let (table, row_key, value) = match op {
@@ -82,6 +110,11 @@ impl Tx<'_> {
             let Some(role) = self.site_role(id)? else { continue };
             self.check_role(id, role)?;
             if !role.has_rules {
+                // A destination that also takes ordinary writes.
+                if role.is_paired && role.receives() && table == key::TABLE && !self.is_expiry {
+                    let was_copy = key::get(self.view, id, &row_key[8..])?.is_some_and(|row| row.is_replica);
+                    changed_copies.extend(was_copy.then_some(id));
+                }
                 continue;
             }
             let (name, generation) = match value.cloned() {
@@ -106,12 +139,31 @@ impl Tx<'_> {
             *lowest = generation.min(*lowest);
         }
         self.batch = batch;
+        let mut erased: BTreeMap<(BucketId, Bytes), Vec<u64>> = BTreeMap::new();
+        for Erased { bucket, name, modified_ms, is_replica } in std::mem::take(&mut self.erased) {
+            let role = self.site_role(bucket)?.unwrap_or_default();
+            if !role.receives() && !role.is_read_only() {
+                erased.entry((bucket, name)).or_default().push(modified_ms);
+            } else if role.is_paired && is_replica && !self.is_expiry {
+                changed_copies.insert(bucket);
+            }
+        }
+        for id in changed_copies {
+            pair::note_changed_copy(self, id)?;
+        }
         for (id, names) in changes {
             let (rules, mut state) = (rules_of(self.view, id)?, site::get(self.view, id)?);
-            for (name, generation) in names.into_iter().filter(|(name, _)| rules.rule_for(name).is_some()) {
-                // The deletion of a version is not sent, but it may end the failure of its key.
+            for (name, generation) in names {
+                let Some(rule) = rules.rule_for(&name) else { continue };
+                // A destination without the markers keeps what the source has deleted.
+                let erases = rule.sends_deletes || state.pair.is_some() && !rule.skips_markers;
+                let erased_ms = erased.remove(&(id, name.clone())).filter(|_| erases).unwrap_or_default();
+                // The other versions stay sent.
+                let generation = if erased_ms.is_empty() { generation } else { generation.min(self.stamp.sequence) };
+                // A deletion that is not sent may still end the failure of its key.
                 if generation != NO_CHANGE || site::work_on(self.view, id, &name)?.is_some() {
-                    enqueue(self, id, &mut state, &name, generation)?;
+                    enqueue(self, id, &mut state, &name, Change { generation, erased_ms, hides_surplus: false })?;
+                    state.changed_ms = pair::time_if_stored(self);
                 }
             }
             self.batch.put(site::TABLE, site::key(id), encode(&state));
@@ -134,26 +186,46 @@ pub(in crate::core) fn clear(tx: &mut Tx<'_>, Site { id, state, .. }: &mut Site)
     for table in [work::TABLE, work::QUEUE] {
         tx.batch.delete_range(table, site::work_key(*id, b""), [&site::key(*id)[..], &[work::SEND + 1]].concat());
     }
-    *state = SiteRow { mirror: std::mem::take(&mut state.mirror), ..SiteRow::default() };
+    *state = SiteRow { mirror: std::mem::take(&mut state.mirror), pair: state.pair.take(), ..SiteRow::default() };
 }
 
 pub(super) const fn can_scan(Site { role, state, .. }: &Site) -> bool {
     role.sends() && state.scan_cursor.is_some() && state.ready < SCAN_STEP as u64 && state.failed < SCAN_FAILED_MAX
 }
 
-/// Queues the next existing keys.
-pub(super) fn scan(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError> {
-    let Some(cursor) = site.state.scan_cursor.clone().filter(|_| can_scan(site)) else { return Ok(()) };
-    let (view, generation) = (tx.view, if site.state.scan_compares { 0 } else { NO_CHANGE });
-    let (rules, mut versions) = (site.rules(view)?, Versions::from(view, &site.bucket, b"", Bound::Excluded(&cursor))?);
-    for _ in 0..SCAN_STEP {
-        let next = versions.next()?;
-        site.state.scan_cursor = next.as_ref().map(|(name, ..)| name.clone());
-        let Some((name, _, is_latest)) = next else { break };
-        if is_latest && rules.rule_for(&name).is_some() {
-            enqueue(tx, site.id, &mut site.state, &name, generation)?;
+/// Returns the request for the destination's side of the next step of a scan.
+pub(crate) fn next_digests(site: &Site, now_ms: u64) -> Option<om::ReadDigests> {
+    let after = site.state.scan_cursor.clone().filter(|_| can_scan(site) && site.is_paired_source())?;
+    Some(om::ReadDigests { after, limit: SCAN_STEP as u32, snapshot: String::new(), now_ms })
+}
+
+/// Queues those of the next keys that differ in `copies`, or all of them if the destination has no digests.
+pub(super) fn scan(
+    tx: &mut Tx<'_>,
+    site: &mut Site,
+    copies: Option<&(om::ReadDigests, om::DigestPage)>,
+) -> Result<(), CoreError> {
+    let Some(after) = site.state.scan_cursor.clone().filter(|_| can_scan(site)) else { return Ok(()) };
+    let all =
+        (om::ReadDigests { after: after.clone(), limit: SCAN_STEP as u32, ..Default::default() }, Default::default());
+    let (request, copies) = copies.unwrap_or(&all);
+    if request.after != after {
+        return Ok(());
+    }
+    let rules = site.rules(tx.view)?;
+    let own = digests::read(tx.view, site, request, Some(&rules))?;
+    let found = digests::compare(&own, copies, &after, &rules);
+    let generation = if site.state.scan_compares { 0 } else { NO_CHANGE };
+    site.state.scan_cursor = Some(found.next).filter(|next| !next.is_empty());
+    site.state.scanned_ms = pair::time_if_stored(tx);
+    for (name, difference) in found.differences {
+        let sends_markers = rules.rule_for(&name).is_some_and(|rule| !rule.skips_markers);
+        let hides_surplus = site.state.scan_erases && copies.is_replica && sends_markers;
+        if hides_surplus || difference != Difference::Extra {
+            enqueue(tx, site.id, &mut site.state, &name, Change { generation, erased_ms: Vec::new(), hides_surplus })?;
         }
         if tx.is_full() {
+            site.state.scan_cursor = Some(name);
             break;
         }
     }
@@ -183,9 +255,10 @@ pub(crate) fn offer(
             if keys.len() >= limit {
                 break;
             } else if !running.iter().any(|name| entry.get(work::QUEUED_SUBJECT..) == Some(name)) {
-                let (key, WorkRow { generation, sequence, .. }) = row_of(view, id, &entry)?;
+                let (key, WorkRow { generation, sequence, erased_ms, hides_surplus, .. }) = row_of(view, id, &entry)?;
                 let oldest = oldest_from(view, id, &key, generation)?.map(|row| VersionId::of(&row).to_string());
-                keys.push(om::SiteKey { key, oldest_version: oldest.unwrap_or_default(), sequence, leased_ms: now_ms });
+                let oldest_version = oldest.unwrap_or_default();
+                keys.push(om::SiteKey { key, oldest_version, sequence, leased_ms: now_ms, erased_ms, hides_surplus });
             }
         }
     }
@@ -195,8 +268,9 @@ pub(crate) fn offer(
 /// Returns a key's oldest version that has at least this generation.
 fn oldest_from(view: &dyn Read, id: BucketId, name: &[u8], generation: u64) -> Result<Option<KeyRow>, CoreError> {
     let (newest, bound) = (past::prefix(id, name), past::key(id, name, generation));
-    match view.scan(version::TABLE, Bound::Included(&newest), Bound::Included(&bound), Direction::Reverse)?.next() {
-        Some(entry) => Ok(decode::<VersionRow>(version::TABLE, entry?.1)?.row),
+    let rows = view.scan(version::TABLE, Bound::Included(&newest), Bound::Included(&bound), Direction::Reverse)?;
+    match version::visible(rows).next() {
+        Some(found) => Ok(found?.row),
         None => Ok(key::get(view, id, name)?.filter(|row| row.generation >= generation)),
     }
 }
@@ -219,7 +293,10 @@ pub(super) fn settle(tx: &mut Tx<'_>, site: &mut Site, results: &[om::SiteResult
                 let is_sent = error.is_none() && old.old_version_changed <= leased.sequence;
                 let generation = if is_sent { leased.sequence.saturating_add(1) } else { old.generation };
                 let queued_ms = old.queued_ms.max(leased.leased_ms);
-                Some(WorkRow { generation, queued_ms, attempts: 0, cause: None, kept_versions, ..old.clone() })
+                let erased_ms = old.erased_ms.strip_prefix(&leased.erased_ms[..]).unwrap_or(&old.erased_ms).to_vec();
+                let hides_surplus = old.hides_surplus && !is_sent;
+                let row = WorkRow { attempts: 0, cause: None, kept_versions, ..old.clone() };
+                Some(WorkRow { generation, queued_ms, erased_ms, hides_surplus, ..row })
             }
         };
         write(&mut tx.batch, &mut site.state, site::work_key(site.id, &leased.key), Some(&old), new.as_ref());
@@ -231,7 +308,7 @@ pub(super) fn settle(tx: &mut Tx<'_>, site: &mut Site, results: &[om::SiteResult
 fn progress(view: &dyn Read, bucket: &BucketRow, name: &[u8], row: &KeyRow) -> Result<(CopyStatus, bool), CoreError> {
     let id = BucketId(bucket.id);
     let has_rules = bucket.site.is_some_and(|role| role.has_rules) && bucket.layout() == Layout::ObjectStore;
-    if !has_rules || rules_of(view, id)?.rule_for(name).is_none() {
+    if !has_rules || row.is_hidden() || rules_of(view, id)?.rule_for(name).is_none() {
         return Ok((CopyStatus::None, false));
     }
     if site::get(view, id)?.scan_cursor.is_some_and(|cursor| name > &cursor[..]) {
@@ -258,6 +335,24 @@ pub(crate) fn copy_status(
     row: &KeyRow,
 ) -> Result<CopyStatus, CoreError> {
     Ok(if row.is_replica { CopyStatus::Replica } else { progress(view, bucket, name, row)?.0 })
+}
+
+/// Returns whether the destination has had a version.
+pub(crate) fn is_sent(view: &dyn Read, bucket: &BucketRow, name: &[u8], row: &KeyRow) -> Result<bool, CoreError> {
+    Ok(progress(view, bucket, name, row)?.0 == CopyStatus::Completed)
+}
+
+/// Returns one of the first current versions that the destination has had.
+pub(crate) fn sample(view: &NamespaceView<'_>, site: &Site) -> Result<Option<(Bytes, u64)>, CoreError> {
+    let mut keys = Walk::from(view, &site.bucket, Bound::Unbounded, None)?;
+    for _ in 0..SAMPLED_MAX {
+        let Some((name, row)) = keys.next()? else { break };
+        // The row of a key with an earlier version that is being erased does not cover the current one.
+        if site::work_on(view, site.id, &name)?.is_none() && is_sent(view, &site.bucket, &name, &row)? {
+            return Ok(Some((name, row.generation)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether a version has yet to be sent, so that it must not expire.

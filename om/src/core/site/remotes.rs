@@ -10,7 +10,7 @@ use crate::core::CoreError;
 use crate::core::buckets::job;
 use crate::core::transaction::Tx;
 use crate::tables::site::{REMOTES, RemoteRow};
-use crate::tables::{self, decode, encode};
+use crate::tables::{self, Feature, decode, encode};
 
 /// LIMIT: remotes in a cluster. An S3 gateway has its own connections and transfers for each.
 pub(super) const REMOTES_MAX: usize = 16;
@@ -33,12 +33,15 @@ pub(super) fn put(tx: &mut Tx<'_>, row: RemoteRow) -> Result<(), CoreError> {
     if others.len() >= REMOTES_MAX {
         return Err(Error::invalid(format!("remote `{name}` would exceed the maximum of {REMOTES_MAX}")).into());
     }
+    if !row.remote.proxy.is_empty() || row.remote.is_virtual_hosted {
+        tx.require(Feature::SitePairs, "a remote with a proxy or virtual-host addressing")?;
+    }
     job::keep_replication_authors(tx)?;
     // Another endpoint or account may have other buckets of the same names.
     if old.iter().any(|old| old.endpoint != row.remote.endpoint || old.access_key != row.remote.access_key) {
         for mut site in Site::all(tx.view)? {
             if site.role.sends() && site.rules(tx.view)?.remote() == name {
-                roles::restart(tx, &mut site, false);
+                roles::restart(tx, &mut site, roles::Scan::Missing);
                 site.save(tx)?;
             }
         }

@@ -9,7 +9,7 @@ use ozone_common::time::Utc;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
-use super::{Site, pages, placement};
+use super::{Site, pages, pair, placement};
 use crate::core::CoreError;
 use crate::core::directories::inodes;
 use crate::core::snapshots::snapshot;
@@ -142,6 +142,7 @@ pub(super) fn settle(tx: &Tx<'_>, site: &mut Site, result: &om::SiteResult) -> R
         return Ok(());
     }
     (mirror.base, mirror.base_ms, mirror.failure) = (round.snapshot, round.created_ms, Default::default());
+    site.state.changed_ms = round.created_ms.min(pair::time_if_stored(tx));
     site.state.mirror.behind_since_ms = if has_changes(tx.view, site)? { round.created_ms } else { 0 };
     Ok(())
 }

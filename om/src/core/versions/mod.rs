@@ -1,6 +1,7 @@
 //! S3 object versions, and the object locks that protect them.
 
 pub(super) mod assigned_id;
+mod hidden;
 pub(super) mod object_lock;
 pub(super) mod replica;
 #[cfg(test)]

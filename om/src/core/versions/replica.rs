@@ -56,6 +56,12 @@ fn is_unchanged_replica(row: &KeyRow) -> bool {
     row.is_copy() && row.appended == 0 && row.last_lease == 0 && !row.is_open()
 }
 
+/// Returns whether all of a row's data came from an import. Another site's version may be one that a client wrote
+/// there.
+pub(crate) fn is_imported(row: &KeyRow) -> bool {
+    is_unchanged_replica(row) && !row.is_replica
+}
+
 impl Tx<'_> {
     /// Gives the row of a new version the identity of its source, if `write` is set.
     pub fn as_replica(
@@ -89,7 +95,7 @@ impl Tx<'_> {
         Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
     }
 
-    /// Copies a delete marker, or removes the copied marker `removed`.
+    /// Copies a delete marker, removes the copied marker `removed`, or follows the erasure of a version.
     pub fn delete_as_replica(
         &mut self,
         bucket: &BucketRow,
@@ -98,6 +104,14 @@ impl Tx<'_> {
         removed: Option<&VersionId>,
     ) -> Result<om::KeyDeleted, CoreError> {
         require_versioning(bucket, key)?;
+        if let Some(id) = VersionId::parse(&write.version).filter(|_| write.is_erased) {
+            let is_known = check_form(bucket, &id).is_ok();
+            return if is_known {
+                self.erase_copy(bucket, key, &id, removed == Some(&id))
+            } else {
+                Ok(Default::default())
+            };
+        }
         let name = key.as_bytes();
         let Some(id) = removed else {
             let marker = self.new_marker(bucket);
@@ -116,6 +130,17 @@ impl Tx<'_> {
         }
         let mut deleted = self.delete_versions(bucket, name, &[(id.clone(), false)])?;
         Ok(deleted.pop().transpose()?.unwrap_or_default())
+    }
+
+    /// Checks that an import may delete a version that its source no longer has. Returns whether the version exists.
+    pub fn check_erased_copy(&self, bucket: &BucketRow, key: &KeyName, id: &VersionId) -> Result<bool, CoreError> {
+        match version::find(self.view, bucket, key.as_bytes(), id)?.map(VersionRow::into_row) {
+            Some(row) if !is_imported(&row) => {
+                let text = format!("`{key}` stays, because no import has written it");
+                Err(Error::new(ErrorCode::PreconditionFailed, text).into())
+            }
+            found => Ok(found.is_some()),
+        }
     }
 
     fn check_predecessor(&self, bucket: &BucketRow, key: &KeyName, write: &ReplicaWrite) -> Result<(), CoreError> {
@@ -148,8 +173,13 @@ impl Tx<'_> {
 
     fn claim_id(&mut self, bucket: &BucketRow, key: &KeyName, id: &VersionId) -> Result<(), CoreError> {
         require_versioning(bucket, key)?;
-        if check_form(bucket, id).is_ok() && version::find(self.view, bucket, key.as_bytes(), id)?.is_some() {
-            return Err(refused(ErrorCode::PreconditionFailed, key, "it already has a version with this ID"));
+        if check_form(bucket, id).is_ok()
+            && let Some(other) = version::find_stored(self.view, bucket, key.as_bytes(), id)?
+        {
+            if !other.is_hidden() {
+                return Err(refused(ErrorCode::PreconditionFailed, key, "it already has a version with this ID"));
+            }
+            self.release_id(BucketId(bucket.id), key.as_bytes(), other);
         }
         if !bucket.has_foreign_ids {
             self.put_bucket(&BucketRow { has_foreign_ids: true, ..bucket.clone() })?;

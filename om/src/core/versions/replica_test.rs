@@ -71,7 +71,7 @@ impl Test {
     fn list(&self) -> Vec<(String, u64)> {
         let (mut request, mut all) = (om::ListVersions { limit: 2, ..Default::default() }, Vec::new());
         loop {
-            let page = version::list(&self.fixture.view(), &copies(), &request).unwrap();
+            let page = version::list(&self.fixture.view(), &copies(), &request, false).unwrap();
             let infos = page.versions.into_iter().filter_map(|version| version.info);
             infos.for_each(|info| all.insert(0, (info.version, info.generation)));
             if !page.truncated {

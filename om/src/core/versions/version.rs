@@ -24,6 +24,7 @@ use crate::core::identity::acl;
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
+use crate::core::site::queue::Erased;
 use crate::core::snapshots::history::Removal;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, find_bucket};
@@ -31,7 +32,7 @@ use crate::core::{CoreError, NamespaceView, StrictLevel};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::version::{self, VersionId, VersionRow};
-use crate::tables::{decode, encode, open, past};
+use crate::tables::{Feature, decode, encode, open, past};
 
 /// Returns a row's version id in wire form, or an empty string if the bucket never had versioning.
 pub(crate) fn id_string(bucket: &BucketRow, row: &KeyRow) -> String {
@@ -47,8 +48,19 @@ fn null_generation(latest: Option<&KeyRow>) -> u64 {
     latest.map_or(0, |row| if row.versioned { row.null_version } else { row.generation })
 }
 
-/// Looks up a version of a key, which may be a delete marker.
+/// Looks up a version of a key, which may be a delete marker, unless the bucket conceals it.
 pub(crate) fn find(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    name: &[u8],
+    version_id: &VersionId,
+) -> Result<Option<VersionRow>, CoreError> {
+    let conceals = bucket.site.is_some_and(|role| role.conceals_erased());
+    Ok(find_stored(view, bucket, name, version_id)?.filter(|found| !(conceals && found.is_hidden())))
+}
+
+/// Like [`find`], but also returns a version that the bucket conceals.
+pub(super) fn find_stored(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     name: &[u8],
@@ -113,7 +125,11 @@ impl Tx<'_> {
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
         let row = match row.is_copy() {
-            true => row,
+            true if !row.is_replica || !self.has(Feature::SitePairs) => row,
+            true => {
+                let meta = object_lock::with_default(bucket, row.meta.clone(), self.stamp.now_ms);
+                KeyRow { has_default_retention: meta != row.meta, meta, ..row }
+            }
             false => KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row },
         };
         let row = self.prepare_new_version(bucket, location, existing, row)?;
@@ -220,12 +236,7 @@ impl Tx<'_> {
         let foreign_id = VersionId::parse(&row.foreign_id);
         let enabled = foreign_id.map_or(versioning == Versioning::Enabled, |id| id != VersionId::Null);
         match existing {
-            Some(old) if enabled || old.versioned => {
-                self.preserve_noncurrent(id, &location.name, old)?;
-                self.count_entry(id, location, old, Sign::Subtract)?;
-                self.end_lease(id, old.lease)?;
-                self.add_version_row(id, &location.name, KeyRow { lease: 0, ..old.clone() }, self.stamp.sequence)?;
-            }
+            Some(old) if enabled || old.versioned => self.make_noncurrent(id, location, old, old.clone())?,
             Some(old) => self.retire_entry(id, location, old)?,
             None => {}
         }
@@ -238,16 +249,32 @@ impl Tx<'_> {
             }
             // Another O3 cluster issues IDs of the same form, so a copied version may have this one.
             let may_collide = bucket.has_foreign_ids && !row.is_copy();
-            while may_collide && find(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
+            while may_collide && find_stored(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
                 let random = row.assigned_id.map_or(0, |id| id.random.wrapping_add(1));
                 row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
             }
             return Ok(row);
         }
-        if let Some(old) = version::get(self.view, id, &location.name, null)? {
+        // A `null` version that was hidden has another ID since.
+        let is_null = |old: &VersionRow| old.row.as_ref().is_some_and(|row| !row.versioned);
+        if let Some(old) = version::get(self.view, id, &location.name, null)?.filter(is_null) {
             self.drop_version(id, &location.name, old)?;
         }
         Ok(row)
+    }
+
+    /// Turns the current row `old` into the noncurrent version `new`. The caller replaces or deletes the key's row.
+    pub(super) fn make_noncurrent(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        old: &KeyRow,
+        new: KeyRow,
+    ) -> Result<(), CoreError> {
+        self.preserve_noncurrent(bucket, &location.name, old)?;
+        self.count_entry(bucket, location, old, Sign::Subtract)?;
+        self.end_lease(bucket, old.lease)?;
+        self.add_version_row(bucket, &location.name, KeyRow { lease: 0, ..new }, self.stamp.sequence)
     }
 
     /// Permanently deletes a noncurrent version or a delete marker.
@@ -285,7 +312,7 @@ impl Tx<'_> {
             let generation = match version_id {
                 VersionId::Null => null_generation(latest.as_ref()),
                 VersionId::Generation(generation) if !bucket.has_foreign_ids => *generation,
-                _ => find(self.view, bucket, name, version_id)?.map_or(0, |found| found.into_row().generation),
+                _ => find_stored(self.view, bucket, name, version_id)?.map_or(0, |found| found.into_row().generation),
             };
             let is_requested = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *version_id;
             let is_latest = current.as_ref().is_some_and(is_requested);
@@ -295,6 +322,10 @@ impl Tx<'_> {
             if let Some(Err(locked)) = row.map(|row| object_lock::check_delete(self, row, *bypass)) {
                 deleted.push(Err(locked));
                 continue;
+            }
+            if let Some(row) = row.filter(|row| bucket.site.is_some() && !row.is_hidden()) {
+                let name = Bytes::copy_from_slice(name);
+                self.erased.push(Erased { bucket: id, name, modified_ms: row.modified_ms, is_replica: row.is_replica });
             }
             if is_latest {
                 deleted_generations.insert(generation);
@@ -313,21 +344,33 @@ impl Tx<'_> {
             self.batch.delete(key::TABLE, key::key(id, name));
             self.retire_entry(id, &location, row)?;
         }
+        self.reveal_newest(id, &location, &deleted_generations)?;
+        Ok(deleted)
+    }
+
+    /// Makes a key's newest version that is neither hidden nor `deleted` its latest.
+    pub(super) fn reveal_newest(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        deleted: &BTreeSet<u64>,
+    ) -> Result<(), CoreError> {
         let view = self.view;
-        for entry in view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
-            let next: VersionRow = decode(version::TABLE, entry?.1)?;
-            if next.row.as_ref().is_some_and(|row| deleted_generations.contains(&row.generation)) {
+        let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, &location.name), Bound::Unbounded)?;
+        for next in version::visible(rows) {
+            let next = next?;
+            if next.row.as_ref().is_some_and(|row| deleted.contains(&row.generation)) {
                 continue;
             }
             if !next.is_marker() {
                 let row = next.into_row();
-                self.remove_version_row(id, name, &row)?;
+                self.remove_version_row(bucket, &location.name, &row)?;
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
-                self.put_entry(id, &location, &KeyRow { since: self.stamp.sequence, ..row })?;
+                self.put_entry(bucket, location, &KeyRow { since: self.stamp.sequence, ..row })?;
             }
             break;
         }
-        Ok(deleted)
+        Ok(())
     }
 }
 
@@ -367,8 +410,20 @@ impl<'a> Versions<'a> {
         name: &Bytes,
         version: u64,
     ) -> Result<Self, CoreError> {
-        let start = past::key(BucketId(bucket.id), name, version);
-        Self::open(view, bucket, prefix, Bound::Excluded(&name[..]), Bound::Excluded(&start), Some(name.clone()))
+        let id = BucketId(bucket.id);
+        let (mut start, mut seen) = (past::key(id, name, version), Some(name.clone()));
+        // Hidden versions can be newer than the latest. They follow a current version, and precede a marker.
+        if bucket.site.is_some() {
+            match key::get(view, id, name)? {
+                Some(current) if current.generation == version => start = past::key(id, name, u64::MAX),
+                None if version::get(view, id, name, version)?.is_some_and(|it| it.is_hidden()) => {
+                    let latest = version::latest(view, id, name)?;
+                    seen = seen.filter(|_| latest.is_some_and(|latest| latest.into_row().generation > version));
+                }
+                _ => {}
+            }
+        }
+        Self::open(view, bucket, prefix, Bound::Excluded(&name[..]), Bound::Excluded(&start), seen)
     }
 
     fn open(
@@ -386,7 +441,8 @@ impl<'a> Versions<'a> {
         Ok(Self { keys, key, version_rows, seen })
     }
 
-    /// Returns the next version with its key's name, and whether it is the key's latest version.
+    /// Returns the next version with its key's name, and whether it is the key's latest version. Hidden versions are
+    /// included.
     pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, CoreError> {
         let version_name = match self.version_rows.peek() {
             None => None,
@@ -407,20 +463,28 @@ impl<'a> Versions<'a> {
             return Ok(Some((name, VersionRow::current(row), true)));
         }
         let (Some(name), Some(entry)) = (version_name, self.version_rows.next()) else { return Ok(None) };
-        let row = decode(version::TABLE, entry?.1)?;
-        let latest = self.seen.as_ref() != Some(&name);
-        self.seen = Some(name.clone());
+        let row: VersionRow = decode(version::TABLE, entry?.1)?;
+        let latest = !row.is_hidden() && self.seen.as_ref() != Some(&name);
+        if latest {
+            self.seen = Some(name.clone());
+        }
         Ok(Some((name, row, latest)))
     }
 }
 
-/// Returns one page of a bucket's versions.
+/// LIMIT: hidden versions that one page of a listing skips.
+const SKIPPED_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
+
+/// Returns one page of a bucket's versions. Site replication sees no hidden ones, whatever the bucket's role.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
     request: &om::ListVersions,
+    is_for_site: bool,
 ) -> Result<om::VersionList, CoreError> {
     let bucket = find_bucket(view, address)?;
+    let conceals = is_for_site || bucket.site.is_some_and(|role| role.conceals_erased());
+    let mut skipped = 0;
     let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
     let limit = page_limit(request.limit);
     let mut page = om::VersionList::default();
@@ -457,19 +521,22 @@ pub(crate) fn list(
         if common.is_none() && row.implicit {
             continue;
         }
-        if page.versions.len() + page.common_prefixes.len() == limit {
+        if page.versions.len() + page.common_prefixes.len() == limit || skipped == SKIPPED_MAX {
             page.truncated = true;
             break;
+        }
+        if conceals && row.is_hidden() {
+            // A position within a common prefix would skip the rest of it.
+            if common.is_none() {
+                skipped += 1;
+                (page.last_key, page.last_version) = (name, position_of(&bucket, &row));
+            }
+            continue;
         }
         match common {
             None => {
                 let info = key_info(name.clone(), &row, &bucket, false);
-                // Unlike an assigned id, the generation marks the position even after the version is deleted.
-                let position = if row.versioned { VersionId::Generation(row.generation) } else { VersionId::Null };
-                page.last_version = position.to_string();
-                if row.versioned && bucket.has_foreign_ids {
-                    page.last_version.insert(0, version::POSITION_PREFIX);
-                }
+                page.last_version = position_of(&bucket, &row);
                 page.last_key = name;
                 page.versions
                     .push(om::VersionInfo { info: Some(om::KeyInfo { delete_marker: is_marker, ..info }), latest });
@@ -487,6 +554,16 @@ pub(crate) fn list(
         }
     }
     Ok(page)
+}
+
+/// Returns the marker after which a listing continues. Unlike an assigned id, the generation marks the position even
+/// after the version is deleted.
+fn position_of(bucket: &BucketRow, row: &KeyRow) -> String {
+    match (row.versioned, bucket.has_foreign_ids) {
+        (false, _) => VersionId::Null.to_string(),
+        (true, false) => VersionId::Generation(row.generation).to_string(),
+        (true, true) => format!("{}{}", version::POSITION_PREFIX, VersionId::Generation(row.generation)),
+    }
 }
 
 /// Rejects `operation` in a versioned bucket, because it would bypass the key's version history. The error suggests

@@ -263,7 +263,7 @@ impl Test {
         };
         let mut actual = Vec::new();
         loop {
-            let page = version::list(&self.fixture.view(), &address(&self.path), &request).unwrap();
+            let page = version::list(&self.fixture.view(), &address(&self.path), &request, false).unwrap();
             assert!(page.versions.len() + page.common_prefixes.len() <= request.limit as usize);
             let mut entries: Vec<_> = page
                 .common_prefixes

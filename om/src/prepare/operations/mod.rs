@@ -161,7 +161,7 @@ index! {
         ChangeAcl if r.object.as_ref().is_none_or(|object| object.bucket.is_empty()) => buckets::ChangeVolumeAcl,
         RewriteKey if r.work.is_some() => work::RewriteWork,
         PutRemote if r.dry_run => site::CheckRemote,
-        ApplyMirror if r.step.is_none() => site::DescribeMirror,
+        ApplyMirror if site::changes_no_data(r) => site::DescribeMirror,
         PutAccessKey if r.dry_run => users::CheckAccessKey,
         Checkpoint if matches!(r.command, Some(checkpoint_command::Command::Create(_))) => cluster::CreateCheckpoint,
         Checkpoint => cluster::ReadCheckpoint,
@@ -192,7 +192,10 @@ index! {
         StartConversion CancelConversion GetBucketWork GetWorkSummary LeaseWork LookupWork ReportWork CheckAccessLog
         ReportAccessLog
     }
-    site { PutRemote DeleteRemote ListRemotes ChangeSite GetSiteStatus LeaseSites PullSiteWork ReadMirror ApplyMirror }
+    site {
+        PutRemote DeleteRemote ListRemotes ChangeSite GetSiteStatus VerifySite LeaseSites PullSiteWork ReadMirror
+        ApplyMirror
+    }
     cluster {
         Status RollbackStatus GetCapacity GetSpace GetShardMap AddShard AcceptRollback ReleaseRestore PinBlocks
         NarrowPin UnpinBlocks ListDeleteHolds StartFsck GetFsck CancelFsck RepairFsck ListAffectedKeys GetStrictAccess

@@ -28,6 +28,11 @@ export function Sites({ sites }: { sites: Site[] }) {
           { header: "Lag", kind: "number", cell: (site) => formatDuration(site.lagSeconds) },
           { header: "Pending", kind: "number", cell: (site) => formatCount(site.pendingKeys) },
           { header: "Failed", kind: "number", cell: (site) => formatCount(site.failedKeys) },
+          { header: "Complete up to", cell: (site) => site.completeAt ?? "Unknown" },
+          sites.some((site) => site.differingSettings.length > 0) && {
+            header: "Differing settings",
+            cell: (site) => <Message text={site.differingSettings.join(", ")} />,
+          },
           sites.some((site) => site.error !== null) && {
             header: "Error",
             cell: (site) => <Message text={site.error ?? ""} />,
