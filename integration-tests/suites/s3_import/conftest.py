@@ -14,8 +14,11 @@ from harness import s3
 from harness.daemon import daemon, free_ports
 from harness.dev import dev_cluster
 from harness.logs import scratch_directory
-from harness.program import attempt, program
+from harness.program import assert_failed, attempt, output, program
 from harness.tools import tool
+
+# MinIO also serves its buckets below this name, which only a test's own proxy resolves.
+DOMAIN = "store.test"
 
 
 @dataclass
@@ -54,7 +57,7 @@ def master_key():
 def minio():
     (port,), secret = free_ports(1), secrets.token_hex(16)
     store = Store(f"http://127.0.0.1:{port}", s3.key_pair("source", secret))
-    variables = {"MINIO_ROOT_USER": "source", "MINIO_ROOT_PASSWORD": secret, "MINIO_CI_CD": "1"}
+    variables = {"MINIO_ROOT_USER": "source", "MINIO_ROOT_PASSWORD": secret, "MINIO_CI_CD": "1", "MINIO_DOMAIN": DOMAIN}
     variables |= dict.fromkeys(["MINIO_BROWSER", "MINIO_UPDATE", "MINIO_CALLHOME_ENABLE"], "off")
     variables["MINIO_KMS_SECRET_KEY"] = f"old:{master_key()}"
 
@@ -84,3 +87,18 @@ def o3(cluster):
     user, variables = cluster.create_user("mover"), cluster.environment
     keys = s3.key_pair(user.access_key, user.secret_key)
     return Store(variables["OZONE_S3_TLS_ENDPOINT"], keys, Path(variables["AWS_CA_BUNDLE"]))
+
+
+@pytest.fixture
+def site(cluster):
+    """Runs `ozone site`. With `store`, the command gets that as the remote."""
+
+    def run(line, store=None, fails=None):
+        words, variables = ["site", *line.split(), "--json"], dict(cluster.environment)
+        if store:
+            words += [store.endpoint, *([f"--remote-ca-file={store.ca_file}"] if store.ca_file else [])]
+            variables |= {name.replace("AWS", "REMOTE"): value for name, value in store.keys.items()}
+        result = attempt([program(), *words], variables)
+        return assert_failed(result, fails) if fails else json.loads(output(result))
+
+    return run

@@ -1,33 +1,17 @@
 """Replicates to a real MinIO and to O3, and compares both sides with boto3. It shares the stores of the import."""
 
 import itertools
-import json
 from random import Random
 
 import pytest
 from botocore.exceptions import ClientError
 
 from harness import SEED
-from harness.program import assert_failed, attempt, output, program
+from harness.program import attempt
 from harness.s3 import key_pair
 from harness.wait import wait_for
 from suites.s3_import.histories import MIB, in_days, observe, upload, write_randomly
 from suites.s3_import.relay import relay
-
-
-@pytest.fixture
-def site(cluster):
-    """Runs `ozone site`. With `store`, the command gets that as the remote."""
-
-    def run(line, store=None, fails=None):
-        words, variables = ["site", *line.split(), "--json"], dict(cluster.environment)
-        if store:
-            words += [store.endpoint, *([f"--remote-ca-file={store.ca_file}"] if store.ca_file else [])]
-            variables |= {name.replace("AWS", "REMOTE"): value for name, value in store.keys.items()}
-        result = attempt([program(), *words], variables)
-        return assert_failed(result, fails) if fails else json.loads(output(result))
-
-    return run
 
 
 def create(store, *buckets):
@@ -86,7 +70,11 @@ def test_versions_tags_and_locks_arrive_and_follow_their_changes(request, name, 
         assert observe(s3, "copy") == observe(s3, bucket) and status(o3, "copy", "parts") == "REPLICA"
     assert without_ids(target, "copy") == without_ids(o3, bucket)
     s3.delete_object(**where, VersionId=s3.head_object(**where)["VersionId"])
-    wait_for("the rollback is reported", lambda: "current only here" in str(site(f"status {bucket} --keys")))
+    if target is o3:
+        site(f"status {bucket} --wait")
+        assert s3.head_object(Bucket="copy", Key="edited")["VersionId"] == s3.head_object(**where)["VersionId"]
+    else:
+        wait_for("the rollback is reported", lambda: "current only here" in str(site(f"status {bucket} --keys")))
     s3.delete_bucket_replication(Bucket=bucket)
     assert status(o3, bucket, "parts") is None
 
@@ -188,7 +176,7 @@ def test_a_mirror_keeps_encryption_and_reports_a_file_that_it_cannot_copy(o3, cl
     site("demote mirror --writer mover")
     site("replicate tree mirrors/mirror")
     wait_for("the file is reported", lambda: "`bad`" in str(site("status tree")))
-    site("promote mirror", fails="first round")
+    site("promote mirror", fails="incomplete copy")
     o3.s3.delete_object(Bucket="tree", Key="bad")
     assert observe(o3.s3, "mirror") == observe(o3.s3, "tree")
     assert site("status tree --wait")[0]["state"] == "current"

@@ -53,6 +53,7 @@ def survive_faults(east, west, objects, tree):
     assert {bucket["failedKeys"] for bucket in east.site("status --wait")} == {0}
     objects.check(west.s3)
     check_trees(east, west, tree)
+    assert [bucket["differentKeys"] for bucket in east.site("verify --all")] == [0, 0]
 
 
 @pytest.mark.timeout(30 * 60)

@@ -1,0 +1,257 @@
+"""Two secure servers, whose remotes have the keys of a user without any policy, pair their buckets and switch."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from random import Random
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness import IS_LONG, SEED, s3
+from harness.program import assert_failed, give_files
+from harness.wait import TIMEOUT, wait_for
+from suites.s3_import.histories import in_days, listing, observe, write_randomly
+
+TENANTS = ["acme", "beta"]
+
+
+class Side:
+    """One server. `clients` has the S3 client of each volume's user."""
+
+    def __init__(self, server, name):
+        self.server, self.name, self.clients = server, name, {}
+
+    def start(self):
+        self.server.run(f"init --managers {self.server.address}")
+        self.server.configure("om", 'replication = "RATIS/ONE"')
+        self.boot()
+        self.clients["s3v"] = self.server.s3()
+        for tenant in TENANTS:
+            self.server.run(f"tenant create {tenant}")
+            self.clients[tenant] = self.server.s3(
+                s3.exported(self.server.run(f"tenant user assign bob --tenant {tenant}"))
+            )
+            self.server.run(f"sh volume addacl /{tenant} -a user:mover:r")
+        for client in self.clients.values():
+            client.create_bucket(Bucket="data", ObjectLockEnabledForBucket=True)
+
+    def boot(self):
+        self.server.start()
+        self.server.run(f"health --wait {TIMEOUT}s")
+
+    def define(self, other):
+        keys = {name.replace("AWS", "REMOTE"): value for name, value in other.server.access_key("mover").items()}
+        self.server.run(f"site remote set {other.name} http://{other.server.address}:9878 --allow /s3v", **keys)
+
+    def site(self, line):
+        return self.server.json(f"site {line}")
+
+    def attempt(self, line):
+        return self.server.attempt(f"site {line}")
+
+    def status(self, bucket="data"):
+        return self.site(f"status {bucket}")[0]
+
+    def view(self):
+        """Returns all that the clients see."""
+        return {volume: observe(client, "data") for volume, client in self.clients.items()}
+
+    def back_up(self):
+        target = self.server.directory / "backups"
+        if not target.exists():
+            target.mkdir()
+            give_files(target)
+            self.server.run("admin backup keygen")
+        self.server.run(f"admin backup create {target}")
+
+    def restore(self):
+        self.server.stop("server")
+        self.server.run(f"restore {self.server.directory}/backups --yes")
+        self.boot()
+
+
+@pytest.fixture
+def sides(servers):
+    east, west = pair = [Side(server, name) for server, name in zip(servers(2), ("east", "west"), strict=True)]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Side.start, pair))
+    east.define(west)
+    west.define(east)
+    return east, west
+
+
+def pair_all(east, west):
+    buckets = [f"/{volume}/data" for volume in east.clients]
+    west.site(f"demote {' '.join(buckets)} --writer mover")
+    for bucket in buckets:
+        east.site(f"replicate {bucket} west")
+    east.site("status --wait")
+
+
+def switch(old, new):
+    old.site("demote --all --writer mover")
+    done = new.attempt(f"promote --all --replicate-to {old.name}")
+    assert done.returncode == 0 and "missing" not in done.stderr, done.stderr
+    new.site("status --wait")
+
+
+def change(client, random):
+    """Writes, deletes, erases and changes versions."""
+    write_randomly(client, "data", random, 4, has_lock=True)
+    versions, markers = listing(client, "data")
+    for entry in random.sample(versions + markers, 2):
+        where = {"Bucket": "data", "Key": entry["Key"], "VersionId": entry["VersionId"]}
+        head = client.head_object(**where) if entry in versions else {}
+        if "ObjectLockMode" in head or head.get("ObjectLockLegalHoldStatus") == "ON":
+            client.put_object_legal_hold(**where, LegalHold={"Status": "OFF"})
+            client.put_object_tagging(**where, Tagging={"TagSet": [{"Key": "n", "Value": str(random.random())}]})
+        else:
+            client.delete_object(**where)
+
+
+def check_complete(primary, replica):
+    """Compares both sides with boto3. A replica also lists the versions that the primary has erased."""
+    assert all(it["completeAt"] and it["keptKeys"] == 0 for it in primary.site("status --wait"))
+    copies = replica.view()
+    for volume, originals in primary.view().items():
+        ids = {entry["VersionId"] for entry in originals}
+        assert [it for it in copies[volume] if it["VersionId"] in ids or it["IsLatest"]] == originals, volume
+    assert all(it["completeAt"] for it in replica.site("status"))
+    assert {it["differentKeys"] for it in primary.site("verify --all")} == {0}
+
+
+def test_a_complete_replica_shows_clients_what_the_primary_did(sides):
+    (primary, replica), random = sides, Random(SEED)
+    pair_all(primary, replica)
+    events = ["switch", "restore the replica", "set the rules again", "switch"] * (4 if IS_LONG else 1)
+    random.shuffle(events)
+    for event in events:
+        print(event)
+        if event == "restore the replica":
+            replica.back_up()
+        for client in primary.clients.values():
+            change(client, random)
+        if event == "switch":
+            before = primary.view()
+            switch(primary, replica)
+            primary, replica = replica, primary
+            assert primary.view() == before
+        elif event == "restore the replica":
+            primary.site("status --wait")
+            replica.restore()
+            wait_for("the copy is whole again", lambda site=primary: site.attempt("verify --all").returncode == 0)
+        else:
+            primary.site("stop /acme/data")
+            change(primary.clients["acme"], random)
+            primary.site(f"replicate /acme/data {replica.name}")
+        check_complete(primary, replica)
+
+
+def test_a_restored_primary_undoes_nothing_and_gets_the_newer_data_back(sides):
+    east, west = sides
+    pair_all(east, west)
+    client, where = east.clients["s3v"], {"Bucket": "data", "Key": "k"}
+    client.put_object(**where, Body=b"x")
+    east.back_up()
+    client.put_object_legal_hold(**where, LegalHold={"Status": "ON"})
+    client.delete_object(**where)
+    east.site("status --wait")
+    newer = west.view()
+    east.restore()
+    east.site("resync data")
+    wait_for("the restore is reported", lambda: "was restored" in str(east.status()["error"]))
+    assert west.view() == newer
+    promoted = west.attempt("promote --all --replicate-to east")
+    assert promoted.returncode == 0 and "changes after" in promoted.stderr
+    wait_for("east is fenced", lambda: {it["role"] for it in east.site("status")}, expected={"fenced"})
+    assert_failed(east.attempt("promote --all"), "it is fenced")
+    east.site("demote --all --writer mover")
+    west.site("status --wait")
+    assert west.view() == newer == east.view()
+
+
+def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
+    east, west = sides
+    own, vault = east.clients["s3v"], west.clients["s3v"]
+    allow = {"Effect": "Allow", "Principal": {"AWS": "mover"}, "Action": "s3:*"}
+    allow["Resource"] = ["arn:aws:s3:::data", "arn:aws:s3:::data/*"]
+    vault.put_bucket_policy(Bucket="data", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
+    default = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 30}}}
+    vault.put_object_lock_configuration(Bucket="data", ObjectLockConfiguration=default)
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::data"}}
+    own.put_bucket_replication(Bucket="data", ReplicationConfiguration={"Role": "west", "Rules": [rule]})
+    where = {"Bucket": "data", "Key": "k"}
+    where["VersionId"] = own.put_object(**where, Body=b"x")["VersionId"]
+    east.site("status --wait")
+    own.put_object_tagging(**where, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    assert east.site("status --wait")[0]["differingSettings"] == ["default retention", "policy"]
+    assert vault.head_object(**where)["ObjectLockRetainUntilDate"] > in_days(29)
+    assert (west.status()["role"], west.status()["source"]) == ("destination", "/s3v/data")
+    assert east.site("verify data")[0]["equalKeys"] == 1
+
+    vault.delete_object(Bucket="data", Key="k")
+    wait_for("the change is reported", lambda: "clients have changed" in str(east.status()["error"]))
+    assert east.attempt("verify data").returncode == 5
+    assert_failed(west.attempt("promote --all"), "incomplete copy")
+    vault.delete_object(Bucket="data", Key="k", VersionId=listing(vault, "data")[1][0]["VersionId"])
+    east.site("resync data")
+    switch(east, west)
+    vault.put_object(Bucket="data", Key="added", Body=b"new")
+    switch(west, east)
+    assert own.get_object(Bucket="data", Key="added")["Body"].read() == b"new"
+
+
+def test_a_mirror_is_verified_while_its_rounds_go_on(sides):
+    east, west = sides
+    for side in sides:
+        side.server.run("sh bucket create /s3v/tree --layout FILE_SYSTEM_OPTIMIZED --user alice")
+    west.site("demote tree --writer mover")
+    east.site("replicate tree west --every 1s")
+    east.site("status --wait")
+    rounds = set()
+    while len(rounds) < 5:
+        east.clients["s3v"].put_object(Bucket="tree", Key=f"dir/{len(rounds)}", Body=b"x")
+        assert east.site("verify tree")[0]["differentKeys"] == 0
+        rounds.add(east.status("tree")["mirroredAt"])
+
+
+def test_only_the_writer_reaches_a_replica_in_another_volume_and_destroys_nothing(sides):
+    east, west = sides
+    version = east.clients["acme"].put_object(Bucket="data", Key="k", Body=b"secret")["VersionId"]
+    pair_all(east, west)
+    unversioned = {"site": "true", "version_id": "null", "modified": "1"}
+
+    def client(user, volume, **more):
+        made, headers = west.server.s3(west.server.access_key(user)), {"volume": volume, **more}
+
+        def add(request, **_):
+            for name, value in headers.items():
+                request.headers[f"x-amz-ozone-replica-{name.replace('_', '-')}"] = value
+
+        made.meta.events.register("before-sign.s3", add)
+        return made
+
+    where = {"Bucket": "data", "Key": "k"}
+    erase = {"site": "true", "version_id": version, "modified": "1", "erased": "true"}
+    client("mover", "acme", **unversioned).put_object(Bucket="data", Key="old", Body=b"x")
+    for refused in [
+        lambda: client("mover", "acme", **unversioned, after="null").delete_object(Bucket="data", Key="old"),
+        lambda: client("alice", "acme").get_object(**where),
+        lambda: client("mover", "acme").get_bucket_policy(Bucket="data"),
+        lambda: client("mover", "acme", site="true").put_object(**where, Body=b"x"),
+        lambda: client("mover", "acme", site="true").delete_object(**where, VersionId=version),
+        lambda: client("mover", "acme", **erase).delete_object(**where, VersionId=version),
+    ]:
+        with pytest.raises(ClientError, match=r"AccessDenied|NotImplemented"):
+            refused()
+    assert client("mover", "acme").get_object(**where)["Body"].read() == b"secret"
+    west.site("promote /acme/data")
+    wait_for("the writer has lost its rights", lambda: is_refused(lambda: client("mover", "acme").get_object(**where)))
+
+
+def is_refused(call):
+    try:
+        call()
+    except ClientError as refusal:
+        return refusal.response["Error"]["Code"] == "AccessDenied"
+    return False
