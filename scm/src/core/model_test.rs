@@ -779,7 +779,8 @@ fn evidence_for_a_recovery_is_stored_only_after_the_upgrade_is_finalized() {
     use crate::core::marks::{MarkChange, NodeProgress};
     use crate::tables::container_mark::{Mark, SoleReplica};
 
-    for (layout, is_stored) in [(tables::RECOVERY_EVIDENCE_LAYOUT - 1, false), (tables::RECOVERY_EVIDENCE_LAYOUT, true)] {
+    for (layout, is_stored) in [(tables::RECOVERY_EVIDENCE_LAYOUT - 1, false), (tables::RECOVERY_EVIDENCE_LAYOUT, true)]
+    {
         let mut group = FakeGroup { layout, ..FakeGroup::new() };
         // The datanode starts again without its marks.
         for incarnation in [1, 2] {
@@ -795,7 +796,8 @@ fn evidence_for_a_recovery_is_stored_only_after_the_upgrade_is_finalized() {
             Step::Allocate { replication, count: 1, reserve: 1, usable: vec![1], placement_choices: vec![(1, 1, 1)] };
         run_step(&mut group, &mut Model::default(), &allocate);
         let id = *group.containers().keys().next().unwrap();
-        let mark = Mark { sole_replica: Some(SoleReplica { datanode: vec![1; 16].into(), epoch: 1 }), ..Mark::default() };
+        let mark =
+            Mark { sole_replica: Some(SoleReplica { datanode: vec![1; 16].into(), epoch: 1 }), ..Mark::default() };
         group.run(Command::SetContainerMarks { containers: vec![(id, None, mark)] }).reply.unwrap();
         assert_eq!(group.containers()[&id].mark.as_ref().unwrap().sole_replica.is_some(), is_stored);
     }
