@@ -37,7 +37,7 @@ const SUPPORTED: &[Row] = &[
     (&["x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"], "SSE-C"),
     (&["x-amz-copy-source-server-side-encryption-customer-algorithm", "x-amz-copy-source-server-side-encryption-customer-key", "x-amz-copy-source-server-side-encryption-customer-key-md5"], "SSE-C for the source of a copy"),
     (&["x-ozone-object-count", "x-ozone-bytes-used"], "O3 extension to HeadBucket: object count, and bytes used before replication"),
-    (&["x-amz-ozone-replica-*", "x-ozone-replica-writes", "x-ozone-site"], "O3 extension for [imports](../internals/import.md#replica-writes) and site replication"),
+    (&["x-amz-ozone-replica-*", "x-ozone-replica-writes", "x-ozone-site", "x-ozone-copy"], "O3 extension for [imports](../internals/import.md#replica-writes) and site replication"),
     (&["x-amz-replication-status"], "See [site replication](../operations/site-replication.md)"),
     (&["x-amz-website-redirect-location"], "Stored with the object but not copied; a [website](#websites) returns 301"),
     (&["origin", "access-control-*", "vary"], "See [CORS](#cors)"),

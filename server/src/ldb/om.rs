@@ -286,10 +286,10 @@ mod tests {
 
     #[test]
     fn secrets_are_redacted() {
-        let hidden = || bytes::Bytes::from("hidden");
+        let hidden = || bytes::Bytes::from("s3cr3t");
         let encryption = Some(key::EncryptionRow { wrapped: hidden(), ..Default::default() });
         let key = key::KeyRow { meta: Some(key::MetaRow { encryption, ..Default::default() }), ..Default::default() };
-        let secret = secret::SecretRow { secret_key: "hidden".into(), encrypted: hidden(), ..Default::default() };
+        let secret = secret::SecretRow { secret_key: "s3cr3t".into(), encrypted: hidden(), ..Default::default() };
         let token =
             delegation::TokenRow { password: hidden(), encrypted: hidden(), digest: hidden(), ..Default::default() };
         for (table, value, count) in [
@@ -299,7 +299,7 @@ mod tests {
         ] {
             let json = decode(table, b"k", &value, &mut Map::new()).unwrap().unwrap().to_string();
             assert_eq!(json.matches("REDACTED").count(), count, "{json}");
-            assert!(!json.contains("hidden") && !json.contains(&hex::encode("hidden")), "{json}");
+            assert!(!json.contains("s3cr3t") && !json.contains(&hex::encode("s3cr3t")), "{json}");
         }
     }
 }
