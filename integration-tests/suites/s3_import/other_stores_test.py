@@ -154,6 +154,47 @@ def test_only_unchanged_copies_follow_the_sources_deletes(has_versions, minio, o
     assert len(contents(o3, bucket)) == 5
 
 
+def test_deletes_are_followed_in_a_bucket_with_directories(minio, o3, cluster):
+    bucket = "deletes-in-tree"
+    minio.s3.create_bucket(Bucket=bucket)
+    cluster.ozone("sh", "bucket", "create", f"/s3v/{bucket}", "--layout=FILE_SYSTEM_OPTIMIZED", "--user=mover")
+    stale = ["day/1/old", "day/old", "shared/old", "taken"]
+    for key in [*stale, "day/stays"]:
+        minio.s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    o3.pull(minio, bucket)
+    for key in ("shared/own", "taken"):
+        o3.s3.put_object(Bucket=bucket, Key=key, Body=b"written in O3")
+    for key in stale:
+        minio.s3.delete_object(Bucket=bucket, Key=key)
+    planned = o3.pull(minio, bucket, "--delete", "--dry-run")["deleted"]
+    assert o3.pull(minio, bucket, "--delete")["deleted"] == planned == 3
+    assert {key for key in contents(o3, bucket) if not key.endswith("/")} == {"day/stays", "shared/own", "taken"}
+    assert o3.pull(minio, bucket, "--delete")["deleted"] == 0
+    o3.pull(minio, bucket, "--verify")
+
+
+def test_an_import_deletes_nothing_that_site_replication_wrote(minio, o3, site):
+    primary, bucket = versioned("other-site", o3), versioned("two-origins", o3, minio)
+    # MinIO takes the ID `null` for one of its own, and responds that it lacks that version.
+    o3.s3.put_bucket_versioning(Bucket=primary, VersioningConfiguration={"Status": "Suspended"})
+    o3.s3.put_object(Bucket=primary, Key="unversioned", Body=b"x")
+    o3.s3.put_bucket_versioning(Bucket=primary, VersioningConfiguration={"Status": "Enabled"})
+    for key in ("deleted", "versioned"):
+        o3.s3.put_object(Bucket=primary, Key=key, Body=b"x")
+    o3.s3.delete_object(Bucket=primary, Key="deleted")
+    site("remote set itself", o3)
+    site(f"demote {bucket} --writer mover")
+    site(f"replicate {primary} itself/{bucket}")
+    site(f"status {primary} --wait")
+    for line in (f"stop {primary}", f"promote {bucket} --force", f"stop {bucket}"):
+        site(line)
+    ids = {key: minio.s3.put_object(Bucket=bucket, Key=key, Body=b"x")["VersionId"] for key in ("stale", "stays")}
+    o3.pull(minio, bucket)
+    minio.s3.delete_object(Bucket=bucket, Key="stale", VersionId=ids["stale"])
+    assert o3.pull(minio, bucket, "--delete")["deleted"] == 1
+    assert [it for it in observe(o3.s3, bucket) if it["Key"] != "stays"] == observe(o3.s3, primary)
+
+
 def test_a_marker_that_minio_stops_listing_keeps_its_object_deleted(minio, o3):
     bucket = versioned("unlisted", minio)
     minio.s3.put_object(Bucket=bucket, Key="a/b", Body=b"deleted")
@@ -261,6 +302,47 @@ def test_minio_gets_each_version_once_and_an_import_brings_back_only_its_own(min
     assert o3.pull(minio, bucket)["copied"] == 1
     assert len(listing(o3.s3, bucket)[0]) == len(before) + 1
     assert o3.pull(minio, bucket)["copied"] == 0
+
+
+@pytest.mark.parametrize("name", ["minio", pytest.param("seaweedfs", marks=pytest.mark.soak)])
+def test_equal_versions_with_full_metadata_are_told_apart(request, name, o3, site):
+    target, options = request.getfixturevalue(name), {"Metadata": {"m": "x" * 2000}, "CacheControl": "max-age=1"}
+    bucket, ids = versioned(f"full-{name}", o3, target), []
+    options["Tagging"] = "&".join(f"{n}=x" for n in range(10))
+    site(f"remote set full-{name}", target)
+    site(f"replicate {bucket} full-{name} --deletes")
+    for count in (1, 2, 3):
+        ids.append(o3.s3.put_object(Bucket=bucket, Key="k", Body=b"same", **options)["VersionId"])
+        upload(o3.s3, bucket, "parts", {1: b"same"}, **options)
+        assert site(f"status {bucket} --wait")[0]["keptKeys"] == 0
+        assert len(listing(target.s3, bucket)[0]) == 2 * count
+    copies = listing(target.s3, bucket)[0]
+    assert target.s3.head_object(Bucket=bucket, Key="k")["CacheControl"].startswith("max-age=1,ozone-source=")
+    o3.s3.delete_object(Bucket=bucket, Key="k", VersionId=ids[1])
+    site(f"resync {bucket}")
+    assert site(f"status {bucket} --wait")[0]["keptKeys"] == 0
+    site(f"stop {bucket}")
+    assert listing(target.s3, bucket)[0] == copies[:1] + copies[2:]
+    target.s3.put_object(Bucket=bucket, Key="k", Body=b"same", Metadata=options["Metadata"])
+    assert o3.pull(target, bucket, "--quick", "--skip-settings")["copied"] == 1
+
+
+def test_a_store_that_drops_the_label_is_reported_and_gets_no_version_more_than_twice(minio, o3, site):
+    bucket = versioned("no-label", o3, minio)
+
+    def without_label(_, forward):
+        return forward().without(lambda name: name == "cache-control")
+
+    with stand_in(minio, without_label) as target:
+        site("remote set no-label", target)
+        site(f"replicate {bucket} no-label")
+        for count in (1, 2, 3):
+            version = o3.s3.put_object(Bucket=bucket, Key="k", Body=b"x", Metadata={"m": "x" * 2000})
+            where = {"Bucket": bucket, "Key": "k", "VersionId": version["VersionId"]}
+            wait_for("it is reported", lambda it=where: o3.s3.head_object(**it)["ReplicationStatus"], expected="FAILED")
+            assert len(listing(minio.s3, bucket)[0]) == 2 * count
+        assert "without the label" in str(site(f"status {bucket} --keys"))
+        site(f"stop {bucket}")
 
 
 def test_amazon_gets_a_digest_with_each_upload_and_may_fail_a_completion_late(minio, o3, cluster, site):

@@ -1,7 +1,8 @@
 //! Recognizes the copies in a store that assigns its own version IDs and times.
 //!
-//! A version's copy has a *label* in its user metadata. A delete marker has no metadata, so it is known by its position
-//! after a labelled version. A copy whose metadata has no space for a label is known by its size and its ETag.
+//! A version's copy has a *label*, which names its original. A delete marker has no metadata, so it is known by its
+//! position after a labelled version. A version without a label never counts as a copy, because equal sizes and ETags
+//! do not show which version it is.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,13 +10,11 @@ use http::Method;
 
 use crate::copier::Copier;
 use crate::error::Result;
-use crate::listing::{Listing, NULL, Version};
+use crate::listing::{NULL, Version};
 use crate::metadata::Metadata;
 use crate::store::{Bucket, text};
 
-/// The source's time in milliseconds and its version ID, separated by `-`.
-pub(crate) const LABEL: &str = "x-amz-meta-ozone-source";
-
+/// Returns the source's time in milliseconds and its version ID, separated by `-`.
 pub(crate) fn label(version: &Version) -> String {
     format!("{}-{}", version.modified_ms, version.id)
 }
@@ -26,17 +25,18 @@ struct Origin {
     /// The index of the original, if the source still has it.
     index: Option<usize>,
     modified_ms: Option<u64>,
+    /// See [`Version::lacks_label`].
+    lacks_label: bool,
 }
 
 /// Finds the originals of the copies of one key.
-struct Originals<'a> {
-    versions: &'a [Version],
+struct Originals {
     indexes: HashMap<String, usize>,
 }
 
-impl<'a> Originals<'a> {
-    fn new(versions: &'a [Version]) -> Self {
-        Self { versions, indexes: versions.iter().map(label).zip(0..).collect() }
+impl Originals {
+    fn new(versions: &[Version]) -> Self {
+        Self { indexes: versions.iter().map(label).zip(0..).collect() }
     }
 
     /// Returns the origin of a version in `bucket`. Its index is below `end`.
@@ -49,20 +49,15 @@ impl<'a> Originals<'a> {
                 Err(error) if error.status() == 400 => return Ok(Origin::default()),
                 head => Metadata(head?.into_parts().0.headers),
             };
-            // Another store has its own ETag for encrypted data, and for data that has no MD5 here.
-            let is_like = |original: &&Version| {
-                let has_etag = head.encryption().is_none() && original.storable_etag().is_some();
-                !original.is_marker && original.size == copy.size && (!has_etag || original.etag == copy.etag)
-            };
-            let unlabelled = || {
-                let alike = self.versions[..end].iter().filter(is_like);
-                alike.map(label).rfind(|label| head.is_too_large_for(label))
-            };
-            found = text(&head.0, LABEL).map(str::to_owned).or_else(unlabelled);
+            found = head.label();
+            if found.is_none() {
+                let lacks_label = self.indexes.keys().any(|label| head.is_too_large_for(label));
+                return Ok(Origin { lacks_label, ..Origin::default() });
+            }
         }
         let index = found.as_ref().and_then(|label| self.indexes.get(label).copied());
         let modified_ms = found.and_then(|label| label.split('-').next()?.parse().ok());
-        Ok(Origin { index: index.filter(|index| *index < end), modified_ms })
+        Ok(Origin { index: index.filter(|index| *index < end), modified_ms, lacks_label: false })
     }
 }
 
@@ -101,7 +96,7 @@ impl Copier {
     ) -> Result<Vec<&'v Version>> {
         let (originals, mut erased) = (Originals::new(source), Vec::new());
         for copy in target {
-            let Origin { index, modified_ms } = originals.find(&self.target, key, copy, source.len()).await?;
+            let Origin { index, modified_ms, .. } = originals.find(&self.target, key, copy, source.len()).await?;
             erased.extend((index.is_none() && modified_ms.is_some_and(|ms| times.contains(&ms))).then_some(copy));
         }
         Ok(erased)
@@ -140,25 +135,28 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns the newest versions of a key in another store, and whether it has no others. MinIO stores `a/b` beside
-    /// `a`, but does not list it. Only its latest version can be seen then, and the flag for that is returned too.
-    pub async fn foreign_versions(&self, key: &[u8], count: usize) -> Result<(Vec<Version>, bool, bool)> {
-        let (versions, is_whole) = Listing::newest(&self.target, self.target_kind, key, count).await?;
-        if !versions.is_empty() || !key.contains(&b'/') {
-            return Ok((versions, is_whole, false));
+    /// Returns the latest version of a key that the target does not list. MinIO stores `a/b` beside `a`, but omits it
+    /// from listings.
+    pub async fn unlisted_latest(&self, key: &[u8]) -> Result<Option<Version>> {
+        if !self.is_foreign() || !key.contains(&b'/') {
+            return Ok(None);
         }
-        let Some(head) = self.target.object(Method::HEAD, key).find_latest().await? else {
-            return Ok((versions, true, false));
-        };
-        let latest = Version {
+        Ok(self.target.object(Method::HEAD, key).find_latest().await?.map(|head| Version {
             id: text(&head, "x-amz-version-id").unwrap_or(NULL).to_owned(),
             etag: text(&head, "etag").unwrap_or_default().trim_matches('"').to_owned(),
             is_marker: text(&head, "x-amz-delete-marker") == Some("true"),
             size: Metadata(head).number("content-length").unwrap_or(0),
             ..Version::default()
-        };
-        Ok((vec![latest], true, true))
+        }))
     }
+}
+
+/// Returns whether the store seems to have dropped the label of `version` twice. Each later change of the key would
+/// otherwise send the version again.
+pub(crate) fn loses_label(version: &Version, target: &[Version]) -> bool {
+    let may_be_copy =
+        |it: &&Version| it.lacks_label && it.size == version.size && it.modified_ms >= version.modified_ms;
+    !version.is_marker && target.iter().filter(may_be_copy).count() > 1
 }
 
 fn assign(source: &[Version], target: &mut [Version], origins: &[Origin]) {
@@ -172,7 +170,7 @@ fn assign(source: &[Version], target: &mut [Version], origins: &[Origin]) {
         match origin.index.or(is_next.then_some(next)) {
             Some(index) => (*copy, next) = (source[index].clone(), index + 1),
             // No ID of the source has a space.
-            None => copy.id = format!(" {copy_id}"),
+            None => (copy.id, copy.lacks_label) = (format!(" {copy_id}"), origin.lacks_label),
         }
         copy.copy_id = Some(copy_id);
     }
@@ -182,6 +180,17 @@ fn assign(source: &[Version], target: &mut [Version], origins: &[Origin]) {
 mod tests {
     use super::*;
     use crate::plan::tests::history;
+
+    #[test]
+    fn only_two_later_copies_without_labels_hold_back_a_version() {
+        for (target, lacks_label, expected) in
+            [("x5 y6", true, true), ("x5 y6", false, false), ("x4 y6", true, false), ("x6", true, false)]
+        {
+            let mut copies = history(target);
+            assign(&[], &mut copies, &[Origin { lacks_label, ..Origin::default() }; 2]);
+            assert_eq!(loses_label(&history("a5")[0], &copies), expected, "{target}");
+        }
+    }
 
     #[test]
     fn markers_are_known_by_their_position() {
@@ -197,6 +206,7 @@ mod tests {
             let origin = |copy: &Version| Origin {
                 index: source.iter().position(|version| version.id == copy.id),
                 modified_ms: (!copy.is_marker).then_some(copy.modified_ms),
+                lacks_label: false,
             };
             let origins: Vec<_> = target.iter().map(origin).collect();
             assign(&source, &mut target, &origins);

@@ -31,6 +31,8 @@ pub(crate) struct Version {
     pub is_latest: bool,
     /// The ID of the copy, in a store that assigns its own.
     pub copy_id: Option<String>,
+    /// Whether it has no label although its user metadata is full, so that it may be the copy of any version.
+    pub lacks_label: bool,
     /// Whether it is listed with a storage class whose data must be restored before it can be read.
     pub is_archived: bool,
 }
@@ -225,6 +227,7 @@ impl Entry {
             is_marker,
             is_latest: self.is_latest.unwrap_or(true),
             copy_id: None,
+            lacks_label: false,
             is_archived: matches!(self.storage_class.as_deref(), Some("GLACIER" | "DEEP_ARCHIVE")),
         })
     }

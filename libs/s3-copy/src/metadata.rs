@@ -3,22 +3,26 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use ozone_common::limits::USER_METADATA_MAX;
 use ozone_common::time::Utc;
 use ozone_s3::checksum::Algorithm;
 use ozone_s3::signature::canonical_query;
 use ozone_s3::upload::STORAGE_CLASSES;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use quick_xml::escape::escape;
 use serde::Deserialize;
 
-use crate::error::Result;
-use crate::foreign::LABEL;
+use crate::error::{Error, Result};
 use crate::import::Options;
 use crate::store::{Request, parse_time, text, value};
 
 const USER_PREFIX: &str = "x-amz-meta-";
+const LABEL: &str = "x-amz-meta-ozone-source";
+/// The start of a label in `Cache-Control`. Caches ignore a directive that they do not know (RFC 9111, 5.2.3).
+const LABEL_DIRECTIVE: &str = "ozone-source=";
+const RESERVED_IN_DIRECTIVE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 const STORED_HEADERS: [&str; 7] = [
     "cache-control",
     "content-disposition",
@@ -122,6 +126,33 @@ impl Metadata {
         bytes + count * USER_PREFIX.len() + LABEL.len() + label.len() > USER_METADATA_MAX
     }
 
+    /// Returns the label that names the original of a copy in another store.
+    pub fn label(&self) -> Option<String> {
+        let encoded = || self.cache_directives().find_map(label_in);
+        let label = text(&self.0, LABEL).map(str::to_owned);
+        label.or_else(|| Some(percent_decode(encoded()?).decode_utf8_lossy().into_owned()))
+    }
+
+    /// Sets the label in the user metadata or, if that is full, in `Cache-Control`. Unlike a tag, that header has no
+    /// limit on its entries, needs no permission, is returned by a HEAD, and cannot change.
+    pub fn set_label(&mut self, label: &str) -> Result<()> {
+        // A version that was imported has the label of an earlier original.
+        self.0.remove(LABEL);
+        if !self.is_too_large_for(label) {
+            self.0.insert(LABEL, value(label)?);
+            return Ok(());
+        }
+        let own = format!("{LABEL_DIRECTIVE}{}", utf8_percent_encode(label, RESERVED_IN_DIRECTIVE));
+        let others = self.cache_directives().filter(|directive| label_in(directive).is_none());
+        let directives = others.chain([own.as_bytes()]).collect::<Vec<_>>().join(&b',');
+        self.0.insert(CACHE_CONTROL, HeaderValue::from_bytes(&directives).map_err(Error::invalid)?);
+        Ok(())
+    }
+
+    fn cache_directives(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.get_all(CACHE_CONTROL).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+    }
+
     /// Takes the stored headers from a HEAD of the same version.
     pub fn complete(&mut self, head: &Self) {
         for name in head.0.keys().filter(|name| is_stored(name.as_str()) || *name == STORAGE_CLASS) {
@@ -192,6 +223,10 @@ impl Metadata {
     }
 }
 
+fn label_in(directive: &[u8]) -> Option<&[u8]> {
+    directive.trim_ascii().strip_prefix(LABEL_DIRECTIVE.as_bytes())
+}
+
 fn is_stored(name: &str) -> bool {
     name.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name)
 }
@@ -202,4 +237,27 @@ fn shown(headers: &HeaderMap, name: &str) -> String {
     let text =
         String::from_utf8(bytes).unwrap_or_else(|latin| latin.into_bytes().into_iter().map(char::from).collect());
     if text.is_ascii() { text } else { format!("=?UTF-8?B?{}?=", BASE64_STANDARD.encode(text)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_replaces_an_earlier_one_even_if_the_user_metadata_is_full() {
+        for (size, before, after) in [
+            (1, "no-cache", "no-cache"),
+            (2040, "", "ozone-source=2-b%2C%22"),
+            (2040, "public,  max-age=1", "public,  max-age=1,ozone-source=2-b%2C%22"),
+            (2040, "public, ozone-source=1-a", "public,ozone-source=2-b%2C%22"),
+        ] {
+            let filler = "x".repeat(size);
+            let pairs = [("x-amz-meta-m", &*filler), (LABEL, "1-a"), ("cache-control", before)];
+            let pairs = pairs.into_iter().filter(|(_, text)| !text.is_empty());
+            let mut copy = Metadata(pairs.map(|(name, text)| (name.parse().unwrap(), text.parse().unwrap())).collect());
+            copy.set_label("2-b,\"").unwrap();
+            assert_eq!((copy.label().as_deref(), text(&copy.0, "cache-control")), (Some("2-b,\""), Some(after)));
+            assert!(copy.user_size().0 <= USER_METADATA_MAX);
+        }
+    }
 }

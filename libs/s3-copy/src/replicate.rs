@@ -7,6 +7,7 @@ use ozone_proto::om::v1 as om;
 
 use crate::copier::{Copier, Destination, Item, REPLANS_MAX};
 use crate::error::{Error, Result};
+use crate::foreign::loses_label;
 use crate::import::{Mode, Options};
 use crate::listing::{Kind, Listing, VERSIONS_MAX, Version};
 use crate::plan::{Conflict, Step, plan};
@@ -20,6 +21,8 @@ const WINDOWS: [usize; 3] = [8, 1000, VERSIONS_MAX];
 const PARTS_MAX: usize = 8;
 
 const UNLISTED: &str = "the destination does not list the versions that it has accepted";
+const UNLABELLED: &str =
+    "the destination has copies without the label `ozone-source`; delete them, and run `ozone site resync`";
 
 /// The versions of a key that the destination can never get, each with the reason.
 pub type Kept = Vec<(String, String)>;
@@ -30,6 +33,21 @@ struct Tails {
     target: Vec<Version>,
     /// The index in `source` of the first version that is new or changed.
     changed: usize,
+}
+
+impl Tails {
+    /// Drops the versions before the target's only visible one. They were sent in order, so the target has them.
+    /// Returns false if the source lacks that version.
+    fn start_at_unlisted(&mut self) -> bool {
+        let is_latest =
+            |it: &Version| self.target.iter().any(|copy| it.matches(copy) || it.is_marker && copy.is_marker);
+        let Some(own) = self.source.iter().rposition(is_latest) else { return false };
+        let copy_id = self.target.pop().and_then(|copy| copy.copy_id);
+        self.target = vec![Version { copy_id, ..self.source[own].clone() }];
+        self.source.drain(..own);
+        self.changed = self.changed.saturating_sub(own);
+        true
+    }
 }
 
 struct Replication<'a> {
@@ -120,16 +138,10 @@ impl Replication<'_> {
     async fn tails(&self) -> Result<Tails> {
         let (copier, key) = (&self.copier, &self.work.key[..]);
         for count in WINDOWS {
-            let copies = async {
-                match copier.is_foreign() {
-                    true => copier.foreign_versions(key, count).await,
-                    false => Listing::newest(&copier.target, copier.target_kind, key, count)
-                        .await
-                        .map(|it| (it.0, it.1, false)),
-                }
-            };
-            let ((mut source, mut is_whole), (mut target, is_target_whole, is_unlisted)) =
-                tokio::try_join!(Listing::newest(&copier.source, copier.source_kind, key, count), copies)?;
+            let ((mut source, mut is_whole), (mut target, is_target_whole)) = tokio::try_join!(
+                Listing::newest(&copier.source, copier.source_kind, key, count),
+                Listing::newest(&copier.target, copier.target_kind, key, count),
+            )?;
             // MinIO keeps no history of a folder marker, and an empty object has none that matters.
             if copier.is_foreign() && key.ends_with(b"/") && source.iter().all(|version| version.size == 0) {
                 source.retain(|version| !(version.is_marker && self.skips_markers));
@@ -146,24 +158,16 @@ impl Replication<'_> {
                 |it: &Version| !(it.is_marker && self.skips_markers) && self.kept.iter().all(|kept| kept.0 != it.id);
             let changed = source[..oldest].iter().filter(|version| is_sent(version)).count();
             source.retain(is_sent);
-            if is_unlisted {
+            if target.is_empty()
+                && let Some(latest) = copier.unlisted_latest(key).await?
+            {
+                target.push(latest);
                 copier.identify(key, &source, &mut target, source.len()).await?;
-                // The versions were sent in order, so the destination has all up to its latest.
-                let is_latest =
-                    |it: &Version| target.iter().any(|copy| it.matches(copy) || it.is_marker && copy.is_marker);
-                match source.iter().rposition(is_latest) {
-                    Some(own) => {
-                        let copy_id = target.pop().and_then(|copy| copy.copy_id);
-                        let target = vec![Version { copy_id, ..source[own].clone() }];
-                        return Ok(Tails {
-                            source: source.split_off(own),
-                            target,
-                            changed: changed.saturating_sub(own),
-                        });
-                    }
-                    None if is_whole => return Ok(Tails { source, target, changed }),
-                    None => continue,
+                let mut tails = Tails { source, target, changed };
+                if tails.start_at_unlisted() || is_whole {
+                    return Ok(tails);
                 }
+                continue;
             }
             if copier.is_foreign()
                 && !copier.identify(key, &source, &mut target, changed).await?
@@ -216,6 +220,9 @@ impl Replication<'_> {
                 {
                     is_final = false;
                     break;
+                }
+                Step::Copy(version) | Step::Conflict(version, Conflict::Older) if loses_label(version, target) => {
+                    self.kept.push((version.id.clone(), UNLABELLED.to_owned()));
                 }
                 Step::Copy(version) | Step::Conflict(version, Conflict::Older) => {
                     // A late duplicate can make a second upload necessary. Any further one would only add a version.

@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use crate::copier::Item;
 use crate::error::{Error, Result};
-use crate::foreign::{LABEL, label};
+use crate::foreign::label;
 use crate::metadata::{Metadata, STORAGE_CLASS, Tags};
 use crate::report::Outcome;
 use crate::store::{Request, parse, text, value};
@@ -121,15 +121,12 @@ impl<'a> Item<'a> {
 
     /// Returns the headers that create the copy, apart from its lock and checksum.
     async fn headers(self, metadata: &Metadata, tags: &Tags) -> Result<HeaderMap> {
-        let mut headers = metadata.to_headers(tags, &self.copier.options)?;
+        let mut copy = Metadata(metadata.to_headers(tags, &self.copier.options)?);
         if !self.is_foreign() {
-            return Ok(headers);
+            return Ok(copy.0);
         }
-        // A version that was imported has the label of an earlier original.
-        headers.remove(LABEL);
-        if !Metadata(headers.clone()).is_too_large_for(&label(self.version)) {
-            headers.insert(LABEL, value(&label(self.version))?);
-        }
+        copy.set_label(&label(self.version))?;
+        let mut headers = copy.0;
         let own_class = text(&headers, STORAGE_CLASS).filter(|_| self.copier.options.storage_class.is_none());
         if let Some(class) = own_class.filter(|class| *class != "STANDARD")
             && !Box::pin(self.has_class(class)).await?
