@@ -114,6 +114,8 @@ impl KeyOwner {
 #[derive(Clone, Debug)]
 pub(crate) struct VerifiedIdentity {
     account: Arc<Account>,
+    /// The user's own account, if `account` stands for her in another volume.
+    home: Option<Arc<Account>>,
     session: Option<Arc<Session>>,
     auth_method: AuthMethod,
     signed_ms: Option<u64>,
@@ -121,12 +123,19 @@ pub(crate) struct VerifiedIdentity {
 
 impl VerifiedIdentity {
     fn new(key_owner: KeyOwner, auth_method: AuthMethod, signed_ms: Option<u64>) -> Self {
-        Self { account: key_owner.entry.account.clone(), session: key_owner.session, auth_method, signed_ms }
+        Self {
+            account: key_owner.entry.account.clone(),
+            home: None,
+            session: key_owner.session,
+            auth_method,
+            signed_ms,
+        }
     }
 
     fn anonymous() -> Self {
         Self {
             account: Arc::new(Account::anonymous()),
+            home: None,
             session: None,
             auth_method: AuthMethod::Anonymous,
             signed_ms: None,
@@ -140,11 +149,16 @@ impl VerifiedIdentity {
         Self { account: Arc::new(account), ..Self::anonymous() }
     }
 
-    /// Returns the identity for a bucket in another volume. The user's policies and tenant do not apply there.
+    /// Returns the identity for a bucket in another volume. The user's policies and tenant allow nothing there.
     pub fn in_volume(&self, volume: &str) -> Self {
         let mut account = Account::new(&self.account.user, self.account.is_admin);
         (account.volume, account.is_strict) = (volume.into(), self.account.is_strict);
-        Self { account: Arc::new(account), ..self.clone() }
+        Self { account: Arc::new(account), home: Some(self.account.clone()), ..self.clone() }
+    }
+
+    /// Returns the policies of which only a `Deny` applies: the user's own, while she is in another volume.
+    pub fn restrictions(&self) -> &[Policy] {
+        self.home.as_ref().and_then(|home| home.policies.as_deref()).unwrap_or_default()
     }
 
     /// Returns the user's name in the OM, or an empty string for the anonymous user.
@@ -189,7 +203,7 @@ impl VerifiedIdentity {
     /// Creates an identity for tests with the given account.
     #[cfg(test)]
     pub fn for_test_account(account: Account) -> Self {
-        Self { account: Arc::new(account), session: None, auth_method: AuthMethod::HeaderV4, signed_ms: None }
+        Self { account: Arc::new(account), auth_method: AuthMethod::HeaderV4, ..Self::anonymous() }
     }
 }
 

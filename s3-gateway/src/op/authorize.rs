@@ -101,7 +101,7 @@ pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, ac
         is_admin: account.is_admin,
         is_tenant_admin: account.is_tenant_admin,
         policies: account.policies.as_deref(),
-        restrictions: &[],
+        restrictions: request.identity.restrictions(),
         session: request.identity.session_policy(),
         // An S3 request cannot name another volume.
         is_confined: true,
@@ -145,10 +145,18 @@ impl<B: Backend> Gateway<B> {
         let existing_tags = present_tags.or(meta.map(|meta| &meta.tags));
         let (now_ms, region) = (self.env.clock.now_ms(), &*self.config.region);
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
-        match evaluator(request, bucket, action).decide(action, query, &context) {
-            Verdict::Undecided if request.extras.is_site_writer && super::replica::is_writers(request, action) => {
-                Verdict::Allowed
+        let mut evaluator = evaluator(request, bucket, action);
+        let is_writers = request.extras.is_site_writer && super::replica::is_writers(request, action);
+        // A policy for the clients of both sites must not stop replication, unless it denies replication itself.
+        if is_writers && bucket.is_some_and(|bucket| super::replica::may_skip_policy(request, bucket, action)) {
+            let replicated = Query { key: Some(key.or(query.prefix).unwrap_or_default()), ..query };
+            if !matches!(evaluator.decide(Action::ReplicateObject, replicated, &context), Verdict::Denied(_)) {
+                evaluator.scope.bucket =
+                    evaluator.scope.bucket.map(|rules| ozone_iam::Bucket { policy: None, ..rules });
             }
+        }
+        match evaluator.decide(action, query, &context) {
+            Verdict::Undecided | Verdict::Unmatched if is_writers => Verdict::Allowed,
             verdict => verdict,
         }
     }
@@ -161,13 +169,38 @@ impl<B: Backend> Gateway<B> {
         let Some(Ok(bucket)) = OptionFuture::from(is_own.then(|| self.bucket(request, &address.bucket))).await else {
             return Admission::ByNativeAcls;
         };
+        if self.may_be_source(request, &bucket) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
+    }
+
+    /// Returns whether the S3 rules let the user pair `bucket` with a source.
+    fn may_be_source(&self, request: &Request, bucket: &Bucket) -> bool {
         let needed = [
             (Action::ReplicateObject, Subject::key(b"*")),
             (Action::GetObjectVersion, Subject::key(b"*")),
             (Action::ListBucketVersions, Subject::default()),
         ];
-        let is_allowed = |(action, subject)| self.evaluate(request, Some(&bucket), action, subject) == Verdict::Allowed;
-        if needed.into_iter().all(is_allowed) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
+        needed
+            .into_iter()
+            .all(|(action, subject)| self.evaluate(request, Some(bucket), action, subject) == Verdict::Allowed)
+    }
+
+    /// Authorizes a replica write to hide `version` of `key`. Unlike a delete marker, that brings back an older version
+    /// and cannot be undone.
+    ///
+    /// # Errors
+    /// `AccessDenied` unless the user is the bucket's writer, may be its source, or may delete the version.
+    pub(super) fn authorize_hiding(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        key: &[u8],
+        version: &str,
+    ) -> S3Result<()> {
+        let subject = Subject { version: Some(version), ..Subject::key(key) };
+        let is_allowed = request.extras.is_site_writer
+            || self.may_be_source(request, bucket)
+            || self.evaluate(request, Some(bucket), Action::DeleteObjectVersion, subject) == Verdict::Allowed;
+        if is_allowed { Ok(()) } else { Err(access_denied(request, Action::DeleteObjectVersion)) }
     }
 
     /// Authorizes an action on a bucket or on a resource in it.

@@ -43,6 +43,15 @@ pub(super) fn is_writers(request: &Request, action: Action) -> bool {
     }
 }
 
+/// Returns whether the writer may be exempt from the bucket policy for `action`. Only a demoted replica qualifies, and
+/// only while no write replaces a version. The policy can always stop deletes and changes of legal holds.
+pub(super) fn may_skip_policy(request: &Request, bucket: &Bucket, action: Action) -> bool {
+    bucket.site.is_some_and(|role| role.is_replica)
+        && bucket.versioning() == om::Versioning::Enabled
+        && action != Action::ReplicateDelete
+        && request.op != Op::PutObjectLegalHold
+}
+
 impl<B: Backend> Gateway<B> {
     /// Moves a request of another site to the volume that it names, which only admins and the bucket's writer may do.
     pub(super) async fn admit_source(&self, request: &mut Request) -> S3Result<()> {
@@ -114,6 +123,9 @@ impl<B: Backend> Gateway<B> {
             if request.admission != Admission::ByS3Rules {
                 return Err(access_denied(request, action));
             }
+        }
+        if write.is_erased && action == Action::ReplicateDelete && request.headers.contains_key(OTHER_SITE) {
+            self.authorize_hiding(request, &bucket, key.as_bytes(), &write.version)?;
         }
         if write.version == NULL && !write.after_version.is_empty() && bucket.versioning() == om::Versioning::Enabled {
             self.authorize_replacing_version(request, &bucket, NULL).await?;

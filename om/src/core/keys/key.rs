@@ -153,10 +153,10 @@ impl Tx<'_> {
 /// Deletes a key or one of its versions.
 pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, CoreError> {
     let DeleteKey { address, key, version, conditions, must_exist, bypass } = delete;
-    if let Some(version) = version {
-        tx.admit_deleting_hidden(address, key, version)?;
-    }
-    let bucket = tx.bucket(address)?;
+    let bucket = match version {
+        Some(id) => tx.bucket_of_deleted_version(address, key, id)?,
+        None => tx.bucket(address)?,
+    };
     if let Some(id) = version
         && conditions.replica.as_ref().is_some_and(|write| write.is_erased && !tx.caller.is_other_site)
     {

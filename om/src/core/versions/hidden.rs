@@ -95,15 +95,25 @@ impl Tx<'_> {
         self.batch.put(table::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
     }
 
-    /// Lets the command delete `id` even in a replica if it is hidden, because the source does not have it.
-    pub fn admit_deleting_hidden(&mut self, address: &Address, key: &KeyName, id: &VersionId) -> Result<(), CoreError> {
+    /// Returns the bucket in which the command deletes `id`. Even a replica lets a client delete a hidden version,
+    /// because the source does not have it.
+    pub fn bucket_of_deleted_version(
+        &mut self,
+        address: &Address,
+        key: &KeyName,
+        id: &VersionId,
+    ) -> Result<BucketRow, CoreError> {
+        let refusal = match self.bucket(address) {
+            Err(refusal) if self.writer == Writer::Client => refusal,
+            found => return found,
+        };
         let bucket = find_bucket(self.view, address)?;
-        if self.writer == Writer::Client
-            && bucket.site.is_some_and(|role| role.is_replica)
-            && version::find(self.view, &bucket, key.as_bytes(), id)?.is_some_and(|found| found.is_hidden())
-        {
-            self.writer = Writer::Maintenance;
+        let is_hidden = bucket.site.is_some_and(|role| role.is_replica)
+            && version::find(self.view, &bucket, key.as_bytes(), id)?.is_some_and(|found| found.is_hidden());
+        if !is_hidden {
+            return Err(refusal);
         }
-        Ok(())
+        self.writer = Writer::Maintenance;
+        self.bucket(address)
     }
 }
