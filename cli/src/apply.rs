@@ -1,16 +1,18 @@
-//! `ozone apply`: creates and updates the volumes, buckets, users and policies that a file declares.
+//! `ozone apply`: creates and updates the volumes, buckets, users and policies that a file declares, or exports
+//! such a file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use ozone_client::proto::scm::v1::GetStoredSettings;
 use ozone_common::config::Sources;
 use ozone_common::telemetry::print_stderr;
 use ozone_server::Settings;
-use ozone_server::apply::{Change, Declarations, Target};
+use ozone_server::apply::{Change, Declarations, Export, Target};
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Connection, Manager};
@@ -20,10 +22,17 @@ use crate::render::Output;
 #[derive(Args, Debug)]
 pub struct Apply {
     /// File with the declarations, in TOML
-    file: PathBuf,
+    #[arg(required_unless_present = "export")]
+    file: Option<PathBuf>,
     /// Print the changes without making them
     #[arg(long)]
     dry_run: bool,
+    /// Print a file that declares the cluster's current state, and fail if anything has to be left out
+    #[arg(long, conflicts_with_all = ["file", "dry_run", "json"])]
+    export: bool,
+    /// Include the secrets that an admin can read in the export
+    #[arg(long, conflicts_with = "file")]
+    secrets: bool,
     #[command(flatten)]
     output: Output,
     #[command(flatten)]
@@ -64,9 +73,36 @@ fn warn_without_kms(cluster: &ClusterArgs, changes: &[Change]) {
 impl Apply {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let declarations = Declarations::load(&self.file)?;
+        match &self.file {
+            Some(file) => self.apply(file),
+            None => self.export(),
+        }
+    }
+
+    fn export(&self) -> Result<ExitCode> {
+        let export = self.cluster.run(Manager::Om, None, async |connection| {
+            let context = || connection.context();
+            // Only lifecycle transitions need the classes, and the export reports those that it cannot declare.
+            let storage_classes = &storage_classes(&self.cluster, &connection).await.unwrap_or_else(|error| {
+                print_stderr(format_args!("warning: {error:#}"));
+                BTreeMap::new()
+            });
+            let target = Target { client: &connection.client, context: &context, default_owner: "", storage_classes };
+            Ok(Export::read(target, self.secrets).await?)
+        })?;
+        io::stdout().write_all(export.text.as_bytes())?;
+        export.notes.iter().for_each(|note| print_stderr(format_args!("note: {note}")));
+        export.omissions.iter().for_each(|omission| print_stderr(format_args!("left out: {omission}")));
+        if !export.omissions.is_empty() {
+            bail!("the export is incomplete; items left out: {}", export.omissions.len());
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn apply(&self, file: &Path) -> Result<ExitCode> {
+        let declarations = Declarations::load(file)?;
         if declarations.is_empty() {
-            print_stderr(format_args!("warning: `{}` declares nothing", self.file.display()));
+            print_stderr(format_args!("warning: `{}` declares nothing", file.display()));
         }
         let mut changes = Vec::new();
         let outcome = self.cluster.run(Manager::Om, None, async |connection| {

@@ -3,17 +3,19 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import tomllib
 from botocore.exceptions import ClientError
 
-from harness.dev import ANY_PORTS
+from harness.dev import ANY_PORTS, DevCluster, dev_cluster
 from harness.host import fetch
 from harness.manual import PAGES
-from harness.program import ENVIRONMENT, assert_failed, attempt, program, run, unprivileged
+from harness.program import ENVIRONMENT, assert_failed, attempt, output, program, run, unprivileged
 from harness.s3 import client, exported, key_pair
 from harness.server import SETTINGS, Server
 from harness.wait import wait_for
@@ -187,3 +189,228 @@ def rotate_log(home: Path, log: Path, pid: int) -> None:
     text = log.read_text()
     assert (text.count("only after a restart"), text.count("reloaded the settings")) == (2, 1), text
     (home / "ozone.toml").write_text(settings)
+
+
+READ_WEB = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::web/*"}
+TAG = {"Key": "team", "Value": "a b"}
+HOOK = {"Events": ["s3:ObjectCreated:*"], "Filter": {"Key": {"FilterRules": [{"Name": "suffix", "Value": ".jpg"}]}}}
+ARN = "arn:aws:sqs:us-east-1:1:hook"
+# The arguments of each `put_bucket_NAME` for the bucket `web`.
+WEB: dict[str, dict[str, Any]] = {
+    "versioning": {"VersioningConfiguration": {"Status": "Suspended", "MFADelete": "Disabled"}},
+    "policy": {"Policy": json.dumps({"Version": "2012-10-17", "Statement": READ_WEB | {"Principal": "*"}})},
+    "ownership_controls": {"OwnershipControls": {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}},
+    "acl": {"GrantRead": 'uri="http://acs.amazonaws.com/groups/global/AllUsers"', "GrantWrite": 'id="alice"'},
+    "tagging": {"Tagging": {"TagSet": [TAG]}},
+    "cors": {"CORSConfiguration": {"CORSRules": [{"AllowedOrigins": ["*"], "AllowedMethods": ["GET", "PUT"]}]}},
+    "encryption": {
+        "ServerSideEncryptionConfiguration": {
+            "Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]
+        }
+    },
+    "lifecycle_configuration": {
+        "LifecycleConfiguration": {
+            "Rules": [
+                {"Status": "Enabled", "Filter": {"And": {"Prefix": "<a>", "Tags": [TAG]}}, "Expiration": {"Days": 9}},
+                {"Status": "Disabled", "Filter": {"Tag": TAG}, "Expiration": {"Date": "2099-01-01T00:00:00Z"}},
+                {"Status": "Enabled", "Filter": {}, "Transitions": [{"Days": 0, "StorageClass": "GLACIER"}]},
+            ]
+        }
+    },
+    "website": {
+        "WebsiteConfiguration": {
+            "IndexDocument": {"Suffix": "index.html"},
+            "RoutingRules": [
+                {"Condition": {"HttpErrorCodeReturnedEquals": "404"}, "Redirect": {"ReplaceKeyWith": "missing"}},
+                {"Condition": {"KeyPrefixEquals": "old/"}, "Redirect": {"ReplaceKeyPrefixWith": ""}},
+            ],
+        }
+    },
+    "logging": {"BucketLoggingStatus": {"LoggingEnabled": {"TargetBucket": "logs", "TargetPrefix": "web/"}}},
+    "notification_configuration": {
+        "NotificationConfiguration": {
+            "QueueConfigurations": [HOOK | {"QueueArn": ARN}],
+            "LambdaFunctionConfigurations": [{"LambdaFunctionArn": ARN, "Events": ["s3:ObjectRemoved:*"]}],
+        }
+    },
+}
+COMMANDS = """
+    s3 setsecret --user alice --secret secret-of-alice
+    s3 setsecret --user eve --secret secret-of-eve
+    s3 accesskey expire alice --user alice --in 90d
+    s3 user suspend eve
+    s3 policy create read-web policy.json
+    s3 policy attach read-web --group readers
+    s3 group add readers alice eve
+    tenant create acme
+    tenant user assign --tenant acme bob
+    tenant user assign --tenant acme carol
+    tenant user setsecret acme$bob --secret secret-of-bob
+    tenant user assignadmin acme$carol --delegated
+    sh volume create /lake --user etl --space-quota 1TB
+    sh volume addacl /lake --acl group:readers:rl,group:readers:r[DEFAULT]
+    sh volume addacl /s3v --acl user:etl:a
+    sh bucket create /lake/raw --user etl --replication ONE --namespace-quota 1000
+    sh bucket update /lake/raw --posix-permissions=false
+    sh bucket setacl /lake/raw --acl user:alice:rw,world::l
+    sh bucket create /acme/data --user acme$bob --layout OBS
+    sh bucket link /lake/raw /s3v/raw
+"""
+
+
+def admin_of(cluster: DevCluster) -> Any:
+    return client(cluster.environment["OZONE_S3_ENDPOINT"], cluster.environment)
+
+
+def apply(cluster: DevCluster, *arguments: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    variables |= cluster.environment | {"HOME": str(cluster.directory)}
+    return attempt([program(), "apply", *arguments], variables)
+
+
+def configure(cluster: DevCluster) -> None:
+    """Uses everything that a file can declare, without `ozone apply`."""
+    admin = admin_of(cluster)
+    admin.create_bucket(Bucket="web")
+    admin.create_bucket(Bucket="logs")
+    admin.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Years": 1}}}
+    admin.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration=lock)
+    write(cluster.directory / "policy.json", json.dumps({"Version": "2012-10-17", "Statement": READ_WEB}) + "\n")
+    for command in COMMANDS.strip().splitlines():
+        cluster.ozone(*command.split())
+    admin.put_public_access_block(Bucket="web", PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    for name, arguments in WEB.items():
+        getattr(admin, f"put_bucket_{name}")(Bucket="web", **arguments)
+
+
+def without_times(value: Any) -> Any:
+    """Removes the fields in which two clusters with the same declarations differ."""
+    if isinstance(value, list):
+        return sorted(map(without_times, value), key=repr)
+    if isinstance(value, dict):
+        varying = ("ResponseMetadata", "creat", "modif", "lastUsed", "objectID", "id")
+        return {name: without_times(field) for name, field in value.items() if not name.startswith(varying)}
+    return value
+
+
+def observe(cluster: DevCluster) -> dict[str, Any]:
+    """Returns what boto3 and the other commands show of the state that `configure` sets up."""
+    admin = admin_of(cluster)
+    state = {name: getattr(admin, f"get_bucket_{name}")(Bucket="web") for name in WEB}
+    state["block"] = admin.get_public_access_block(Bucket="web")
+    state["lock"] = admin.get_object_lock_configuration(Bucket="vault")
+    commands = ["tenant user list acme", "s3 group info readers", "s3 user info alice", "s3 user info eve"]
+    for path in ("/s3v", "/lake", "/acme", "/lake/raw", "/acme/data", "/s3v/raw", "/s3v/web"):
+        kind = "volume" if path.count("/") == 1 else "bucket"
+        commands += [f"sh {kind} info {path}", f"sh {kind} getacl {path}"]
+    state |= {command: json.loads(cluster.ozone(*command.split(), "--json")) for command in commands}
+    return {name: without_times(value) for name, value in state.items()}
+
+
+def test_export_rebuilds_a_cluster_and_reports_what_it_leaves_out(directory):
+    for name in ("first", "second"):
+        (directory / name).mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as hook:
+        settings = [
+            f"om.webhooks.hook=http://127.0.0.1:{hook.getsockname()[1]}/",
+            "s3.storage_classes.GLACIER=xor-2-1-1024k",
+        ]
+        with (
+            dev_cluster(directory / "first", settings=settings) as first,
+            dev_cluster(directory / "second", settings=settings) as second,
+        ):
+            for cluster in (first, second):
+                cluster.ozone("admin", "config", "set", "s3.storage_classes.GLACIER", "xor-2-1-1024k")
+            configure(first)
+            round_trip(first, second)
+            change_declarations(second)
+            replicate(first, second)
+            report_omissions(first)
+
+
+def round_trip(first: DevCluster, second: DevCluster) -> None:
+    extra = json.loads(first.ozone("s3", "accesskey", "create", "--user", "alice", "--json"))
+    variables = {f"ACCESS_KEY_{extra['accessKey']}_SECRET": extra["secretKey"]}
+    plain = apply(first, "--export")
+    assert "secret-of-" not in output(plain) + plain.stderr and "set ACCESS_KEY_ACME_BOB_SECRET" in plain.stderr
+    assert not any("secret" in key for key in tomllib.loads(plain.stdout)["access_keys"].values())
+
+    text = output(apply(first, "--export", "--secrets"))
+    file = write(first.directory / "export.toml", text)
+    assert output(apply(first, file, "--dry-run", **variables)) == "nothing to change\n"
+    output(apply(second, file, **variables))
+    # The file has replaced the secret of the admin's key.
+    second.environment |= {name: first.environment[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+    assert output(apply(second, file, **variables)) == "nothing to change\n"
+    wait_for("the gateway has the new secret", lambda: not error_of(admin_of(second)))
+    assert observe(second) == observe(first)
+    assert tomllib.loads(output(apply(second, "--export", "--secrets"))) == tomllib.loads(text)
+
+    endpoint = second.environment["OZONE_S3_ENDPOINT"]
+    bob = s3(endpoint, "acme$bob", "secret-of-bob")
+    assert [bucket["Name"] for bucket in bob.list_buckets()["Buckets"]] == ["data"]
+    alice = s3(endpoint, extra["accessKey"], extra["secretKey"])
+    assert error_of(alice, "create_bucket", Bucket="mine") == "AccessDenied"
+    assert error_of(s3(endpoint, "eve", "secret-of-eve"), "get_bucket_location", Bucket="web")
+
+
+def change_declarations(cluster: DevCluster) -> None:
+    file = cluster.directory / "change.toml"
+    for text, cause in (
+        ("buckets.raw.link = '/lake/other'", "is not a link to /lake/other"),
+        ("buckets.logs.acl = ['world::r']", "its `acl` is public"),
+        ("buckets.logs.posix_permissions = true", "only FILE_SYSTEM_OPTIMIZED"),
+        ("access_keys.alice.expires = '2020-01-01'", "is in the past"),
+        ("access_keys.'acme$dan'.secret = 'secret-of-dan'", "is not assigned"),
+    ):
+        assert_failed(apply(cluster, write(file, text)), cause)
+    changes = """
+        users.eve.suspended = false
+        tenants.acme.users = { carol = "user" }
+        access_keys.alice = { secret = "secret-of-alice", expires = "never" }
+        access_keys.old = { expires = "2020-01-01" }
+        volumes.lake.acl = []
+        buckets.web = { tags = {}, notification = "{}", website = "", logging = "" }
+        """
+    assert output(apply(cluster, write(file, changes))).splitlines() == [
+        "update user eve: resume",
+        "update tenant acme: revoke admin carol",
+        "update tenant acme: revoke user bob",
+        "update access key alice: expires -> never",
+        "update volume /lake: acl -> []",
+        "update bucket /s3v/web: new tags",
+        "update bucket /s3v/web: remove the notification rules",
+        "update bucket /s3v/web: remove the website",
+        "update bucket /s3v/web: remove the access log settings",
+        "changes made: 9",
+    ]
+    assert output(apply(cluster, file)) == "nothing to change\n"
+
+
+def replicate(first: DevCluster, second: DevCluster) -> None:
+    output(apply(second, write(second.directory / "copy.toml", "buckets.copy.versioning = 'enabled'")))
+    second.ozone("site", "demote", "/s3v/copy")
+    text = f"""
+        buckets.copy = {{ versioning = "enabled", replicate_to = "dr", replicate_deletes = true }}
+        [remotes.dr]
+        endpoint = "{second.environment["OZONE_S3_ENDPOINT"]}"
+        access_key = "{second.environment["AWS_ACCESS_KEY_ID"]}"
+        secret_env = "REMOTE_DR_SECRET"
+        """
+    variables = {"REMOTE_DR_SECRET": second.environment["AWS_SECRET_ACCESS_KEY"]}
+    output(apply(first, write(first.directory / "copy.toml", text), **variables))
+    declared = tomllib.loads(output(apply(first, "--export")))
+    assert declared["remotes"]["dr"] == tomllib.loads(text)["remotes"]["dr"] | {"region": "us-east-1"}
+    bucket = declared["buckets"]["/s3v/copy"]
+    assert (bucket["replicate_to"], bucket["replicate_deletes"]) == ("dr/copy", True)
+    assert_failed(apply(second, "--export"), "left out: the read-only role in site replication of bucket /s3v/copy")
+
+
+def report_omissions(cluster: DevCluster) -> None:
+    cluster.ozone("sh", "bucket", "create", "/lake/fast", "--durability", "memory")
+    cluster.ozone("s3", "group", "remove", "readers", "alice")
+    result = apply(cluster, "--export", "--secrets")
+    assert_failed(result, "left out: the memory durability of bucket /lake/fast")
+    assert_failed(result, "left out: the restriction and the access keys of user alice")
+    partial = tomllib.loads(result.stdout)
+    assert "/lake/fast" in partial["buckets"] and "alice" not in partial["access_keys"]

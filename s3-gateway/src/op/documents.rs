@@ -8,12 +8,13 @@ use ozone_common::{Error, Result};
 pub use ozone_s3::transition::map_classes;
 use serde_json::{Map, Value};
 
-use super::{bucket_encryption, cors, lifecycle, lock, site_rules};
+use super::{bucket_encryption, cors, lifecycle, lock, logging, notification, site_rules, website};
 use crate::error::S3Result;
 pub use crate::object_meta::lock_mode_name;
+use crate::time::parse_iso_8601;
 
 /// The lists whose name in JSON is the plural of their elements' name in XML.
-const LISTS: [&str; 9] = [
+const LISTS: [&str; 14] = [
     "Rules",
     "Tags",
     "Transitions",
@@ -23,6 +24,19 @@ const LISTS: [&str; 9] = [
     "AllowedMethods",
     "AllowedHeaders",
     "ExposeHeaders",
+    "QueueConfigurations",
+    "TopicConfigurations",
+    "CloudFunctionConfigurations",
+    "Events",
+    "FilterRules",
+];
+/// The fields of a notification configuration whose names in JSON and in XML differ otherwise.
+const NOTIFICATION_NAMES: [(&str, &str); 5] = [
+    ("LambdaFunctionConfigurations", "CloudFunctionConfigurations"),
+    ("QueueArn", "Queue"),
+    ("TopicArn", "Topic"),
+    ("LambdaFunctionArn", "CloudFunction"),
+    ("Key", "S3Key"),
 ];
 
 /// Parses the lifecycle rules. A rule without an ID is named after its position, so that the result is repeatable.
@@ -85,6 +99,75 @@ pub fn parse_object_lock(json: &str) -> Result<om::BucketLock> {
 pub fn parse_site_rules(json: &str) -> Result<om::SiteRules> {
     let (root, length_max) = (site_rules::ROOT, site_rules::CONFIGURATION_MAX);
     parse_as_xml(root, read(json, root, "Rules")?, length_max, site_rules::parse_configuration)
+}
+
+/// Parses the notification rules, or returns `None` if there are none. A rule without an ID is named after its
+/// position.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketNotificationConfiguration would refuse the document without asking the OM.
+pub fn parse_notification(json: &str) -> Result<Option<om::Notification>> {
+    let (root, length_max) = (notification::ROOT, notification::CONFIGURATION_MAX);
+    let mut fields = read(json, root, "QueueConfigurations")?;
+    rename_notification_fields(&mut fields);
+    let rules = fields.values_mut().filter_map(Value::as_array_mut).flatten();
+    for (number, rule) in (1..).zip(rules.filter_map(Value::as_object_mut)) {
+        if rule.get("Id").is_none_or(|id| id == "") {
+            rule.insert("Id".to_owned(), format!("unnamed-rule-{number}").into());
+        }
+    }
+    let parsed = parse_as_xml(root, fields, length_max, |xml| notification::parse_configuration(xml, &SystemRng))?;
+    Ok(Some(parsed).filter(|parsed| !parsed.rules.is_empty()))
+}
+
+fn rename_notification_fields(fields: &mut Map<String, Value>) {
+    for (in_json, in_xml) in NOTIFICATION_NAMES {
+        // If both names are present, the parser refuses the first, and no value is lost silently.
+        if !fields.contains_key(in_xml)
+            && let Some(value) = fields.remove(in_json)
+        {
+            fields.insert(in_xml.to_owned(), value);
+        }
+    }
+    for value in fields.values_mut() {
+        match value {
+            Value::Object(inner) => rename_notification_fields(inner),
+            Value::Array(items) => {
+                items.iter_mut().filter_map(Value::as_object_mut).for_each(rename_notification_fields)
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Parses the website configuration.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketWebsite would refuse the document.
+pub fn parse_website(json: &str) -> Result<om::Website> {
+    let mut fields = read(json, website::ROOT, "RoutingRules")?;
+    // Unlike the other lists, this one has an enclosing element.
+    if let Some(rules) = fields.remove("RoutingRules").filter(|rules| *rules != Value::Array(Vec::new())) {
+        fields.insert("RoutingRules".to_owned(), Map::from_iter([("RoutingRule".to_owned(), rules)]).into());
+    }
+    parse_as_xml(website::ROOT, fields, website::CONFIGURATION_MAX, website::parse_configuration)
+}
+
+/// Parses the access log configuration, or returns `None` if it disables logging.
+///
+/// # Errors
+/// `InvalidArgument` if PutBucketLogging would refuse the document without asking the OM.
+pub fn parse_logging(json: &str) -> Result<Option<om::Logging>> {
+    let fields = read(json, logging::ROOT, "LoggingEnabled")?;
+    parse_as_xml(logging::ROOT, fields, logging::CONFIGURATION_MAX, logging::parse_configuration)
+}
+
+/// Parses a time, in the form that documents use, into milliseconds since the Unix epoch.
+///
+/// # Errors
+/// `InvalidArgument` if the text is not such a time.
+pub fn parse_time(text: &str) -> Result<u64> {
+    parse_iso_8601(text).ok_or_else(|| Error::invalid("expected a time such as `2030-01-31T12:00:00Z`"))
 }
 
 /// Returns the fields of a document. The output of some `get-` commands wraps them in `root`, and the AWS console shows

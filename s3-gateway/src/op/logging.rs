@@ -26,8 +26,8 @@ use crate::response::Response;
 use crate::xml::{document, parse};
 
 /// LIMIT: maximum size of a logging configuration in bytes.
-const CONFIGURATION_MAX: usize = 16 << 10;
-const ROOT: &str = "BucketLoggingStatus";
+pub(super) const CONFIGURATION_MAX: usize = 16 << 10;
+pub(super) const ROOT: &str = "BucketLoggingStatus";
 /// Maximum time between deliveries of buffered log lines.
 const DELIVERY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// LIMIT: how long undeliverable log lines are retried. After that they are dropped to free the buffer for other lines.
@@ -39,7 +39,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const DATE_SOURCES: [&str; 2] = ["EventTime", "DeliveryTime"];
 
 /// Parses a logging configuration. Returns `None` if it disables logging.
-fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
+pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
     let root = parse(bytes, ROOT)?;
     root.allow_only(&["LoggingEnabled"])?;
     let Some(enabled) = root.child("LoggingEnabled")? else { return Ok(None) };

@@ -14,16 +14,16 @@ use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
 /// LIMIT: maximum size of a notification configuration in bytes.
-const CONFIGURATION_MAX: usize = 256 << 10;
+pub(super) const CONFIGURATION_MAX: usize = 256 << 10;
 /// LIMIT: maximum number of notification targets per bucket, as in S3.
 const RULES_MAX: usize = 100;
-const ROOT: &str = "NotificationConfiguration";
+pub(super) const ROOT: &str = "NotificationConfiguration";
 /// For each kind of target, the name of its configuration element and of the child element that contains its ARN. A
 /// rule's `kind` is the index in this array plus 1.
 const KINDS: [(&str, &str); 3] =
     [("QueueConfiguration", "Queue"), ("TopicConfiguration", "Topic"), ("CloudFunctionConfiguration", "CloudFunction")];
 
-fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
+pub(super) fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
     let root = parse(bytes, ROOT)?;
     if root.child("EventBridgeConfiguration")?.is_some() {
         return Err(S3Error::not_implemented("event delivery to EventBridge"));

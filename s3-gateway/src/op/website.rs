@@ -24,10 +24,10 @@ use crate::route::{Op, Query, Target, percent_encode};
 use crate::xml::{Element, Writer, document, parse};
 
 /// LIMIT: maximum size of a website configuration in bytes, enough for S3's 50 rules and their key names.
-const CONFIGURATION_MAX: usize = 256 << 10;
+pub(super) const CONFIGURATION_MAX: usize = 256 << 10;
 /// LIMIT: maximum number of routing rules per bucket, as in S3.
 const RULES_MAX: usize = 50;
-const ROOT: &str = "WebsiteConfiguration";
+pub(super) const ROOT: &str = "WebsiteConfiguration";
 /// The request headers that apply to the requested page, but not to an error document (RFC 9110 §13.2.1, §14.2).
 const PAGE_HEADERS: [HeaderName; 6] = [
     header::RANGE,
@@ -62,7 +62,7 @@ fn parse_host(element: &Element<'_>) -> S3Result<String> {
     }
 }
 
-fn parse_configuration(bytes: &[u8]) -> S3Result<om::Website> {
+pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::Website> {
     let root = parse(bytes, ROOT)?;
     root.allow_only(&["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"])?;
     if let Some(all) = root.child("RedirectAllRequestsTo")? {

@@ -1,54 +1,27 @@
-//! Plans the changes to volumes and buckets.
+//! Plans the changes to buckets and bucket links.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ozone_client::proto::om::v1::{self as om, SettingKind, Versioning};
 use ozone_common::config::ByteSize;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::replication::Replication;
-use ozone_common::{Error, ErrorCode, Result};
+use ozone_common::{ErrorCode, Result};
 use prost::Message;
 
 use super::Declarations;
 use super::documents::describe_lock;
-use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED, Volume};
-use super::plan::{Planner, Request, Subject};
+use super::file::{Bucket, FILE_SYSTEM_OPTIMIZED};
+use super::plan::{Differences, Planner, Request, Subject, existing};
+use super::s3_access::PUBLIC_POLICY;
 
-const PUBLIC_POLICY: &str = "its policy is public, which needs `block_public_access = false`";
 const NO_VERSIONING: &str = "FILE_SYSTEM_OPTIMIZED buckets do not support versioning";
+const NO_POSIX: &str = "only FILE_SYSTEM_OPTIMIZED buckets can enforce POSIX permissions";
 
-/// Converts the error for a volume or bucket that does not exist to `None`.
-fn existing<T>(outcome: Result<T>) -> Result<Option<T>> {
-    match outcome {
-        Err(error) if matches!(error.code, ErrorCode::VolumeNotFound | ErrorCode::BucketNotFound) => Ok(None),
-        outcome => outcome.map(Some),
-    }
-}
+/// The declared buckets that exist, by their paths.
+pub(super) type CurrentBuckets = BTreeMap<String, om::BucketInfo>;
 
-/// The descriptions of the properties that one request changes.
-#[derive(Default)]
-struct Differences(Vec<String>);
-
-impl Differences {
-    /// Returns the declared value, and describes the change, if it differs from the current value.
-    fn changed<T: PartialEq + std::fmt::Display>(&mut self, name: &str, current: T, declared: Option<T>) -> Option<T> {
-        let declared = declared.filter(|declared| *declared != current)?;
-        self.0.push(format!("{name} {current} -> {declared}"));
-        Some(declared)
-    }
-}
-
-fn public_access_block(is_blocked: bool) -> om::PublicAccessBlock {
-    om::PublicAccessBlock {
-        block_public_acls: is_blocked,
-        ignore_public_acls: is_blocked,
-        block_public_policy: is_blocked,
-        restrict_public_buckets: is_blocked,
-        removed: false,
-    }
-}
-
-fn versioning_name(versioning: Versioning) -> &'static str {
+pub(super) fn versioning_name(versioning: Versioning) -> &'static str {
     match versioning {
         Versioning::Off => "off",
         Versioning::Enabled => "enabled",
@@ -57,90 +30,67 @@ fn versioning_name(versioning: Versioning) -> &'static str {
 }
 
 impl Planner<'_> {
-    pub(super) async fn volumes_and_buckets(&mut self, declarations: &Declarations) -> Result<()> {
+    pub(super) async fn current_buckets(&self, declarations: &Declarations) -> Result<CurrentBuckets> {
         let mut buckets = BTreeMap::new();
         for (path, bucket) in &declarations.buckets {
             let request = om::InfoBucket { address: Some(bucket.address.clone()) };
-            buckets.insert(path, existing(self.target.client.info_bucket(&self.context(), request).await)?);
+            let info = existing(self.target.client.info_bucket(&self.context(), request).await)?;
+            buckets.extend(info.map(|info| (path.clone(), info)));
         }
-        let mut volumes: BTreeSet<&String> = declarations.volumes.keys().collect();
-        for bucket in declarations.buckets.values() {
-            volumes.insert(&bucket.address.volume);
-        }
-        for name in volumes {
-            let is_new =
-                |(path, bucket): &(&String, &Bucket)| bucket.address.volume == *name && buckets[*path].is_none();
-            let new_buckets = declarations.buckets.iter().filter(is_new).count() as u64;
-            self.volume(name, declarations.volumes.get(name), new_buckets).await?;
-        }
+        Ok(buckets)
+    }
+
+    pub(super) async fn buckets(&mut self, declarations: &Declarations, buckets: &CurrentBuckets) -> Result<()> {
         for (path, bucket) in &declarations.buckets {
-            match &buckets[path] {
-                None => self.new_bucket(("bucket", path), bucket).await?,
-                Some(current) => self.existing_bucket(("bucket", path), bucket, current).await?,
+            let (subject, current) = (("bucket", path.as_str()), buckets.get(path));
+            match (&bucket.link, current) {
+                (Some(source), _) => self.link(subject, bucket, source, current),
+                (None, None) => self.new_bucket(subject, bucket).await?,
+                (None, Some(current)) => self.existing_bucket(subject, bucket, current).await?,
             }
-        }
-        // ORDER: the rules come last, so that an unreachable remote holds back no other kind of change.
-        for (path, bucket) in &declarations.buckets {
-            self.site_rules(("bucket", path), bucket, buckets[path].as_ref(), &declarations.remotes).await?;
+            // ORDER: the ACL follows the public access block, which may have forbidden its entries until now.
+            self.bucket_acl(subject, bucket, current, declarations).await?;
         }
         Ok(())
     }
 
-    /// Plans a volume that is declared, or that only contains declared buckets.
-    async fn volume(&mut self, name: &str, declared: Option<&Volume>, new_buckets: u64) -> Result<()> {
-        let path = format!("/{name}");
-        let (subject, volume) = (("volume", path.as_str()), name.to_owned());
-        let request = om::InfoVolume { volume: volume.clone() };
-        let current = existing(self.target.client.info_volume(&self.context(), request).await)?;
-        let Volume { owner, space_quota, namespace_quota } = declared.cloned().unwrap_or_default();
-        let (used_bytes, count, quota) =
-            current.as_ref().map_or((0, 0, 0), |info| (info.used_bytes, info.bucket_count, info.quota_buckets));
-        let needed = count + new_buckets;
-        self.check_quota(subject, "namespace_quota", namespace_quota.unwrap_or(quota), needed);
+    fn link(
+        &mut self,
+        subject: Subject<'_>,
+        bucket: &Bucket,
+        source: &om::BucketAddress,
+        current: Option<&om::BucketInfo>,
+    ) {
+        let (address, detail) = (Some(bucket.address.clone()), format!("link to /{}/{}", source.volume, source.bucket));
         let Some(current) = current else {
-            if declared.is_some() {
-                let owner = owner.unwrap_or_else(|| self.target.default_owner.to_owned());
-                let (quota_bytes, quota_buckets) =
-                    (space_quota.unwrap_or_default().get(), namespace_quota.unwrap_or(0));
-                let request = om::CreateVolume { volume, owner, quota_bytes, quota_buckets, ..Default::default() };
-                self.create(subject, String::new(), Request::CreateVolume(request));
-            } else if name != S3_VOLUME {
-                self.refuse(subject, format!("it does not exist; declare it with `[volumes.{name}]`"));
-            }
-            return Ok(());
+            let request = om::CreateBucket {
+                address,
+                owner: bucket.owner.clone().unwrap_or_else(|| self.target.default_owner.to_owned()),
+                create_volume: bucket.address.volume == S3_VOLUME,
+                source: Some(source.clone()),
+                ..Default::default()
+            };
+            return self.create(subject, detail, Request::CreateBucket(request));
         };
-        let mut differences = Differences::default();
-        let request = om::UpdateVolume {
-            volume,
-            owner: differences.changed("owner", current.owner, owner),
-            quota_bytes: differences
-                .changed("space_quota", ByteSize(current.quota_bytes), space_quota)
-                .map(ByteSize::get),
-            quota_buckets: differences.changed("namespace_quota", current.quota_buckets, namespace_quota),
-            ..Default::default()
-        };
-        self.check_quota(subject, "space_quota", request.quota_bytes.unwrap_or(0), used_bytes);
-        if !differences.0.is_empty() {
-            self.update(subject, differences.0.join(", "), Request::UpdateVolume(request));
+        if current.source.as_ref() != Some(source) {
+            return self.refuse(subject, format!("it exists and is not a {detail}; delete it first"));
         }
-        Ok(())
-    }
-
-    fn check_quota(&mut self, subject: Subject<'_>, name: &str, quota: u64, needed: u64) {
-        if quota != 0 && quota < needed {
-            self.refuse(subject, format!("a {name} of {quota} is too small, because {needed} are needed"));
+        let mut differences = Differences::default();
+        if let owner @ Some(_) = differences.changed("owner", current.owner.clone(), bucket.owner.clone()) {
+            let request = om::UpdateBucket { address, owner, ..Default::default() };
+            self.update(subject, differences.0.join(", "), Request::UpdateBucket(request));
         }
     }
 
     async fn new_bucket(&mut self, subject: Subject<'_>, bucket: &Bucket) -> Result<()> {
         let is_s3 = bucket.address.volume == S3_VOLUME;
         let layout = bucket.new_layout();
-        if bucket.is_policy_public && bucket.block_public_access != Some(false) {
+        if bucket.is_policy_public && bucket.block_public_access.is_none_or(|block| block.block_public_policy) {
             self.refuse(subject, PUBLIC_POLICY);
         }
         let setting =
             |kind: SettingKind, document: Vec<u8>| om::Setting { kind: kind as i32, document: Some(document.into()) };
-        let block = bucket.block_public_access.map(|is_blocked| public_access_block(is_blocked).encode_to_vec());
+        let block = bucket.block_public_access.map(|block| block.encode_to_vec());
         let policy = bucket.policy.clone().filter(|policy| !policy.is_empty()).map(String::into_bytes);
         let mut settings = vec![(SettingKind::PublicAccessBlock, block), (SettingKind::Policy, policy)];
         let (lock, mut details) = (bucket.documents.object_lock.flatten(), vec![layout.to_owned()]);
@@ -162,6 +112,7 @@ impl Planner<'_> {
             quota_names: bucket.namespace_quota.unwrap_or(0),
             settings: settings.into_iter().filter_map(|(kind, document)| Some(setting(kind, document?))).collect(),
             lock,
+            tags: bucket.tags.clone().unwrap_or_default(),
             ..Default::default()
         };
         self.create(subject, details.join(", "), Request::CreateBucket(request));
@@ -169,7 +120,22 @@ impl Planner<'_> {
         if lock.is_none() {
             self.versioning(subject, bucket, layout, Versioning::Off);
         }
+        // A new bucket with directories enforces POSIX permissions.
+        self.posix_permissions(subject, bucket, layout, layout == FILE_SYSTEM_OPTIMIZED);
         Ok(())
+    }
+
+    fn posix_permissions(&mut self, subject: Subject<'_>, bucket: &Bucket, layout: &str, current: bool) {
+        let mut differences = Differences::default();
+        match differences.changed("posix_permissions", current, bucket.posix_permissions) {
+            None => {}
+            Some(true) if layout != FILE_SYSTEM_OPTIMIZED => self.refuse(subject, NO_POSIX),
+            posix_permissions => {
+                let address = Some(bucket.address.clone());
+                let request = om::UpdateBucket { address, posix_permissions, ..Default::default() };
+                self.update(subject, differences.0.join(", "), Request::UpdateBucket(request));
+            }
+        }
     }
 
     fn versioning(&mut self, subject: Subject<'_>, bucket: &Bucket, layout: &str, current: Versioning) {
@@ -188,7 +154,7 @@ impl Planner<'_> {
 
     async fn existing_bucket(&mut self, subject: Subject<'_>, bucket: &Bucket, current: &om::BucketInfo) -> Result<()> {
         if current.source.is_some() {
-            self.refuse(subject, "it is a link; declare the bucket that it points to");
+            self.refuse(subject, "it is a link; set `link`, or declare the bucket that it points to");
             return Ok(());
         }
         if let Some(layout) = bucket.layout.filter(|layout| *layout != current.layout) {
@@ -199,8 +165,11 @@ impl Planner<'_> {
         }
         let (address, mut differences) = (Some(bucket.address.clone()), Differences::default());
         let space_quota = differences.changed("space_quota", ByteSize(current.quota_bytes), bucket.space_quota);
+        let tags = bucket.tags.clone().filter(|tags| *tags != current.tags);
+        differences.0.extend(tags.is_some().then(|| "new tags".to_owned()));
         let request = om::UpdateBucket {
             address: address.clone(),
+            tags: tags.map(|tags| om::Tags { tags }),
             quota_bytes: space_quota.map(ByteSize::get),
             quota_names: differences.changed("namespace_quota", current.quota_names, bucket.namespace_quota),
             owner: differences.changed("owner", current.owner.clone(), bucket.owner.clone()),
@@ -218,41 +187,9 @@ impl Planner<'_> {
             self.update(subject, detail, Request::SetReplication(om::SetBucketReplication { address, replication }));
         }
         self.versioning(subject, bucket, &current.layout, current.versioning());
+        self.posix_permissions(subject, bucket, &current.layout, current.posix_permissions);
         self.update_documents(subject, bucket, current).await?;
         self.access(subject, bucket).await
-    }
-
-    /// Plans the public access block and the policy of an existing bucket.
-    async fn access(&mut self, subject: Subject<'_>, bucket: &Bucket) -> Result<()> {
-        let put = |kind: SettingKind, document: Option<Vec<u8>>| {
-            let address = Some(bucket.address.clone());
-            Request::PutSetting(om::PutSetting { address, kind: kind as i32, document: document.map(Into::into) })
-        };
-        let mut block = match self.setting(bucket, SettingKind::PublicAccessBlock).await? {
-            None => public_access_block(true),
-            Some(document) => om::PublicAccessBlock::decode(&document[..]).map_err(|error| {
-                Error::internal(format!("bucket {}: invalid public access block: {error}", subject.1))
-            })?,
-        };
-        if block.removed {
-            block = public_access_block(false);
-        }
-        if let Some(is_blocked) = bucket.block_public_access.filter(|declared| public_access_block(*declared) != block)
-        {
-            block = public_access_block(is_blocked);
-            let request = put(SettingKind::PublicAccessBlock, Some(block.encode_to_vec()));
-            self.update(subject, format!("block_public_access -> {is_blocked}"), request);
-        }
-        let Some(policy) = &bucket.policy else { return Ok(()) };
-        let declared = (!policy.is_empty()).then(|| policy.clone().into_bytes());
-        if declared != self.setting(bucket, SettingKind::Policy).await? {
-            if bucket.is_policy_public && block.block_public_policy {
-                self.refuse(subject, PUBLIC_POLICY);
-            }
-            let detail = if declared.is_some() { "new policy" } else { "remove the policy" };
-            self.update(subject, detail.to_owned(), put(SettingKind::Policy, declared));
-        }
-        Ok(())
     }
 
     pub(super) async fn setting(&self, bucket: &Bucket, kind: SettingKind) -> Result<Option<Vec<u8>>> {

@@ -1,4 +1,4 @@
-//! A bucket's lifecycle rules, default encryption, CORS rules and object lock.
+//! A bucket's object lock, and the settings that are stored as documents, such as its lifecycle rules.
 
 use ozone_client::proto::consensus::v1::GroupCommand;
 use ozone_client::proto::om::v1::{self as om, SettingKind, Versioning, lifecycle::Rule};
@@ -12,12 +12,21 @@ use super::plan::{Planner, Request, Subject};
 /// A declared document: `None` if it is left as it is, and `Some(None)` if the bucket must not have one.
 pub(super) type Declared<T> = Option<Option<T>>;
 
+/// The settings whose work is done with the permissions of the user who set them, besides site replication.
+const WITH_AUTHOR: [SettingKind; 3] = [SettingKind::Lifecycle, SettingKind::Notification, SettingKind::Logging];
+
 /// The documents that a bucket declares.
 pub(super) struct Documents {
     pub lifecycle: Declared<om::Lifecycle>,
     pub encryption: Declared<om::DefaultEncryption>,
     pub cors: Declared<om::Cors>,
     pub object_lock: Declared<om::BucketLock>,
+    pub notification: Declared<om::Notification>,
+    pub website: Declared<om::Website>,
+    pub logging: Declared<om::Logging>,
+    pub ownership: Declared<om::OwnershipControls>,
+    pub s3_acl: Declared<om::S3Acl>,
+    pub mfa_delete_disabled: Declared<om::Empty>,
 }
 
 impl Documents {
@@ -28,6 +37,22 @@ impl Documents {
 
 fn encode<T: Message>(declared: &Declared<T>) -> Declared<Vec<u8>> {
     declared.as_ref().map(|document| document.as_ref().map(Message::encode_to_vec))
+}
+
+/// Decodes a stored setting.
+pub(super) fn decode<M: Message + Default>(document: &[u8]) -> Result<M> {
+    M::decode(document).map_err(|error| Error::internal(format!("failed to decode a bucket setting: {error}")))
+}
+
+/// Fills in the form of each filter, as the parser does. Rules from other sources leave it to a default.
+pub(super) fn with_filter_forms(mut lifecycle: om::Lifecycle) -> om::Lifecycle {
+    for rule in lifecycle.rules.iter_mut().filter(|rule| !rule.prefix_alone) {
+        let sizes = usize::from(rule.larger_than.is_some()) + usize::from(rule.smaller_than.is_some());
+        let conditions = usize::from(!rule.prefix.is_empty()) + rule.tags.len() + sizes;
+        rule.has_prefix.get_or_insert(!rule.prefix.is_empty() || conditions == 0);
+        rule.has_and.get_or_insert(conditions > 1);
+    }
+    lifecycle
 }
 
 /// Describes the default retention.
@@ -61,6 +86,12 @@ impl Planner<'_> {
             (SettingKind::Encryption, "default encryption", encode(&documents.encryption)),
             (SettingKind::Cors, "CORS rules", encode(&documents.cors)),
             (SettingKind::Lifecycle, "lifecycle rules", encode(&lifecycle)),
+            (SettingKind::Notification, "notification rules", encode(&documents.notification)),
+            (SettingKind::Website, "website", encode(&documents.website)),
+            (SettingKind::Logging, "access log settings", encode(&documents.logging)),
+            (SettingKind::OwnershipControls, "object ownership", encode(&documents.ownership)),
+            (SettingKind::Acl, "S3 ACL", encode(&documents.s3_acl)),
+            (SettingKind::MfaDeleteDisabled, "MFA delete status", encode(&documents.mfa_delete_disabled)),
         ];
         Ok(all.into_iter().filter_map(|(kind, name, declared)| Some((kind, name, declared?))).collect())
     }
@@ -83,7 +114,13 @@ impl Planner<'_> {
             }
         }
         for (kind, name, declared) in self.documents(subject, &bucket.documents).await? {
-            if declared != self.setting(bucket, kind).await? {
+            let mut stored = self.setting(bucket, kind).await?;
+            if let Some(rules) =
+                stored.as_mut().filter(|rules| kind == SettingKind::Lifecycle && declared.as_ref() != Some(&**rules))
+            {
+                *rules = with_filter_forms(decode(rules)?).encode_to_vec();
+            }
+            if declared != stored {
                 let detail = if declared.is_some() { format!("new {name}") } else { format!("remove the {name}") };
                 let (address, document) = (address.clone(), declared.map(Into::into));
                 self.update(
@@ -91,7 +128,7 @@ impl Planner<'_> {
                     detail,
                     Request::PutSetting(om::PutSetting { address, kind: kind as i32, document }),
                 );
-            } else if let Some(rules) = declared.filter(|_| kind == SettingKind::Lifecycle) {
+            } else if let Some(rules) = declared.filter(|_| WITH_AUTHOR.contains(&kind)) {
                 self.take_over(subject, bucket, (kind, name), rules).await?;
             }
         }

@@ -1,25 +1,32 @@
 //! Parses and validates a file of declarations, with the files and variables that it refers to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use ozone_client::proto::om::v1::{self as om, Versioning};
 use ozone_common::config::{ByteSize, TimeSpan, parse};
 use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
 use ozone_common::replication::Replication;
-use ozone_common::{Error, Result};
+use ozone_common::{Error, Result, tag};
 use ozone_iam::Policy;
-use ozone_om::{PER_IDENTITY_MAX, check_access_key, check_identity_name, check_name, check_policy};
-use ozone_s3_gateway::documents::{parse_cors, parse_encryption, parse_lifecycle, parse_object_lock, parse_site_rules};
+use ozone_om::{PER_IDENTITY_MAX, check_identity_name, check_name, check_policy};
+use ozone_s3_gateway::documents::{
+    parse_cors, parse_encryption, parse_lifecycle, parse_logging, parse_notification, parse_object_lock,
+    parse_site_rules, parse_website,
+};
 use serde::{Deserialize, Deserializer, de};
 
+use super::acls::Acl;
 use super::documents::{Declared, Documents};
+use super::keys::KeyEntry;
+use super::s3_access::{BlockEntry, parse_ownership, parse_s3_acl};
 use super::sites::{RemoteEntry, Rules};
+use super::tenants::Tenant;
 
 pub(super) const OBJECT_STORE: &str = "OBJECT_STORE";
 pub(super) const FILE_SYSTEM_OPTIMIZED: &str = "FILE_SYSTEM_OPTIMIZED";
 /// LIMIT: size in bytes of the file, and of each file that it refers to.
-const FILE_MAX: u64 = 4 << 20;
+pub(super) const FILE_MAX: u64 = 4 << 20;
 
 /// Returns the value of an environment variable.
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -32,6 +39,9 @@ pub struct Declarations {
     pub(super) users: BTreeMap<String, User>,
     pub(super) groups: BTreeMap<String, Group>,
     pub(super) access_keys: Vec<om::PutAccessKey>,
+    /// The declared expiries. A key whose expiry has passed is only here, and not in `access_keys`.
+    pub(super) expiries: Vec<om::SetKeyExpiry>,
+    pub(super) tenants: BTreeMap<String, Tenant>,
     pub(super) remotes: Vec<om::Remote>,
     pub(super) volumes: BTreeMap<String, Volume>,
     /// The buckets, by paths of the form `/VOLUME/BUCKET`.
@@ -44,6 +54,7 @@ pub(super) struct Volume {
     pub owner: Option<String>,
     pub space_quota: Option<ByteSize>,
     pub namespace_quota: Option<u64>,
+    pub acl: Option<Acl>,
 }
 
 pub(super) struct Bucket {
@@ -54,7 +65,12 @@ pub(super) struct Bucket {
     pub space_quota: Option<ByteSize>,
     pub namespace_quota: Option<u64>,
     pub versioning: Option<Versioning>,
-    pub block_public_access: Option<bool>,
+    /// The source, if the bucket is a link.
+    pub link: Option<om::BucketAddress>,
+    pub acl: Option<Acl>,
+    pub tags: Option<HashMap<String, String>>,
+    pub posix_permissions: Option<bool>,
+    pub block_public_access: Option<om::PublicAccessBlock>,
     /// The policy's document, which is empty if the bucket must have no policy.
     pub policy: Option<String>,
     pub is_policy_public: bool,
@@ -72,6 +88,7 @@ impl Bucket {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct User {
+    pub suspended: Option<bool>,
     pub policies: Option<Vec<String>>,
 }
 
@@ -90,6 +107,7 @@ struct File {
     users: BTreeMap<String, User>,
     groups: BTreeMap<String, Group>,
     access_keys: BTreeMap<String, Quiet<KeyEntry>>,
+    tenants: BTreeMap<String, Tenant>,
     remotes: BTreeMap<String, RemoteEntry>,
     volumes: BTreeMap<String, Volume>,
     buckets: BTreeMap<String, BucketEntry>,
@@ -102,25 +120,23 @@ struct PolicyEntry {
     file: Option<PathBuf>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct KeyEntry {
-    user: Option<String>,
-    secret: Option<String>,
-    secret_file: Option<PathBuf>,
-    secret_env: Option<String>,
-}
-
-#[derive(Deserialize)]
+#[derive(Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BucketEntry {
     owner: Option<String>,
+    acl: Option<Acl>,
+    link: Option<String>,
     layout: Option<String>,
     replication: Option<String>,
     space_quota: Option<ByteSize>,
     namespace_quota: Option<u64>,
     versioning: Option<String>,
-    block_public_access: Option<bool>,
+    tags: Option<HashMap<String, String>>,
+    posix_permissions: Option<bool>,
+    mfa_delete: Option<bool>,
+    block_public_access: Option<BlockEntry>,
+    object_ownership: Option<String>,
+    s3_acl: Option<Vec<String>>,
     policy: Option<String>,
     policy_file: Option<PathBuf>,
     lifecycle: Option<String>,
@@ -131,7 +147,14 @@ struct BucketEntry {
     cors_file: Option<PathBuf>,
     object_lock: Option<String>,
     object_lock_file: Option<PathBuf>,
+    notification: Option<String>,
+    notification_file: Option<PathBuf>,
+    website: Option<String>,
+    website_file: Option<PathBuf>,
+    logging: Option<String>,
+    logging_file: Option<PathBuf>,
     replicate_to: Option<String>,
+    replicate_deletes: Option<bool>,
     mirror_every: Option<TimeSpan>,
     site_rules: Option<String>,
     site_rules_file: Option<PathBuf>,
@@ -142,7 +165,8 @@ struct Quiet<T>(T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Quiet<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        let expected = "expected a section with `user` and one of `secret`, `secret_file` and `secret_env`, in quotes";
+        let expected =
+            "expected a section with `user`, `expires` and one of `secret`, `secret_file` and `secret_env`, in quotes";
         T::deserialize(deserializer).map(Self).map_err(|_| de::Error::custom(expected))
     }
 }
@@ -163,9 +187,9 @@ impl Declarations {
 
     /// Returns whether the file declares nothing.
     pub fn is_empty(&self) -> bool {
-        let Self { policies, users, groups, access_keys, remotes, volumes, buckets } = self;
-        policies.len() + users.len() + groups.len() + access_keys.len() + remotes.len() + volumes.len() + buckets.len()
-            == 0
+        let Self { policies, users, groups, access_keys, expiries, tenants, remotes, volumes, buckets } = self;
+        let identities = policies.len() + users.len() + groups.len() + access_keys.len() + expiries.len();
+        identities + tenants.len() + remotes.len() + volumes.len() + buckets.len() == 0
     }
 
     /// Returns whether a bucket's lifecycle rules need [`super::Target::storage_classes`].
@@ -173,13 +197,13 @@ impl Declarations {
         self.buckets.values().any(|bucket| bucket.documents.has_transitions())
     }
 
-    fn parse(path: &Path, text: &str, variables: Variables<'_>) -> Result<Self> {
+    pub(super) fn parse(path: &Path, text: &str, variables: Variables<'_>) -> Result<Self> {
         let file: File = parse(path, text).map_err(|error| Error::invalid(error.to_string()))?;
         let directory = path.parent().unwrap_or(Path::new(""));
         let within = |section: &str, name: &str, error: Error| {
             error.context(format_args!("`{}`: {section}.{}", path.display(), name.escape_debug()))
         };
-        let mut all = Self { users: file.users, groups: file.groups, ..Self::default() };
+        let mut all = Self { users: file.users, groups: file.groups, tenants: file.tenants, ..Self::default() };
         for (name, entry) in file.policies {
             let document = entry.resolve(&name, directory).map_err(|error| within("policies", &name, error))?;
             all.policies.insert(name, document);
@@ -196,15 +220,22 @@ impl Declarations {
         }
         for (name, Quiet(entry)) in file.access_keys {
             let key = entry.resolve(&name, directory, variables);
-            all.access_keys.push(key.map_err(|error| within("access_keys", &name, error))?);
+            let (key, expiry) = key.map_err(|error| within("access_keys", &name, error))?;
+            all.access_keys.extend(key);
+            all.expiries.extend(expiry);
+        }
+        for (name, tenant) in &all.tenants {
+            tenant.check(name, &all.access_keys).map_err(|error| within("tenants", name, error))?;
         }
         for (name, entry) in file.remotes {
             let remote = entry.resolve(&name, directory, variables);
             all.remotes.push(remote.map_err(|error| within("remotes", &name, error))?);
         }
         for (name, volume) in file.volumes {
-            let checked =
-                check_owner(volume.owner.as_ref()).and_then(|()| VolumeName::new(name.trim_start_matches('/')));
+            let unrooted = name.trim_start_matches('/');
+            // Only the S3 volume can be without an owner.
+            let owner = volume.owner.as_ref().filter(|owner| !owner.is_empty() || unrooted != S3_VOLUME);
+            let checked = check_owner(owner).and_then(|()| VolumeName::new(unrooted));
             let checked = checked.map_err(|error| within("volumes", &name, error))?;
             if all.volumes.insert(checked.as_str().to_owned(), volume).is_some() {
                 return Err(within("volumes", &name, Error::invalid("the volume is declared twice")));
@@ -240,7 +271,12 @@ fn check_identity(policies: Option<&[String]>, users: Option<&[String]>) -> Resu
     users.iter().try_for_each(|user| check_identity_name(user.clone(), "user").map(drop))
 }
 
-/// Returns a document, which is given either as text or as a file. Line endings do not count as a change.
+/// Removes the differences between documents that do not count as a change: line endings and surrounding white space.
+pub(super) fn normalize(text: &str) -> String {
+    text.trim().replace("\r\n", "\n")
+}
+
+/// Returns a document, which is given either as text or as a file.
 fn document(text: Option<String>, file: Option<PathBuf>, directory: &Path) -> Result<Option<String>> {
     let text = match (text, file) {
         (Some(_), Some(_)) => return Err(Error::invalid("give the document either as text or as a file, not both")),
@@ -251,7 +287,7 @@ fn document(text: Option<String>, file: Option<PathBuf>, directory: &Path) -> Re
         },
         (text, None) => text,
     };
-    Ok(text.map(|text| text.trim().replace("\r\n", "\n")))
+    Ok(text.as_deref().map(normalize))
 }
 
 /// Reads and parses the document `name` of a bucket.
@@ -291,25 +327,34 @@ pub(super) fn resolve_secret(
     })
 }
 
-impl KeyEntry {
-    fn resolve(self, name: &str, directory: &Path, variables: Variables<'_>) -> Result<om::PutAccessKey> {
-        let secret_key = resolve_secret((self.secret, self.secret_file, self.secret_env), directory, variables)?;
-        let user = self.user.unwrap_or_else(|| name.to_owned());
-        let key = om::PutAccessKey { user, access_key: name.to_owned(), secret_key, is_root: false, dry_run: false };
-        check_access_key(&key).map(|()| key)
-    }
+/// Parses `BUCKET` or `/VOLUME/BUCKET`.
+fn parse_address(name: &str) -> Result<om::BucketAddress> {
+    let (volume, bucket) = match name.trim_start_matches('/').split_once('/') {
+        Some(names) => names,
+        None if name.starts_with('/') => return Err(Error::invalid("expected BUCKET or /VOLUME/BUCKET")),
+        None => (S3_VOLUME, name),
+    };
+    VolumeName::new(volume)?;
+    BucketName::new(bucket)?;
+    Ok(om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() })
 }
 
 impl BucketEntry {
     fn resolve(self, name: &str, directory: &Path) -> Result<Bucket> {
-        let (volume, bucket) = match name.trim_start_matches('/').split_once('/') {
-            Some(names) => names,
-            None if name.starts_with('/') => return Err(Error::invalid("expected BUCKET or /VOLUME/BUCKET")),
-            None => (S3_VOLUME, name),
-        };
-        VolumeName::new(volume)?;
-        BucketName::new(bucket)?;
+        let address = parse_address(name)?;
         check_owner(self.owner.as_ref())?;
+        let link = self.link.as_deref().map(parse_address).transpose().map_err(|error| error.context("link"))?;
+        let as_link =
+            Self { owner: self.owner.clone(), acl: self.acl.clone(), link: self.link.clone(), ..Self::default() };
+        if link.is_some() && self != as_link {
+            return Err(Error::invalid("a link has only `owner` and `acl`; declare other properties for its source"));
+        }
+        if let Some(tags) = &self.tags {
+            tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), tag::BUCKET_TAGS_MAX)?;
+        }
+        if self.mfa_delete == Some(true) {
+            return Err(Error::invalid("mfa_delete: expected false, because O3 does not support MFA delete"));
+        }
         let layout = match self.layout.map(|layout| layout.to_ascii_uppercase()).as_deref() {
             None => None,
             Some(OBJECT_STORE | "OBS") => Some(OBJECT_STORE),
@@ -324,33 +369,45 @@ impl BucketEntry {
             Some(_) => return Err(Error::invalid("versioning: expected enabled, suspended or off")),
         };
         let policy = document(self.policy, self.policy_file, directory)?;
-        let parsed = policy.as_deref().filter(|text| !text.is_empty()).map(|text| parse_bucket_policy(text, bucket));
+        let parsed =
+            policy.as_deref().filter(|text| !text.is_empty()).map(|text| parse_bucket_policy(text, &address.bucket));
         let lock = (self.object_lock, self.object_lock_file);
+        let (notification, logging) = ((self.notification, self.notification_file), (self.logging, self.logging_file));
         let documents = Documents {
             lifecycle: declared("lifecycle", (self.lifecycle, self.lifecycle_file), directory, parse_lifecycle)?,
             encryption: declared("encryption", (self.encryption, self.encryption_file), directory, parse_encryption)?,
             cors: declared("cors", (self.cors, self.cors_file), directory, parse_cors)?,
             object_lock: declared("object_lock", lock, directory, parse_object_lock)?,
+            notification: declared("notification", notification, directory, parse_notification)?.map(Option::flatten),
+            website: declared("website", (self.website, self.website_file), directory, parse_website)?,
+            logging: declared("logging", logging, directory, parse_logging)?.map(Option::flatten),
+            ownership: self.object_ownership.as_deref().map(parse_ownership).transpose()?.map(Some),
+            s3_acl: self.s3_acl.as_deref().map(parse_s3_acl).transpose()?.map(Some),
+            mfa_delete_disabled: self.mfa_delete.map(|_| Some(om::Empty {})),
         };
         let site_rules = declared("site_rules", (self.site_rules, self.site_rules_file), directory, parse_site_rules)?;
         Ok(Bucket {
-            site_rules: Rules::of(self.replicate_to, self.mirror_every, site_rules)?,
+            site_rules: Rules::of(self.replicate_to, self.mirror_every, self.replicate_deletes, site_rules)?,
             documents,
-            address: om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() },
+            address,
             owner: self.owner,
             layout,
             replication: self.replication.as_deref().map(Replication::parse_requested).transpose()?,
             space_quota: self.space_quota,
             namespace_quota: self.namespace_quota,
             versioning,
-            block_public_access: self.block_public_access,
+            link,
+            acl: self.acl,
+            tags: self.tags,
+            posix_permissions: self.posix_permissions,
+            block_public_access: self.block_public_access.map(BlockEntry::resolve).transpose()?,
             is_policy_public: parsed.transpose()?.is_some_and(|policy| policy.is_public()),
             policy,
         })
     }
 }
 
-fn parse_bucket_policy(text: &str, bucket: &str) -> Result<Policy> {
+pub(super) fn parse_bucket_policy(text: &str, bucket: &str) -> Result<Policy> {
     let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::validate_new);
     policy.map_err(|error| Error::invalid(format!("policy: {error}")))
 }
@@ -398,6 +455,15 @@ mod tests {
             ("buckets.logs = { encryption = '', encryption_file = 'e' }", "encryption: give the document either"),
             ("buckets.logs.object_lock = '{}'", "object_lock: ObjectLockEnabled must be Enabled"),
             ("volumes.lake.owner = ''", "invalid owner name"),
+            ("volumes.lake.acl = ['bob:r']", "invalid ACL entry `bob:r`"),
+            ("buckets.logs = { link = 'raw', versioning = 'off' }", "a link has only `owner` and `acl`"),
+            ("buckets.logs.s3_acl = ['all_users:bob:READ']", "s3_acl: invalid grant"),
+            ("buckets.logs.block_public_access = ['Acls']", "block_public_access: unknown"),
+            ("buckets.logs.tags = { 'a,b' = 'c' }", "invalid tag"),
+            ("buckets.logs.replicate_deletes = true", "set either `replicate_to`"),
+            ("[tenants.s3v]", "cannot be a tenant"),
+            ("tenants.acme.users = {}\naccess_keys.'acme$bob'.secret = '12345678'", "`bob` has an access key"),
+            ("access_keys.app = { secret = '12345678', expires = 'soon' }", "expires: expected a time"),
             ("[policies.read]", "policies.read: set `document` or `file`"),
             ("policies.read.document = '{'", "policies.read: "),
             ("groups.dev.users = ['a', 'a']", "`a` is listed twice"),

@@ -1,12 +1,13 @@
-//! Plans the changes to policies, users, groups and access keys.
+//! Plans the changes to policies, users and groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ozone_client::proto::om::v1::{self as om, IdentityChange};
-use ozone_common::{ErrorCode, Result};
+use ozone_client::proto::om::v1::{self as om, IdentityChange, UserChange};
+use ozone_common::Result;
 use ozone_iam::built_in_policy;
 
 use super::Declarations;
+use super::file::normalize;
 use super::plan::{Planner, Request, Subject};
 
 /// The list of a user's or group's policies, or of a group's users.
@@ -23,7 +24,9 @@ impl Planner<'_> {
             let request = Request::PutPolicy(om::PutPolicy { name: name.clone(), document: Some(document.clone()) });
             match self.policy(name).await? {
                 None => self.create(("policy", name), String::new(), request),
-                Some(current) if current != *document => self.update(("policy", name), "new document".into(), request),
+                Some(current) if normalize(&current) != *document => {
+                    self.update(("policy", name), "new document".into(), request)
+                }
                 Some(_) => {}
             }
         }
@@ -31,6 +34,7 @@ impl Planner<'_> {
         for (name, user) in &declarations.users {
             let current = self.identity(name, false).await?;
             self.policies(("user", name), &current.policies, user.policies.as_deref(), &declarations.policies).await?;
+            self.suspension(name, user.suspended).await?;
         }
         for (name, group) in &declarations.groups {
             let (identity, current) = (("group", name.as_str()), self.identity(name, true).await?);
@@ -43,6 +47,18 @@ impl Planner<'_> {
         }
         // ORDER: removals come last, because a user without a policy is unrestricted, also between two groups.
         self.defer_removals();
+        Ok(())
+    }
+
+    async fn suspension(&mut self, name: &str, declared: Option<bool>) -> Result<()> {
+        let Some(is_suspended) = declared else { return Ok(()) };
+        let current = self.target.client.get_user(&self.context(), om::GetUser { user: name.to_owned() }).await?;
+        if current.is_suspended != is_suspended {
+            let (change, verb) =
+                if is_suspended { (UserChange::SuspendUser, "suspend") } else { (UserChange::ResumeUser, "resume") };
+            let request = om::ChangeUser { user: name.to_owned(), change: change as i32 };
+            self.update(("user", name), verb.to_owned(), Request::ChangeUser(request));
+        }
         Ok(())
     }
 
@@ -90,28 +106,6 @@ impl Planner<'_> {
                 self.update(list.identity, format!("{verb} {what}"), Request::ChangeIdentity(request));
             }
         }
-    }
-
-    pub(super) async fn access_keys(&mut self, declarations: &Declarations) -> Result<()> {
-        for key in &declarations.access_keys {
-            let (subject, request) = (("access key", key.access_key.as_str()), Request::PutAccessKey(key.clone()));
-            let dry_run = om::PutAccessKey { dry_run: true, ..key.clone() };
-            let change = match self.target.client.put_access_key(&self.context(), dry_run).await {
-                Ok(change) => change,
-                Err(error) if matches!(error.code, ErrorCode::SecretAlreadyExists | ErrorCode::LimitExceeded) => {
-                    self.refuse(subject, error.message);
-                    continue;
-                }
-                Err(error) => return Err(error.context(format_args!("access key {}", key.access_key))),
-            };
-            let revoked: String = change.revoked.iter().map(|old| format!(", revoke access key {old}")).collect();
-            if change.created {
-                self.create(subject, format!("user {}{revoked}", key.user), request);
-            } else if change.updated || !revoked.is_empty() {
-                self.update(subject, format!("new secret{revoked}"), request);
-            }
-        }
-        Ok(())
     }
 
     /// Returns the document of a policy, if the policy exists.

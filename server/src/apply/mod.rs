@@ -1,25 +1,34 @@
-//! Makes a cluster's volumes, buckets, users, groups, access keys, policies and remotes match a file that declares them.
+//! Makes a cluster's volumes, buckets, tenants, users, groups, access keys, policies and remotes match a file that
+//! declares them.
 //!
 //! `file` parses and validates the file, `plan` compares it with the cluster, and this module sends the changes.
-//! Nothing that the file omits is changed or deleted.
+//! Nothing that the file omits is changed or deleted. `export` writes such a file from a cluster.
 
+mod acls;
 mod buckets;
 mod documents;
+mod export;
 mod file;
 mod identities;
+mod keys;
 mod plan;
+mod s3_access;
 mod sites;
 mod startup;
+mod tenants;
+mod volumes;
 
 use std::collections::BTreeMap;
 
 use ozone_client::{CallContext, Client};
 use ozone_common::{Error, ErrorCode, Result};
 
+pub use self::export::Export;
 pub use self::file::Declarations;
 pub use self::plan::Change;
 use self::plan::{Planner, Request};
 pub use self::startup::{ROOT_VARIABLES, Startup};
+use self::volumes::Stage;
 
 /// LIMIT: how often the changes are planned while other callers keep making some of them first.
 const ATTEMPTS_MAX: usize = 5;
@@ -46,9 +55,19 @@ impl Declarations {
         let mut planner = Planner::new(target);
         // ORDER: policies are attached before access keys exist, because a user without policies is unrestricted.
         planner.identities(self).await?;
-        planner.access_keys(self).await?;
+        let buckets = planner.current_buckets(self).await?;
+        // ORDER: a tenant needs its volume, and the access keys of its users need the tenant.
+        planner.volumes(self, &buckets, Stage::Tenants).await?;
+        let assigned = planner.tenant_users(self).await?;
+        planner.access_keys(self, &assigned).await?;
         planner.remotes(self).await?;
-        planner.volumes_and_buckets(self).await?;
+        planner.volumes(self, &buckets, Stage::BeforeBuckets).await?;
+        planner.buckets(self, &buckets).await?;
+        planner.volumes(self, &buckets, Stage::AfterBuckets).await?;
+        // ORDER: the rules come last, so that an unreachable remote holds back no other kind of change.
+        for (path, bucket) in &self.buckets {
+            planner.site_rules(("bucket", path), bucket, buckets.get(path), &self.remotes).await?;
+        }
         planner.finish()
     }
 
@@ -78,8 +97,11 @@ impl Declarations {
 
 /// Returns whether another caller may have made the change after it was planned.
 fn is_conflict(error: &Error) -> bool {
-    use ErrorCode::{BucketAlreadyExists, EntityNotFound, QuotaExceeded, VolumeAlreadyExists};
-    matches!(error.code, VolumeAlreadyExists | BucketAlreadyExists | EntityNotFound | QuotaExceeded)
+    use ErrorCode::{BucketAlreadyExists, EntityNotFound, QuotaExceeded, SecretAlreadyExists, VolumeAlreadyExists};
+    matches!(
+        error.code,
+        VolumeAlreadyExists | BucketAlreadyExists | SecretAlreadyExists | EntityNotFound | QuotaExceeded
+    )
 }
 
 async fn send(target: Target<'_>, request: Request) -> Result<()> {
@@ -88,6 +110,10 @@ async fn send(target: Target<'_>, request: Request) -> Result<()> {
         Request::PutPolicy(request) => client.put_policy(ctx, request).await.map(drop),
         Request::ChangeIdentity(request) => client.change_identity(ctx, request).await.map(drop),
         Request::PutAccessKey(request) => client.put_access_key(ctx, request).await.map(drop),
+        Request::SetKeyExpiry(request) => client.set_key_expiry(ctx, request).await.map(drop),
+        Request::ChangeUser(request) => client.change_user(ctx, request).await.map(drop),
+        Request::ChangeTenantUser(request) => client.change_tenant_user(ctx, request).await.map(drop),
+        Request::ChangeAcl(request) => client.change_acl(ctx, request).await.map(drop),
         Request::CreateVolume(request) => client.create_volume(ctx, request).await.map(drop),
         Request::UpdateVolume(request) => client.update_volume(ctx, request).await.map(drop),
         Request::CreateBucket(request) => client.create_bucket(ctx, request).await.map(drop),

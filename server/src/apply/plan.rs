@@ -4,7 +4,7 @@ use std::fmt;
 
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, SettingKind};
-use ozone_common::{Error, Result};
+use ozone_common::{Error, ErrorCode, Result};
 use prost::Message;
 use serde::Serialize;
 
@@ -16,6 +16,10 @@ pub(super) enum Request {
     PutPolicy(om::PutPolicy),
     ChangeIdentity(om::ChangeIdentity),
     PutAccessKey(om::PutAccessKey),
+    SetKeyExpiry(om::SetKeyExpiry),
+    ChangeUser(om::ChangeUser),
+    ChangeTenantUser(om::ChangeTenantUser),
+    ChangeAcl(om::ChangeAcl),
     CreateVolume(om::CreateVolume),
     UpdateVolume(om::UpdateVolume),
     CreateBucket(om::CreateBucket),
@@ -82,16 +86,39 @@ impl fmt::Display for Change {
 /// The kind and the name of something that is declared, such as `("bucket", "/s3v/logs")`.
 pub(super) type Subject<'a> = (&'static str, &'a str);
 
+/// Converts the error for a volume or bucket that does not exist to `None`.
+pub(super) fn existing<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if matches!(error.code, ErrorCode::VolumeNotFound | ErrorCode::BucketNotFound) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+/// The descriptions of the properties that one request changes.
+#[derive(Default)]
+pub(super) struct Differences(pub Vec<String>);
+
+impl Differences {
+    /// Returns the declared value, and describes the change, if it differs from the current value.
+    pub fn changed<T: PartialEq + fmt::Display>(&mut self, name: &str, current: T, declared: Option<T>) -> Option<T> {
+        let declared = declared.filter(|declared| *declared != current)?;
+        self.0.push(format!("{name} {current} -> {declared}"));
+        Some(declared)
+    }
+}
+
 /// Compares declarations with the cluster. The sibling modules add its methods for each kind of declaration.
 pub(super) struct Planner<'a> {
     pub target: Target<'a>,
     changes: Vec<Change>,
+    /// The changes that follow all others.
+    last: Vec<Change>,
     refusals: Vec<String>,
 }
 
 impl<'a> Planner<'a> {
     pub fn new(target: Target<'a>) -> Self {
-        Self { target, changes: Vec::new(), refusals: Vec::new() }
+        Self { target, changes: Vec::new(), last: Vec::new(), refusals: Vec::new() }
     }
 
     pub fn context(&self) -> CallContext {
@@ -115,14 +142,25 @@ impl<'a> Planner<'a> {
         });
     }
 
+    /// Moves the latest change to the end of the plan.
+    pub fn make_last(&mut self) {
+        self.last.extend(self.changes.pop());
+    }
+
     /// Records that a declaration cannot be applied, which keeps all others from being applied too.
     pub fn refuse(&mut self, (kind, name): Subject<'_>, reason: impl fmt::Display) {
         self.refusals.push(format!("{kind} {name}: {reason}"));
     }
 
+    pub fn check_quota(&mut self, subject: Subject<'_>, name: &str, quota: u64, needed: u64) {
+        if quota != 0 && quota < needed {
+            self.refuse(subject, format!("a {name} of {quota} is too small, because {needed} are needed"));
+        }
+    }
+
     pub fn finish(self) -> Result<Vec<Change>> {
         match self.refusals.is_empty() {
-            true => Ok(self.changes),
+            true => Ok(self.changes.into_iter().chain(self.last).collect()),
             false => Err(Error::invalid(format!("cannot apply the file: {}", self.refusals.join("; ")))),
         }
     }

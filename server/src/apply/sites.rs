@@ -23,6 +23,7 @@ pub(super) struct RemoteEntry {
     secret: Option<toml::Value>,
     secret_file: Option<PathBuf>,
     secret_env: Option<String>,
+    ca: Option<String>,
     ca_file: Option<PathBuf>,
     #[serde(default)]
     allow: Vec<String>,
@@ -38,13 +39,18 @@ impl RemoteEntry {
         let text =
             |it: toml::Value| it.as_str().map(str::to_owned).ok_or_else(|| Error::invalid("`secret` needs quotes"));
         let secret = (self.secret.map(text).transpose()?, self.secret_file, self.secret_env);
+        let ca_pem = match (self.ca, self.ca_file) {
+            (Some(_), Some(_)) => return Err(Error::invalid("set only one of `ca` and `ca_file`")),
+            (None, Some(file)) => read(&directory.join(file))?,
+            (text, None) => text.unwrap_or_default(),
+        };
         Ok(om::Remote {
             name: name.to_owned(),
             endpoint: self.endpoint,
             region: self.region.unwrap_or_else(|| "us-east-1".to_owned()),
             access_key: self.access_key,
             secret_key: resolve_secret(secret, directory, variables)?,
-            ca_pem: self.ca_file.map(|file| read(&directory.join(file))).transpose()?.unwrap_or_default(),
+            ca_pem,
             allowed: self.allow,
             bandwidth: self.bandwidth.unwrap_or_default().get(),
             kms_key: self.kms_key.unwrap_or_default(),
@@ -57,7 +63,11 @@ impl RemoteEntry {
 /// How a bucket is declared to be replicated.
 pub(super) enum Rules {
     /// As by `ozone site replicate`, with a destination and a schedule.
-    Whole(String, Option<TimeSpan>),
+    Whole {
+        to: String,
+        every: Option<TimeSpan>,
+        sends_deletes: bool,
+    },
     Document(om::SiteRules),
 }
 
@@ -65,12 +75,30 @@ impl Rules {
     pub fn of(
         to: Option<String>,
         every: Option<TimeSpan>,
+        deletes: Option<bool>,
         document: Declared<om::SiteRules>,
     ) -> Result<Declared<Self>> {
-        match (to, every, document) {
-            (None, None, document) => Ok(document.map(|rules| rules.map(Self::Document))),
-            (Some(to), _, None) => Ok(Some((!to.is_empty()).then_some(Self::Whole(to, every)))),
-            _ => Err(Error::invalid("set either `replicate_to`, with an optional `mirror_every`, or `site_rules`")),
+        match (to, every, deletes, document) {
+            (None, None, None, document) => Ok(document.map(|rules| rules.map(Self::Document))),
+            (Some(to), _, _, None) => {
+                let sends_deletes = deletes == Some(true);
+                Ok(Some((!to.is_empty()).then_some(Self::Whole { to, every, sends_deletes })))
+            }
+            _ => Err(Error::invalid(
+                "set either `replicate_to`, with an optional `mirror_every` or `replicate_deletes`, or `site_rules`",
+            )),
+        }
+    }
+
+    /// Returns the rules in their stored form.
+    pub fn resolve(&self, source: &om::BucketAddress, is_mirror: bool) -> om::SiteRules {
+        match self {
+            Self::Whole { to, every, sends_deletes } => {
+                let mut rules = om::SiteRules::for_destination(to, source, is_mirror, every.map(TimeSpan::as_millis));
+                rules.rules.iter_mut().for_each(|rule| rule.sends_deletes = *sends_deletes);
+                rules
+            }
+            Self::Document(rules) => rules.clone(),
         }
     }
 }
@@ -98,12 +126,7 @@ impl Planner<'_> {
     ) -> Result<()> {
         let Some(declared) = &bucket.site_rules else { return Ok(()) };
         let is_mirror = current.map_or(bucket.new_layout(), |info| &info.layout) == FILE_SYSTEM_OPTIMIZED;
-        let rules = declared.as_ref().map(|rules| match rules {
-            Rules::Whole(to, every) => {
-                om::SiteRules::for_destination(to, &bucket.address, is_mirror, every.map(TimeSpan::as_millis))
-            }
-            Rules::Document(rules) => rules.clone(),
-        });
+        let rules = declared.as_ref().map(|rules| rules.resolve(&bucket.address, is_mirror));
         let document = rules.as_ref().map(Message::encode_to_vec);
         let is_read_only = current.and_then(|info| info.site).is_some_and(|role| role.is_read_only());
         if document == if current.is_some() { self.setting(bucket, SettingKind::SiteRules).await? } else { None } {
