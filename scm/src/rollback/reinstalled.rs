@@ -35,7 +35,8 @@ pub(super) struct Verifier {
 /// Returns whether the replica of the member `node` has everything that the container is known to have had.
 fn is_proven(comparison: Comparison<'_>, node: DatanodeId) -> bool {
     let container = comparison.container;
-    !container.reported
+    // An unused container is never repaired, so a member that had no disk when it closed stays without a replica.
+    !container.may_have_blocks()
         || container.state == ContainerState::Closed
             && comparison.healthy_members().any(|replica| replica.node == node)
             && !comparison.members_differ()
@@ -91,5 +92,24 @@ impl Verifier {
             );
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::replication::Replication;
+
+    use super::*;
+    use crate::tables::container::Container;
+    use crate::tables::container_mark::Mark;
+
+    #[test]
+    fn only_a_container_with_blocks_needs_the_replica() {
+        let node = DatanodeId::from_bytes([1; 16]);
+        for (blocks, expected) in [(0, true), (8, false)] {
+            let mark = Some(Mark { blocks, ..Mark::default() });
+            let container = Container { mark, ..Container::closed(1, Replication::ONE, [node]) };
+            assert_eq!(is_proven(Comparison { container: &container, replicas: &[] }, node), expected);
+        }
     }
 }
