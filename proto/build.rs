@@ -20,6 +20,7 @@ const FILES: &[&str] = &[
     "om/v1/service.proto",
     "om/v1/setting.proto",
     "om/v1/site.proto",
+    "om/v1/cluster_pair.proto",
     "om/v1/usage.proto",
     "om/v1/work.proto",
     "scm/v1/scm.proto",
@@ -73,6 +74,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Unboxed, these rare messages would enlarge all others.
     let builder = tonic_prost_build::configure()
         .boxed(".ozone.om.v1.OmRequest.op.apply_mirror")
+        .boxed(".ozone.om.v1.MirrorReply.upload")
+        .boxed(".ozone.om.v1.MirrorReply.cluster")
+        .boxed(".ozone.om.v1.MirrorReply.found")
         .boxed(".ozone.om.v1.MirrorReply.pair");
     builder.bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
     Ok(())

@@ -165,11 +165,11 @@ enum Command {
     Site(site::Site),
     /// Set up warehouses for Iceberg tables
     Iceberg(iceberg::Iceberg),
-    /// Create and update the volumes, buckets, users, groups, access keys, policies and remotes that a file declares
+    /// Create and update the tenants, volumes, buckets, users, keys, policies and remotes that a file declares
     ///
     /// Validates the whole file before it changes anything, and leaves alone what the file does not mention. It never
-    /// deletes data, and a second run changes nothing. A bucket can have a policy, lifecycle rules, default encryption,
-    /// CORS rules, object lock and site replication. The manual's page `operations/configuration.md` describes the file.
+    /// deletes data, and a second run changes nothing. `--export` prints such a file for the cluster. The manual's page
+    /// `operations/configuration.md` describes the file.
     Apply(apply::Apply),
     /// Run load generators and benchmarks
     Freon(freon::Freon),

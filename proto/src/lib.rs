@@ -9,7 +9,7 @@ pub mod convert;
 mod envelope;
 pub mod inode;
 pub mod lifecycle;
-mod site;
+pub mod site;
 pub mod space;
 
 /// The encoded `FileDescriptorSet` of all `.proto` files, with their comments.

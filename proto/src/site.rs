@@ -6,6 +6,24 @@ use crate::om::v1::{BucketAddress, SitePartner, SiteRole, SiteRules};
 /// The default time between the rounds of a mirror.
 const INTERVAL_MS: u64 = 5 * 60_000;
 
+/// The user, and its access key, with which each of two paired clusters writes to the other.
+pub const PAIR_USER: &str = "site-pair";
+
+/// LIMIT: bytes in an `ObjectRange`, so that hashing it fits into one request.
+pub const RANGE_LENGTH_MAX: u64 = 64 << 20;
+
+impl BucketAddress {
+    /// Returns whether the address stands for the pair of clusters.
+    pub const fn is_cluster(&self) -> bool {
+        self.bucket.is_empty()
+    }
+
+    /// Returns `/VOLUME/BUCKET`, or `/` for the pair of clusters.
+    pub fn path(&self) -> String {
+        if self.is_cluster() { "/".to_owned() } else { format!("/{}/{}", self.volume, self.bucket) }
+    }
+}
+
 impl SiteRole {
     /// Returns whether the other site was promoted after this one.
     pub const fn is_superseded(&self) -> bool {
@@ -56,7 +74,7 @@ impl SitePartner {
 
     /// Returns `/VOLUME/BUCKET`.
     pub fn path(&self) -> String {
-        self.bucket.as_ref().map(|it| format!("/{}/{}", it.volume, it.bucket)).unwrap_or_default()
+        self.bucket.as_ref().map(BucketAddress::path).unwrap_or_default()
     }
 }
 

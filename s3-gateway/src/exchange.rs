@@ -9,6 +9,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Uri, Version};
 use hyper::body::Incoming;
+use ozone_client::proto::site::PAIR_USER;
 use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
@@ -158,6 +159,8 @@ pub(crate) async fn handle_request<B: Backend>(
     if let Some(name) = &info.bucket
         && let Some(bucket) = gateway.buckets.peek(volume, name.as_str())
         && let Some(destination) = &bucket.settings.logging
+        // The log's bucket is a replica too, and gets the primary's log.
+        && !(bucket.site.is_some_and(|role| role.is_replica) && bucket.site_writer == PAIR_USER)
     {
         let path = uri.path().strip_prefix('/').unwrap_or_default();
         let key = if info.is_virtual_hosted { path } else { path.split_once('/').map_or("", |(_, key)| key) };

@@ -1,5 +1,7 @@
 //! `ozone site`: replicates buckets to a second site, and switches between the sites.
 
+mod content;
+mod pair;
 mod remote;
 mod status;
 mod switch;
@@ -37,6 +39,13 @@ pub struct Site {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Pair this cluster with another, so that all buckets, users, keys, groups, policies and tenants follow
+    ///
+    /// Run it on both sites, on one of them with --replica. Running it again replaces the options, and keeps the role.
+    /// Other commands name the pair as `/`.
+    Pair(Box<pair::PairArgs>),
+    /// End the pair of clusters on this site, and revoke the other's key; buckets keep their rules and roles
+    Unpair,
     /// Manage the S3 endpoints to which buckets may be replicated
     #[command(subcommand)]
     Remote(remote::Command),
@@ -61,7 +70,7 @@ enum Command {
     },
     /// Remove a bucket's rules; the destination keeps what it has received
     Stop(Bucket),
-    /// Compare a whole bucket with its destination again, and send the difference
+    /// Compare a whole bucket with its destination again, send the difference, and repair lost data on both sites
     Resync(Bucket),
     /// Compare the keys, versions, tags and locks of buckets with those of the other site, and change nothing
     Verify(verify::VerifyArgs),
@@ -73,7 +82,7 @@ enum Command {
     Promote {
         #[command(flatten)]
         selection: Selection,
-        /// Replicate each bucket back to its partner at this remote, once that is demoted
+        /// Replicate each bucket back to its partner at this remote, once that is demoted [default: the paired cluster]
         #[arg(long, value_name = "DESTINATION")]
         replicate_to: Option<String>,
         /// Time between the rounds of the mirrors to that destination [default: 5min]
@@ -110,11 +119,18 @@ struct Bucket {
 }
 
 fn parse_bucket(text: &str) -> Result<om::BucketAddress> {
+    if text == "/" {
+        return Ok(om::BucketAddress::default());
+    }
     let (volume, bucket) = match text.trim_matches('/').split_once('/') {
         None if text.starts_with('/') => bail!("expected BUCKET or /VOLUME/BUCKET"),
         names => names.unwrap_or((S3_VOLUME, text)),
     };
     Ok(om::BucketAddress { volume: VolumeName::new(volume)?.to_string(), bucket: BucketName::new(bucket)?.to_string() })
+}
+
+fn is_cluster(site: &om::BucketSite) -> bool {
+    site.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster)
 }
 
 fn rules_for(site: &om::BucketSite, destination: &str, every: Option<TimeSpan>) -> om::SiteRules {
@@ -146,6 +162,20 @@ fn way_back(site: &om::BucketSite, to: &str, every: Option<TimeSpan>) -> Option<
     Some(rules)
 }
 
+/// Waits until the new buckets of a paired cluster have their rules and know their partners, or have failed.
+async fn await_new_buckets(connection: &Connection) -> Result<()> {
+    let Some(remote) = paired_remote(connection).await? else { return Ok(()) };
+    let is_busy = |site: &om::BucketSite| {
+        let is_new = site.remote == remote && site.role.is_some_and(|role| role.sends()) && !site.can_switch;
+        site.error.is_empty() && if is_cluster(site) { site.is_behind } else { is_new }
+    };
+    wait(connection, &[], is_busy).await.map(drop)
+}
+
+async fn paired_remote(connection: &Connection) -> Result<Option<String>> {
+    Ok(fetch(connection, &[]).await?.into_iter().find(is_cluster).map(|pair| pair.remote))
+}
+
 impl Site {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
@@ -162,6 +192,8 @@ impl Command {
             connection.client.put_setting(&connection.context(), request).await
         };
         let (changed, is_complete) = match self {
+            Self::Pair(arguments) => arguments.run(connection).await.map(|()| (vec![Default::default()], true))?,
+            Self::Unpair => pair::change(connection, Default::default()).await.map(|()| (Vec::new(), true))?,
             Self::Remote(command) => return command.run(connection, output).await.map(|()| ExitCode::SUCCESS),
             Self::Status(arguments) => return arguments.run(connection, output).await.map(|()| ExitCode::SUCCESS),
             Self::Verify(arguments) => return arguments.run(connection, output).await,
@@ -184,14 +216,19 @@ impl Command {
             }
             Self::Promote { selection, replicate_to, every, force, yes } => {
                 let names_bucket = replicate_to.as_ref().is_some_and(|to| to.contains('/'));
+                let replicate_to = replicate_to.or(paired_remote(connection).await?);
                 let choose = async |site: &om::BucketSite| {
+                    if is_cluster(site) {
+                        return Ok(switch::for_promotion(site, ""));
+                    }
                     let info = om::InfoBucket { address: site.bucket.clone() };
                     let owner = connection.client.info_bucket(&connection.context(), info).await?.owner;
                     Ok(switch::for_promotion(site, &owner))
                 };
                 let chosen = selection.choose(connection, choose).await?;
                 ensure!(!names_bucket || chosen.sites.len() == 1, "--replicate-to names one bucket for several");
-                let guesses = |site: &&om::BucketSite| site.partner.is_none() && site.destination.is_empty();
+                let guesses =
+                    |site: &&om::BucketSite| site.partner.is_none() && site.destination.is_empty() && !is_cluster(site);
                 for site in chosen.sites.iter().filter(guesses).filter(|_| replicate_to.is_some() && !names_bucket) {
                     let bucket = SiteStatus::from(site).bucket;
                     print_stderr(format_args!(
@@ -200,7 +237,8 @@ impl Command {
                 }
                 chosen.confirm_promotion(yes)?;
                 let change = |site: &om::BucketSite| {
-                    let rules = replicate_to.as_ref().and_then(|to| way_back(site, to, every));
+                    let rules =
+                        replicate_to.as_ref().filter(|_| !is_cluster(site)).and_then(|to| way_back(site, to, every));
                     Change::Promote(Promote { rules, force })
                 };
                 let outcome = chosen.change(connection, change).await?;
@@ -209,6 +247,9 @@ impl Command {
             }
             Self::Demote { selection, writer, force, no_wait } => {
                 let change = Change::Demote(Demote { writer: writer.unwrap_or_default(), force });
+                if selection.all && !no_wait {
+                    await_new_buckets(connection).await?;
+                }
                 let chosen = selection.choose(connection, async |site| Ok(switch::for_demotion(site))).await?;
                 let outcome = chosen.change(connection, |_| change.clone()).await?;
                 wait(connection, &outcome.0, |site| site.is_behind && !no_wait).await?;

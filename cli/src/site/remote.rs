@@ -28,25 +28,19 @@ pub enum Command {
     },
 }
 
-// The arguments of `ozone site remote set`.
+// How another site is reached.
 #[derive(Args, Debug)]
-pub struct SetArgs {
+pub struct LinkArgs {
     /// Name by which rules refer to the remote
     name: String,
     /// URL of its S3 endpoint, such as https://HOST:9879
     endpoint: String,
-    /// AWS profile with the remote's keys [default: REMOTE_ACCESS_KEY_ID and REMOTE_SECRET_ACCESS_KEY]
-    #[arg(long, value_name = "NAME")]
-    remote_profile: Option<String>,
     /// PEM file with the CA of the remote's certificate, if the system does not trust that
     #[arg(long, value_name = "FILE")]
     remote_ca_file: Option<PathBuf>,
     /// Region for which requests are signed
     #[arg(long, default_value = "us-east-1")]
     region: String,
-    /// Let users name the remote in the rules for /VOLUME or /VOLUME/BUCKET; can be repeated [default: only admins may]
-    #[arg(long, value_name = "PATH")]
-    allow: Vec<String>,
     /// Bytes per second that each S3 gateway sends, such as 50MiB [default: no limit]
     #[arg(long, value_name = "SIZE")]
     bandwidth: Option<ByteSize>,
@@ -56,29 +50,48 @@ pub struct SetArgs {
     /// Reach the remote through this proxy, as http://HOST:PORT
     #[arg(long, value_name = "URL")]
     proxy: Option<String>,
+}
+
+// The arguments of `ozone site remote set`.
+#[derive(Args, Debug)]
+pub struct SetArgs {
+    #[command(flatten)]
+    link: LinkArgs,
+    /// AWS profile with the remote's keys [default: REMOTE_ACCESS_KEY_ID and REMOTE_SECRET_ACCESS_KEY]
+    #[arg(long, value_name = "NAME")]
+    remote_profile: Option<String>,
+    /// Let users name the remote in the rules for /VOLUME or /VOLUME/BUCKET; can be repeated [default: only admins may]
+    #[arg(long, value_name = "PATH")]
+    allow: Vec<String>,
     /// Name the bucket in the host, as BUCKET.HOST, and not in the path
     #[arg(long)]
     virtual_host: bool,
+}
+
+impl LinkArgs {
+    pub fn into_remote(self, access_key: String, secret_key: String) -> Result<om::Remote> {
+        let pem = self.remote_ca_file.map(|path| ozone_common::text::read_file(&path, CA_FILE_MAX)).transpose();
+        Ok(om::Remote {
+            name: self.name,
+            endpoint: self.endpoint,
+            region: self.region,
+            access_key,
+            secret_key,
+            ca_pem: pem.context("--remote-ca-file")?.unwrap_or_default(),
+            bandwidth: self.bandwidth.unwrap_or_default().get(),
+            kms_key: self.kms_key.unwrap_or_default(),
+            proxy: self.proxy.unwrap_or_default(),
+            ..Default::default()
+        })
+    }
 }
 
 impl SetArgs {
     fn into_remote(self) -> Result<om::Remote> {
         let keys = KeySource { prefix: "REMOTE", profile: self.remote_profile, option: "--remote-profile" }.read()?;
         ensure!(keys.session_token.is_none(), Usage("a remote needs a permanent key, without a session token".into()));
-        let pem = self.remote_ca_file.map(|path| ozone_common::text::read_file(&path, CA_FILE_MAX)).transpose();
-        Ok(om::Remote {
-            name: self.name,
-            endpoint: self.endpoint,
-            region: self.region,
-            access_key: keys.access_key,
-            secret_key: keys.secret_key,
-            ca_pem: pem.context("--remote-ca-file")?.unwrap_or_default(),
-            allowed: self.allow,
-            bandwidth: self.bandwidth.unwrap_or_default().get(),
-            kms_key: self.kms_key.unwrap_or_default(),
-            proxy: self.proxy.unwrap_or_default(),
-            is_virtual_hosted: self.virtual_host,
-        })
+        let remote = self.link.into_remote(keys.access_key, keys.secret_key)?;
+        Ok(om::Remote { allowed: self.allow, is_virtual_hosted: self.virtual_host, ..remote })
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use clap::Args;
 use ozone_client::proto::om::v1 as om;
@@ -37,7 +37,12 @@ impl StatusArgs {
             |site: &om::BucketSite| !site.error.is_empty() && site.role.is_some_and(|it| !it.is_read_only());
         let is_busy = |site: &om::BucketSite| self.wait && (site.is_behind || is_failing(site));
         let sites = wait(connection, self.bucket.as_slice(), is_busy).await?;
-        if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }
+        if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }?;
+        let is_stuck = |site: &&om::BucketSite| site.role.is_some_and(|role| !role.sends() && !role.receives());
+        match sites.iter().filter(|_| self.wait).find(is_stuck).map(SiteStatus::from) {
+            Some(site) => bail!("{} cannot become current, because it is fenced or has no rule", site.bucket),
+            None => Ok(()),
+        }
     }
 }
 
@@ -133,6 +138,9 @@ fn notes(site: &SiteStatus) -> Vec<String> {
         let note = match &*kept.name {
             "." => "the tree has changes that had not been sent".to_owned(),
             name if name.starts_with("unfinished-") => format!("the snapshot {name} keeps an interrupted round"),
+            name if name.starts_with("intact-") => {
+                format!("the snapshot {name} keeps files that the other site may have lost")
+            }
             name => format!("the snapshot {name} keeps the tree that the other site has replaced"),
         };
         note + &diff.unwrap_or_default()

@@ -132,13 +132,16 @@ fn losses(site: &om::BucketSite) -> Vec<String> {
         return Vec::from_iter(is_unknown.then(|| "no source has reported that this copy is complete".to_owned()));
     };
     let recent = match status.complete_at {
+        _ if site.has_lost_data => Some("this site has lost data; `ozone admin fsck` lists the keys".to_owned()),
         _ if progress.is_final => None,
         None => Some("the copy is incomplete, so objects of any age may be missing".to_owned()),
         Some(time) => Some(format!("changes after {time} ({} ago) may be missing", duration(status.lag_seconds))),
     };
     let kept =
         (progress.kept_keys != 0).then(|| format!("the source could not send {}", count(progress.kept_keys, "key")));
-    recent.into_iter().chain(kept).collect()
+    let unshared = (super::is_cluster(site) && site.failed_keys != 0)
+        .then(|| format!("{} did not follow; see `ozone site status / --keys`", count(site.failed_keys, "name")));
+    recent.into_iter().chain(kept).chain(unshared).collect()
 }
 
 #[cfg(test)]

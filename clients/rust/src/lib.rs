@@ -95,7 +95,7 @@ pub mod write;
 
 /// The request and response messages of the OM and the SCM.
 pub mod proto {
-    pub use ozone_proto::{common, consensus, om, scm, space};
+    pub use ozone_proto::{common, consensus, om, scm, site, space};
 }
 
 pub use client::Client;

@@ -83,7 +83,7 @@ impl From<&om::BucketSite> for SiteStatus {
             partner.filter(|it| !site.is_destination && it.bucket.as_ref().is_some_and(|it| it.volume != S3_VOLUME));
         let path = path.map_or(format!("/{}", site.destination), om::SitePartner::path);
         Self {
-            bucket: site.bucket.as_ref().map(|it| format!("/{}/{}", it.volume, it.bucket)).unwrap_or_default(),
+            bucket: site.bucket.as_ref().map(om::BucketAddress::path).unwrap_or_default(),
             role: role.name(),
             state: states.into_iter().find_map(|(applies, name)| applies.then_some(name)).unwrap_or("idle"),
             destination: role.has_rules.then(|| format!("{}{path}", site.remote)),

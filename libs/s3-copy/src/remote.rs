@@ -150,8 +150,23 @@ impl Remote {
         self.store.retry(attempt).await.map(drop)
     }
 
+    /// Sends a step whose response is data.
+    ///
+    /// # Errors
+    /// Fails like [`Self::mirror`].
+    pub async fn read_copy(&self, step: &om::ApplyMirror) -> Result<Chunks> {
+        Ok(self.limits.pace(self.store.retry(|| self.post_step(step, 0, stream::empty().boxed())).await?))
+    }
+
     async fn send_step(&self, step: &om::ApplyMirror, length: u64, data: Chunks) -> Result<om::MirrorReply> {
-        let bucket = Bucket::new(&self.store, step.bucket.as_ref().map_or("", |address| &address.bucket));
+        let reply = self.post_step(step, length, data).await?;
+        om::MirrorReply::decode(self.store.collect(reply).await?).map_err(Error::invalid)
+    }
+
+    async fn post_step(&self, step: &om::ApplyMirror, length: u64, data: Chunks) -> Result<Chunks> {
+        // Only the message addresses the step, but its URL needs a bucket's name.
+        let address = step.bucket.as_ref().filter(|address| !address.is_cluster());
+        let bucket = Bucket::new(&self.store, address.map_or("cluster", |address| &address.bucket));
         let message = Bytes::from(step.encode_to_vec());
         let post = bucket.request(Method::POST).query(replica::MIRROR_RESOURCE, "");
         let post = post.header(replica::MIRROR_STEP, &replica::describe_step(&message))?;
@@ -160,6 +175,6 @@ impl Remote {
         if !response.headers().contains_key(replica::SUPPORTED) {
             return Err(Error::Unsupported);
         }
-        om::MirrorReply::decode(self.store.collect(response.into_body()).await?).map_err(Error::invalid)
+        Ok(response.into_body())
     }
 }

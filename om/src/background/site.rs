@@ -14,11 +14,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Step, run};
+use crate::core::cluster_pair;
 use crate::core::command::SiteCommand;
 use crate::core::site::{Site, queue, roles, status};
 use crate::log::Log;
 use crate::service::Om;
 use crate::service::site_probe::Probe;
+use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::site::{self, RemoteRow};
 
 const POLL_MS: u64 = 500;
@@ -33,6 +35,8 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(60);
 enum Job {
     Probe,
     Advance,
+    /// For the pair of clusters, which no bucket's ID stands for.
+    Share,
 }
 
 type Running = Mutex<BTreeMap<(BucketId, Job), AbortOnDropHandle<()>>>;
@@ -44,12 +48,14 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
 }
 
 async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error> {
+    let cluster = || ClusterRow::get(&om.log.view()).map_err(|error| crate::error::store(&error));
     let is_used = || site::is_used(&om.log.view()).map_err(|error| crate::error::store(&error));
-    if !om.log.state().leader || !is_used()? || !om.can_run_background_work().await {
+    if !om.log.state().leader || !is_used()? && cluster()?.is_none() || !om.can_run_background_work().await {
         running.lock().clear();
         om.sites().buckets.clear();
         return Ok(Step::After(2 * POLL_MS));
     }
+    om.count_lost_containers().await;
     let now_ms = om.now_ms();
     let read = om.read_blocking(move |view| {
         let describe = |site: Site| {
@@ -59,12 +65,17 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
         };
         Site::all(view)?.into_iter().map(describe).collect::<Result<BTreeMap<_, _>, _>>()
     });
-    let all = read.await?;
+    let (all, cluster) = (read.await?, cluster()?.filter(|pair| pair.role.sends()));
     let (now, mut running, mut sites) = (om.env.clock.boot(), running.lock(), om.sites());
     running.retain(|_, task| !task.is_finished());
     sites.buckets.retain(|id, _| all.contains_key(id));
     let remotes: BTreeSet<_> = all.values().filter_map(|(_, _, it, _)| Some(&it.as_ref()?.0.remote.name)).collect();
-    sites.clients.retain(|name, _| remotes.contains(name));
+    sites.clients.retain(|name, _| remotes.contains(name) || cluster.iter().any(|pair| pair.remote == *name));
+    let has_news = |pair| cluster_pair::roles::is_behind(pair) && sites.last_pass.iter().all(Result::is_ok);
+    if cluster.as_ref().is_some_and(|pair| sites.next_pass <= now || has_news(pair)) {
+        let start = || AbortOnDropHandle::new(om.tasks.spawn(share(om.clone())));
+        running.entry((BucketId(0), Job::Share)).or_insert_with(start);
+    }
     for (id, (can_advance, has_news, remote, site)) in all {
         let tracked = sites.buckets.entry(id).or_default();
         if can_advance || site.state.mirror.incoming.as_ref().is_some_and(|incoming| incoming.is_promoting) {
@@ -84,6 +95,16 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
         }
     }
     Ok(Step::After(POLL_MS))
+}
+
+async fn share<L: Log>(om: Arc<Om<L>>) {
+    let outcome = Box::pin(om.share_definitions()).await.map_err(|error| error.message);
+    let has_wrong_secret = outcome.as_ref().is_err_and(|error| error.contains("SignatureDoesNotMatch"));
+    let mut sites = om.sites();
+    sites.next_pass = om.env.clock.boot() + if has_wrong_secret { LOGIN_INTERVAL } else { PROBE_INTERVAL };
+    if let (Err(error), None | Some(Ok(()))) = (&outcome, sites.last_pass.replace(outcome.clone())) {
+        tracing::warn!(error, "the paired cluster does not follow; retrying");
+    }
 }
 
 async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {

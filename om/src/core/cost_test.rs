@@ -153,7 +153,7 @@ fn listings_of_keys_cost_as_much_as_their_entries() {
                     test.append(&item(number), 1);
                 }
                 read_pages(test, size, |view, _, cursor: Bytes| {
-                    let page = fsck::keys::page(view, &cursor, &|_| Some(om::BlockState::Unspecified))?;
+                    let page = fsck::keys::page(view, None, &cursor, &|_| Some(om::BlockState::Unspecified))?;
                     Ok((page.keys.len(), Some(page.cursor).filter(|cursor| !cursor.is_empty())))
                 });
             }),

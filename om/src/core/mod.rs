@@ -13,6 +13,7 @@ pub mod command;
 pub mod invariants;
 
 pub(crate) mod buckets;
+pub(crate) mod cluster_pair;
 pub(crate) mod directories;
 pub(crate) mod event;
 pub(crate) mod files;
@@ -244,7 +245,12 @@ pub(crate) fn check_commit(
 fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Command) -> Result<Op, CoreError> {
     tx.caller.apply_policies(tx.view, tx.stamp.term, None)?;
     acl_checks.iter().try_for_each(|required| tx.check_access(required))?;
-    run(tx, command)
+    let changes_definition = command.changes_definition();
+    let reply = run(tx, command)?;
+    if changes_definition {
+        cluster_pair::note_change(tx)?;
+    }
+    Ok(reply)
 }
 
 fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
@@ -281,6 +287,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::RewriteKey(request) => rewrite::rewrite(tx, request),
         Command::Work(command) => work::run(tx, command),
         Command::Site(command) => site::run(tx, command),
+        Command::Cluster(command) => cluster_pair::run(tx, command),
         Command::DeleteKey(delete) => key::delete(tx, &delete),
         Command::DeleteKeys { address, keys, bypass } => key::delete_many(tx, &address, keys, bypass),
         Command::InitiateUpload(initiate) => upload::initiate(tx, initiate),

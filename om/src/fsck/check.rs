@@ -399,7 +399,7 @@ fn recount_buckets(view: &dyn Read, after: &[u8], errors: &mut UsageErrors) -> R
 fn count_keys(view: &dyn Read, findings: &Findings) -> Result<u64, CoreError> {
     let (mut count, mut cursor) = (0, Bytes::new());
     loop {
-        let page = keys::page(view, &cursor, &|block| findings.state(block))?;
+        let page = keys::page(view, None, &cursor, &|block| findings.state(block))?;
         (count, cursor) = (count + page.keys.len() as u64, page.cursor);
         if cursor.is_empty() {
             return Ok(count);

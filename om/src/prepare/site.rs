@@ -3,12 +3,14 @@
 use ozone_common::Error;
 use ozone_common::acl::{ACL_LENGTH_MAX, Entry};
 use ozone_common::name::{BucketName, VolumeName, split_snapshot};
-use ozone_proto::om::v1 as om;
+use ozone_proto::om::v1::{self as om, definition::Value};
 use ozone_s3_copy::BANDWIDTH_MIN;
 use prost::Message;
 
 use super::convert;
+use crate::core::cluster_pair::definition::Kind;
 use crate::core::files::attributes::MODIFIED_MS_MAX;
+use crate::core::identity::policy::PER_IDENTITY_MAX;
 use crate::core::site::placement::Wanted;
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
@@ -23,16 +25,50 @@ const RULES_MAX: usize = 100;
 /// LIMIT: the shortest time between two rounds of a mirror.
 const INTERVAL_MIN_MS: u64 = 1000;
 
+/// Returns whether `path` is `/VOLUME` or `/VOLUME/BUCKET`.
+fn is_path(path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        ["", volume] => VolumeName::new(volume).is_ok(),
+        ["", volume, bucket] => VolumeName::new(volume).is_ok() && BucketName::new(bucket).is_ok(),
+        _ => false,
+    }
+}
+
+/// Checks the options of a pair of clusters.
+pub fn check_cluster_pair(pair: &om::change_site::Pair) -> Result<(), Error> {
+    Err(Error::invalid(if let Some(path) = pair.excluded.iter().find(|path| !is_path(path)) {
+        format!("cannot exclude `{}`: expected /VOLUME or /VOLUME/BUCKET", path.escape_debug())
+    } else if pair.encoded_len() > REMOTE_BYTES_MAX {
+        format!("the excluded paths exceed the maximum of {REMOTE_BYTES_MAX} bytes")
+    } else if (1..INTERVAL_MIN_MS).contains(&pair.interval_ms) {
+        "a mirror is sent at most once per second".to_owned()
+    } else {
+        return Ok(());
+    }))
+}
+
+/// Checks what the OM's rows assume of a definition. The other cluster has validated the documents for their users.
+pub fn check_definition(definition: &om::Definition) -> Result<(), Error> {
+    let is_ordered = |names: &[String]| names.len() <= PER_IDENTITY_MAX && names.is_sorted_by(|a, b| a < b);
+    let own = Kind::split(&definition.name)?.1;
+    let mut names = vec![own];
+    match &definition.value {
+        Some(Value::Identity(identity)) if !is_ordered(&identity.policies) || !is_ordered(&identity.groups) => {
+            return Err(Error::invalid("it has too many policies or groups, or one of them twice"));
+        }
+        Some(Value::Identity(identity)) => names.extend(identity.groups.iter().map(String::as_str)),
+        Some(Value::Key(key)) => names.push(&key.user),
+        Some(Value::Bucket(bucket)) => drop(bucket.lock.map(convert::bucket_lock).transpose()?),
+        _ => {}
+    }
+    names.into_iter().try_for_each(|name| crate::check_external_name(name.to_owned(), "shared").map(drop))
+}
+
 /// Checks a remote, apart from its endpoint and certificates.
 pub fn check_remote(remote: &om::Remote) -> Result<(), Error> {
     let is_name = |text: &str| {
         (1..=63).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-    };
-    let is_path = |path: &&String| match path.split('/').collect::<Vec<_>>()[..] {
-        ["", volume] => VolumeName::new(volume).is_ok(),
-        ["", volume, bucket] => VolumeName::new(volume).is_ok() && BucketName::new(bucket).is_ok(),
-        _ => false,
     };
     let is_key = |text: &str| !text.is_empty() && !text.contains(char::is_control);
     Err(Error::invalid(if !is_name(&remote.name) || !is_name(&remote.region) {

@@ -90,12 +90,12 @@ impl<L: Log> Om<L> {
         match required(request.blocks, "blocks")? {
             list_affected_keys::Blocks::Fsck(id) => {
                 let findings = self.fsck_run(id).await?.findings();
-                self.read_blocking(move |view| keys::page(view, &cursor, &|block| findings.state(block))).await
+                self.read_blocking(move |view| keys::page(view, None, &cursor, &|block| findings.state(block))).await
             }
             list_affected_keys::Blocks::Container(id) => {
                 let id = original_container(&*self.scm, id).await?;
                 let state = move |block: BlockId| (block.container().get() == id).then_some(BlockState::Unspecified);
-                self.read_blocking(move |view| keys::page(view, &cursor, &state)).await
+                self.read_blocking(move |view| keys::page(view, None, &cursor, &state)).await
             }
         }
     }

@@ -7,13 +7,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::consensus::v1::LogMark;
-use ozone_proto::om::v1::{self as om, apply_mirror, om_response::Op};
+use ozone_proto::om::v1::{self as om, apply_mirror::Step as Request, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::command::{CommitKey, SiteCommand};
+use crate::core::command::{Address, InitiateUpload, SiteCommand};
 use crate::core::directories::tree::require_fso_layout;
-use crate::core::site::placement::{self, Step, Wanted};
-use crate::core::site::{Site, digests, pages, pair, rounds};
+use crate::core::site::placement::{self, Content, Step, Wanted};
+use crate::core::site::{Site, digests, pages, pair, rounds, uploads};
 use crate::log::Log;
 use crate::prepare::site::{check_pair_update, wanted};
 use crate::prepare::{convert, operations::Action};
@@ -42,7 +42,7 @@ impl<L: Log> Attempt<'_, L> {
     }
 
     /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
-    async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Box<CommitKey>>) -> Result<Vec<u32>, Error> {
+    async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Content>) -> Result<Vec<u32>, Error> {
         let (&Self { om, id, attempt }, has_data, mut missing) = (self, data.is_some(), Vec::new());
         for _ in 0..=STEPS_MAX {
             let read = om.read_blocking(move |view| {
@@ -64,6 +64,50 @@ impl<L: Log> Attempt<'_, L> {
             stream::iter(entries.clone()).map(Ok).try_for_each_concurrent(COMMANDS_MAX, step).await?;
         }
         Err(Error::invalid("the entries of the round contradict each other"))
+    }
+
+    /// Describes the upload of a file. With `encryption`, first begins it if it does not exist.
+    async fn upload(
+        &self,
+        site: Site,
+        file: &om::MirrorEntry,
+        encryption: Option<om::ObjectMeta>,
+    ) -> Result<Option<Box<om::MirrorUpload>>, Error> {
+        let key = uploads::key(file.content, file.length)?;
+        if let Some(meta) = encryption {
+            let upload = InitiateUpload {
+                address: site.address.clone(),
+                key: key.clone(),
+                owner: site.bucket.owner.clone(),
+                metadata: convert::upload_metadata(Some(meta))?,
+                random: self.om.env.rng.next_u64(),
+            };
+            self.om.propose_site(SiteCommand::Upload(self.id, self.attempt, Box::new(upload))).await?;
+        }
+        Ok(self.om.read_blocking(move |view| uploads::describe(view, &site, &key, true)).await?.map(Box::new))
+    }
+
+    /// Adds `data` to the upload of a file. Without it, describes the upload.
+    async fn add_part(
+        &self,
+        context: &Context<'_>,
+        site: Site,
+        file: &om::MirrorEntry,
+        data: Option<om::CommitPart>,
+    ) -> Result<Option<Box<om::MirrorUpload>>, Error> {
+        let (key, bucket) = (uploads::key(file.content, file.length)?, Some(site.address.to_wire()));
+        let Some(data) = data else {
+            return Ok(self
+                .om
+                .read_blocking(move |view| uploads::describe(view, &site, &key, false))
+                .await?
+                .map(Box::new));
+        };
+        self.om.pool.record(&data.blocks);
+        let part = om::CommitPart { bucket, key: key.as_bytes().to_vec().into(), ..data };
+        let part = Box::new(self.om.checked_part(context, part)?);
+        self.om.propose_site(SiteCommand::Part(self.id, self.attempt, part)).await?;
+        Ok(None)
     }
 
     /// Applies a page, and returns the indexes of the files that lack their data.
@@ -100,11 +144,20 @@ impl<L: Log> Attempt<'_, L> {
 }
 
 impl<L: Log> Om<L> {
-    pub(super) async fn apply_mirror(&self, context: &Context<'_>, request: om::ApplyMirror) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
-        let (address, caller) = (convert::address(request.bucket)?, context.caller());
-        let named = address.clone();
+    /// Returns the bucket of a step, if the caller may send that step.
+    async fn admit_step(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        step: Option<&Request>,
+    ) -> Result<Site, Error> {
+        let (named, caller) = (address.clone(), context.caller());
         let found = self.read_blocking(move |view| Site::find(view, &named)).await;
+        let moves_copy = matches!(step, Some(Request::Read(_) | Request::Hash(_) | Request::Restore(_)));
+        let is_repair = moves_copy || matches!(step, Some(Request::Lost(_)));
+        if context.identity.is_site_worker && is_repair {
+            return found;
+        }
         // The writer needs no rights in the bucket, but a volume's ACL can shut out any user.
         let mut volumes = vec![address.volume.to_string()];
         volumes.extend(found.iter().map(|site| site.address.volume.to_string()));
@@ -114,38 +167,56 @@ impl<L: Log> Om<L> {
             self.check_read_acls(&self.context(context.call, context.identity, Action::InfoVolume, &read).await?)
                 .await?;
         }
-        let site = match found {
-            Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => site,
-            Ok(site) if caller.gateway_authorized && !site.is_mirror() => site,
-            Err(error) if caller.admin || error.code != ErrorCode::BucketNotFound => return Err(error),
+        match found {
+            Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => {
+                match is_repair && !site.role.receives() {
+                    // Only a replica's data is the writer's to read.
+                    true => {
+                        Err(Error::new(ErrorCode::InvalidBucketState, format!("bucket `{address}` is not a replica")))
+                    }
+                    false => Ok(site),
+                }
+            }
+            Ok(site) if caller.gateway_authorized && !site.is_mirror() && !moves_copy => Ok(site),
+            Err(error) if caller.admin || error.code != ErrorCode::BucketNotFound => Err(error),
             _ => {
                 let user = caller.user;
                 let text =
                     format!("user `{user}` may not replicate to it; run `ozone site demote {address} --writer {user}`");
-                return Err(Error::new(ErrorCode::PermissionDenied, text + " there"));
+                Err(Error::new(ErrorCode::PermissionDenied, text + " there"))
             }
-        };
+        }
+    }
+
+    pub(super) async fn apply_mirror(&self, context: &Context<'_>, request: om::ApplyMirror) -> Result<Bytes, Error> {
+        self.log.require_leader().await?;
+        if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
+            let cluster = self.take_cluster_step(context, request.step).await?;
+            return Ok(reply(Op::MirrorReply(om::MirrorReply { cluster, ..Default::default() })));
+        }
+        let address = convert::address(request.bucket)?;
+        let site = self.admit_step(context, &address, request.step.as_ref()).await?;
         let mut response = om::MirrorReply { peer: Some(site.as_peer()), ..Default::default() };
         let Some(step) = request.step else { return Ok(reply(Op::MirrorReply(response))) };
         let id = site.id;
-        if matches!(step, apply_mirror::Step::Begin(_) | apply_mirror::Step::Page(_) | apply_mirror::Step::File(_)) {
+        if matches!(step, Request::Begin(_) | Request::Page(_) | Request::File(_)) {
             require_fso_layout(&site.bucket, &site.address)?;
         }
         let is_undoing = |it: &IncomingRow| it.is_promoting && !it.is_complete && it.attempt == request.attempt;
         if site.state.mirror.incoming.as_ref().is_some_and(is_undoing) {
             return Err(Error::new(ErrorCode::InvalidBucketState, "the mirror is being promoted"));
         }
-        let attempt = Attempt { om: self, id: site.id, attempt: request.attempt };
+        let attempt = Attempt { om: self, id, attempt: request.attempt };
         match step {
-            apply_mirror::Step::Describe(om::DescribePair { seen }) => {
+            Request::Describe(om::DescribePair { seen }) => {
                 response.pair = self.describe_pair(id, address.to_wire(), seen).await?
             }
-            apply_mirror::Step::Update(update) => {
+            Request::Update(update) => {
                 check_pair_update(&update)?;
                 self.propose_site(SiteCommand::UpdatePair(id, Box::new(update))).await?;
                 response.pair = self.describe_pair(id, address.to_wire(), None).await?;
             }
-            apply_mirror::Step::Digests(read) => {
+            Request::Digests(read) => {
                 let page = self.read_blocking(move |view| digests::read(view, &Site::get(view, id)?, &read, None));
                 response.digests = match page.await {
                     // The mirror is at another round.
@@ -153,18 +224,32 @@ impl<L: Log> Om<L> {
                     page => Some(page?),
                 };
             }
-            apply_mirror::Step::Begin(round) => {
-                (response.attempt, response.is_full) = self.begin_round(site.id, round).await?
-            }
-            apply_mirror::Step::Page(page) => response.missing = attempt.apply(page).await?,
-            apply_mirror::Step::File(entry) => {
+            Request::Begin(round) => (response.attempt, response.is_full) = self.begin_round(id, round).await?,
+            Request::Page(page) => response.missing = attempt.apply(page).await?,
+            Request::File(entry) => {
                 let data = request.data.unwrap_or_default();
                 self.pool.record(&data.blocks);
-                attempt
-                    .place(vec![(0, attempt.wanted(entry)?)], Some(Box::new(self.key_commit(context, data)?)))
-                    .await?;
+                let content = Content::Whole(Box::new(self.key_commit(context, data)?));
+                attempt.place(vec![(0, attempt.wanted(entry)?)], Some(content)).await?;
             }
-            apply_mirror::Step::Finish(_) => self.propose_site(SiteCommand::Finish(site.id, request.attempt)).await?,
+            Request::Upload(file) => {
+                response.upload = attempt.upload(site, &file, request.data.and_then(|data| data.meta)).await?
+            }
+            Request::Part(om::MirrorPart { file, .. }) => {
+                response.upload = attempt.add_part(context, site, &file.unwrap_or_default(), request.part_data).await?
+            }
+            Request::Join(file) => drop(attempt.place(vec![(0, attempt.wanted(file)?)], Some(Content::Parts)).await?),
+            Request::Finish(_) => self.propose_site(SiteCommand::Finish(id, request.attempt)).await?,
+            Request::Cluster(_) => return Err(Error::invalid("a step of the pair of clusters names no bucket")),
+            Request::Lost(list) => response.lost = Some(self.list_lost(site, list).await?),
+            Request::Read(lost) => response.found = Some(self.find_copy(context, site, lost).await?),
+            Request::Hash(range) => match self.find_copy(context, site, range.object.unwrap_or_default()).await {
+                Ok(found) => response.found = Some(found),
+                Err(error) => response.hash = Some(om::RangeHash { error: error.message, ..Default::default() }),
+            },
+            Request::Restore(lost) => {
+                response.found = self.restore_object(context, site, lost, request.restored).await?
+            }
         }
         Ok(reply(Op::MirrorReply(response)))
     }
@@ -184,7 +269,7 @@ impl<L: Log> Om<L> {
             let site = Site::get(view, id)?;
             pair::describe(view, &site, om::SitePartner { bucket: Some(address), ..site.as_partner(cluster) }, seen)
         });
-        Ok(Some(Box::new(read.await?)))
+        Ok(Some(Box::new(om::PairState { has_lost_data: self.damage() != 0, ..read.await? })))
     }
 
     /// Returns the round's attempt, or 0 if it is finished, and whether it compares all entries.

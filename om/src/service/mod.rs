@@ -18,6 +18,7 @@ mod backup;
 #[cfg(test)]
 mod backup_test;
 mod bucket;
+mod cluster_pair;
 mod delegation;
 mod dry_run;
 #[cfg(test)]
@@ -71,6 +72,7 @@ mod session_order;
 mod setting;
 mod site;
 pub(crate) mod site_probe;
+mod site_repair;
 mod site_verify;
 mod site_work;
 mod snapshot;

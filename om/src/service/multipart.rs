@@ -34,8 +34,12 @@ impl<L: Log> Om<L> {
 
     /// Validates a `CommitPart`, and returns its command.
     pub(super) fn part_commit(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Command, Error> {
+        self.checked_part(context, request).map(Command::CommitPart)
+    }
+
+    pub(super) fn checked_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<CommitPart, Error> {
         self.check_part_segment(context, &request)?;
-        let part = CommitPart {
+        Ok(CommitPart {
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
             key: convert::key(request.key)?,
@@ -48,8 +52,7 @@ impl<L: Log> Om<L> {
             overhead: convert::overhead(request.overhead, request.length)?,
             blocks: request.blocks,
             grants: convert::grants(request.grants),
-        };
-        Ok(Command::CommitPart(part))
+        })
     }
 
     pub(super) async fn list_parts(&self, request: om::ListParts) -> Result<Bytes, Error> {

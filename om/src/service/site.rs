@@ -14,12 +14,13 @@ use prost::Message;
 use super::site_probe::Probe;
 use super::{Context, Om, check_identity_name, reply};
 use crate::core::CoreError;
+use crate::core::cluster_pair::ClusterCommand;
 use crate::core::command::{Address, Command, SiteCommand};
 use crate::core::site::roles::Destination;
 use crate::core::site::{Site, pair, remotes, status};
 use crate::log::Log;
 use crate::prepare::convert;
-use crate::prepare::site::{check_remote, check_site_rules};
+use crate::prepare::site::{check_cluster_pair, check_remote, check_site_rules};
 use crate::tables::site::RemoteRow;
 
 impl<L: Log> Om<L> {
@@ -118,7 +119,11 @@ impl<L: Log> Om<L> {
             Change::Demote(Demote { writer, .. }) if !writer.is_empty() => {
                 drop(check_identity_name(writer.clone(), "user")?)
             }
+            Change::Pair(pair) => check_cluster_pair(pair)?,
             _ => {}
+        }
+        if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
+            return self.propose_change(context, Command::Cluster(ClusterCommand::Change(change))).await;
         }
         let change = SiteCommand::Change(convert::address(request.bucket)?, change);
         self.propose_change(context, Command::Site(change)).await
@@ -126,6 +131,13 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn get_site_status(&self, request: om::GetSiteStatus) -> Result<Bytes, Error> {
         self.log.require_leader().await?;
+        if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
+            let status = self.cluster_status(request.keys_after.is_some_and(|after| after.is_empty())).await?;
+            let status = status.ok_or_else(|| Error::invalid("the cluster is not paired; see `ozone site pair`"))?;
+            return Ok(reply(Op::SiteStatus(om::SiteStatus { buckets: vec![status] })));
+        }
+        // ORDER: the pair is read first, because it is current only once its new buckets have their rules.
+        let cluster = if request.bucket.is_none() { self.cluster_status(false).await? } else { None };
         let address = request.bucket.map(|bucket| convert::address(Some(bucket))).transpose()?;
         let describe = self.site_describer();
         let read = self.read_blocking(move |view| {
@@ -134,14 +146,15 @@ impl<L: Log> Om<L> {
             let keys = request.keys_after.map(|after| status::unsent_keys(view, &site, &after)).transpose()?;
             Ok(vec![om::BucketSite { keys: keys.unwrap_or_default(), ..describe(view, &site)? }])
         });
-        Ok(reply(Op::SiteStatus(om::SiteStatus { buckets: read.await? })))
+        Ok(reply(Op::SiteStatus(om::SiteStatus { buckets: cluster.into_iter().chain(read.await?).collect() })))
     }
 
     /// Returns a function that describes a bucket, with the obstacles that only the leader knows.
     pub(crate) fn site_describer(&self) -> impl Fn(&dyn Read, &Site) -> Result<om::BucketSite, CoreError> + use<L> {
+        let has_lost_data = self.damage() != 0;
         let (now_ms, sites, now) = (self.now_ms(), self.sites().clone(), self.env.clock.boot());
         move |view, site| {
-            let found = status::describe(view, site, now_ms)?;
+            let found = om::BucketSite { has_lost_data, ..status::describe(view, site, now_ms)? };
             Ok(sites.complete(site, found, now))
         }
     }

@@ -52,7 +52,7 @@ fn cannot_replicate(rules: &om::SiteRules, reason: &str) -> String {
     format!("cannot replicate to `{}` at remote `{}`: {reason}", rules.destination, rules.remote())
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, ozone_s3_copy::Error>>) -> Result<T, Error> {
+pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, ozone_s3_copy::Error>>) -> Result<T, Error> {
     let unavailable = |text: String| Error::new(ErrorCode::Unavailable, text);
     let outcome = tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await;
     outcome.map_err(|_| unavailable(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(|error| match error {
@@ -112,7 +112,7 @@ async fn find(
 
 impl<L: Log> Om<L> {
     /// Returns the client of a remote, whose connections all of its buckets share.
-    fn remote_client(&self, row: RemoteRow) -> Result<Arc<Remote>, Error> {
+    pub(super) fn remote_client(&self, row: RemoteRow) -> Result<Arc<Remote>, Error> {
         let (name, revision) = (row.remote.name.clone(), row.revision);
         if let Some((_, client)) = self.sites().clients.get(&name).filter(|(known, _)| *known == revision) {
             return Ok(client.clone());
@@ -189,6 +189,10 @@ impl<L: Log> Om<L> {
             if let Some(scan) = plan.scan {
                 tracing::info!(bucket = %site.address, ?scan, "the destination is new or was restored; comparing it");
             }
+        }
+        if probe.found.as_ref().is_some_and(|found| found.has_lost_data) {
+            let advice = "`ozone site resync` repairs them, and `ozone admin fsck` there shows what remains";
+            return Ok(Some(format!("the other site has lost data, so copies may be unreadable; {advice}")));
         }
         let advice = "`ozone site verify` lists the differences, and `ozone site resync` sends the copies again";
         Ok(plan

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::site_probe::with_timeout;
 use super::{Om, reply};
+use crate::core::command::Address;
 use crate::core::site::{Site, digests, status};
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
@@ -36,6 +38,9 @@ fn read_own(view: &NamespaceView<'_>, site: &Site, request: &om::ReadDigests) ->
 impl<L: Log> Om<L> {
     pub(super) async fn verify_site(&self, request: om::VerifySite) -> Result<Bytes, Error> {
         self.log.require_leader().await?;
+        if let Some(range) = request.range {
+            return self.hash_copy(convert::address(request.bucket)?, range).await;
+        }
         // A mirror ends a round shortly before its source does, and both then delete the snapshot of the previous one.
         for _ in 0..ROUND_WAITS_MAX {
             match self.verify_page(request.clone()).await {
@@ -44,6 +49,17 @@ impl<L: Log> Om<L> {
             }
         }
         self.verify_page(request).await
+    }
+
+    async fn hash_copy(&self, address: Address, range: om::ObjectRange) -> Result<Bytes, Error> {
+        let read = self.read_blocking(move |view| {
+            let site = Site::find(view, &address)?;
+            Ok((site.remote(view)?.0, site.state.pair.unwrap_or_default().partner.bucket))
+        });
+        let (remote, bucket) = read.await?;
+        let step = om::ApplyMirror { bucket, step: Some(om::apply_mirror::Step::Hash(range)), ..Default::default() };
+        let hash = with_timeout(self.remote_client(remote)?.mirror(&step)).await?.hash;
+        Ok(reply(Op::SiteVerified(om::SiteVerified { hash, ..Default::default() })))
     }
 
     async fn verify_page(&self, request: om::VerifySite) -> Result<Bytes, Error> {
@@ -70,7 +86,8 @@ impl<L: Log> Om<L> {
         let count = found.differences.len();
         if count != 0 && !site.is_mirror() {
             let after = read.after.clone();
-            let later = self.read_blocking(move |view| read_own(view, &Site::get(view, site.id)?, &read)).await?;
+            let id = site.id;
+            let later = self.read_blocking(move |view| read_own(view, &Site::get(view, id)?, &read)).await?;
             let changed = digests::compare(&before.page, &later.page, &after, &rules).differences;
             found.differences.retain(|key, _| {
                 !before.pending.contains(key) && !later.pending.contains(key) && !changed.contains_key(key)
@@ -79,12 +96,20 @@ impl<L: Log> Om<L> {
         let pending_keys = (count - found.differences.len()) as u64;
         let differences = found.differences.into_iter();
         let differences = differences.map(|(key, kind)| om::KeyDifference { key, kind: kind.name().to_owned() });
-        let (equal_keys, next) = (found.equal, found.next);
+        let (equal_keys, next) = (found.equal.len() as u64, found.next);
+        let objects = match request.lists_objects {
+            true => {
+                self.read_blocking(move |view| digests::objects(view, &Site::get(view, site.id)?, found.equal)).await?
+            }
+            false => Vec::new(),
+        };
         Ok(reply(Op::SiteVerified(om::SiteVerified {
             differences: differences.collect(),
             equal_keys,
             pending_keys,
             next,
+            objects,
+            hash: None,
         })))
     }
 }

@@ -15,10 +15,11 @@ use ozone_s3_copy::Remote;
 use parking_lot::MutexGuard;
 
 use super::site_probe::Probe;
+use super::site_repair::LostContainers;
 use super::{Context, Om, reply};
 use crate::core::buckets::job::Job;
 use crate::core::command::{Command, SiteCommand};
-use crate::core::site::{Site, pages, queue, rounds};
+use crate::core::site::{Site, pages, queue, repair, rounds};
 use crate::log::Log;
 
 /// The TTL of a lease.
@@ -42,6 +43,8 @@ pub(crate) struct Tracked {
     /// The gateway that has the bucket, and until when.
     holder: Option<ClientId>,
     expires: Duration,
+    /// Whether the site had lost data when the lease began.
+    was_damaged: bool,
 }
 
 impl Tracked {
@@ -60,6 +63,10 @@ pub(crate) struct Sites {
     pub buckets: BTreeMap<BucketId, Tracked>,
     /// The client of each remote that has been used, with the remote's revision.
     pub clients: BTreeMap<String, (u64, Arc<Remote>)>,
+    pub lost: LostContainers,
+    /// The result of the last check of the paired cluster or pass to it, and the time of the next.
+    pub last_pass: Option<Result<(), String>>,
+    pub next_pass: Duration,
 }
 
 impl Sites {
@@ -70,10 +77,14 @@ impl Sites {
         status.can_switch |= probe.and_then(|probe| probe.peer?.role).is_some_and(|role| role.is_replica);
         // After a restart, either site may have been restored. Only a check can tell.
         status.is_behind |= probe.is_none() && site.role.sends();
+        let lost = "this site has lost data, so copies may be unreadable; run `ozone site resync` on the primary";
         let gap = probe.and_then(|probe| probe.gap.clone());
+        let gap = gap.or((status.has_lost_data && status.is_destination).then(|| lost.to_owned()));
         if let Some(progress) = status.progress.as_mut().filter(|_| gap.is_some()) {
-            progress.complete_ms = 0;
+            (progress.complete_ms, progress.is_final) = (0, false);
         }
+        // What a repair could not restore says more than the loss itself.
+        let gap = gap.filter(|_| site.state.repair_failure.is_empty());
         status.error = self.obstacle(site, status.is_behind, now).or(gap).unwrap_or(status.error);
         status
     }
@@ -122,7 +133,8 @@ impl<L: Log> Om<L> {
             let mut due = Vec::new();
             for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
                 let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
-                if site.state.ready != 0 || has_retries || rounds::offer(&site, now_ms).is_some() {
+                let has_round = rounds::offer(&site, now_ms).is_some();
+                if site.state.ready != 0 || has_retries || has_round || repair::is_due(&site) {
                     let job = Job::get(view, site.id, om::SettingKind::SiteRules)?;
                     due.push((site.rules(view)?, site.remote(view)?, job, site));
                 }
@@ -130,10 +142,11 @@ impl<L: Log> Om<L> {
             Ok(due)
         });
         let (mut due, mut leases) = (read.await?, Vec::new());
+        let damage = self.damage();
         let (now, mut sites) = (self.env.clock.boot(), self.sites());
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
-        for (rules, (remote, revision), job, site) in due {
+        for (mut rules, (remote, revision), job, site) in due {
             let user = match job {
                 Some(job) if !self.is_unlimited(&job)? => job.author.user,
                 _ => site.bucket.owner.clone(),
@@ -147,6 +160,12 @@ impl<L: Log> Om<L> {
                 continue;
             }
             (tracked.holder, tracked.expires) = (Some(context.identity.client), now + LEASE);
+            tracked.was_damaged = damage != 0;
+            // The copy of a deleted version may be the only readable one.
+            rules.rules.iter_mut().for_each(|rule| rule.sends_deletes &= damage == 0);
+            // No round may replace the snapshots from which a repair reads.
+            let repairs = repair::is_due(&site);
+            let round = rounds::offer(&site, now_ms).filter(|_| !repairs);
             leases.push(om::SiteLease {
                 bucket: Some(site.address.to_wire()),
                 bucket_id: site.id.get(),
@@ -154,10 +173,11 @@ impl<L: Log> Om<L> {
                 rules: Some(rules),
                 remote: Some(self.with_secret(remote)?),
                 is_foreign,
-                round: rounds::offer(&site, now_ms),
+                round: round.map(|round| om::MirrorRound { damage, ..round }),
                 owner: user,
                 lease_ms: LEASE.as_millis() as u64,
                 destination,
+                repairs,
             });
         }
         Ok(reply(Op::SitesLeased(om::SitesLeased { leases, retry_after_ms: POLL_MS })))
@@ -171,6 +191,7 @@ impl<L: Log> Om<L> {
         let om::PullSiteWork { bucket_id, revision, results, running, limit } = request;
         let (id, holder, is_running) = (BucketId(bucket_id), Some(context.identity.client), !running.is_empty());
         self.log.require_leader().await?;
+        let is_damaged = self.damage() != 0;
         let limit = {
             let (now, mut sites) = (self.env.clock.boot(), self.sites());
             let tracked = sites.buckets.entry(id).or_default();
@@ -182,7 +203,9 @@ impl<L: Log> Om<L> {
                 // The destination may be down or promoted, and all other keys would then fail too.
                 tracked.next_probe = tracked.next_probe.min(now);
             }
-            tracked.passed_probe(revision).map_or(0, |_| limit as usize)
+            // The lease's rules may delete copies, so it gets no further keys.
+            let is_outdated = is_damaged && !tracked.was_damaged;
+            tracked.passed_probe(revision).filter(|_| !is_outdated).map_or(0, |_| limit as usize)
         };
         let pull = async {
             if !results.is_empty() {

@@ -53,8 +53,8 @@ pub enum Feature {
     StreamProcess,
     /// `bucket::BucketRow::is_searched_for_fragments`. Earlier builds would not queue fragmented files.
     Fragments,
-    /// `site::SiteRow::pair`, hidden versions, and the options of rules and remotes that came with them. Earlier builds
-    /// would drop them from a changed row.
+    /// `site::SiteRow::pair`, `cluster_pair`, hidden versions, repairs, and the options of rules and remotes that came
+    /// with them. Earlier builds would drop them from a changed row.
     SitePairs,
 }
 

@@ -7,6 +7,7 @@
 
 pub mod acl;
 pub mod bucket;
+pub mod cluster_pair;
 pub mod delegation;
 pub mod deleted;
 pub mod event;
@@ -63,6 +64,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (work::STATES, TableOptions::Resident),
     (site::TABLE, TableOptions::Resident),
     (site::REMOTES, TableOptions::Resident),
+    (cluster_pair::TABLE, TableOptions::Rows),
     (event::TABLE, TableOptions::Queue),
     (event::QUEUES, TableOptions::Queue),
     (event::DELIVERIES, TableOptions::Queue),

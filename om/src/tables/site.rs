@@ -32,7 +32,7 @@ pub struct RemoteRow {
     pub revision: u64,
 }
 
-/// The progress of a bucket's site replication. Tags 1–12 in use.
+/// The progress of a bucket's site replication. Tags 1–14 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SiteRow {
     /// Sequence number of the last command that made the work in progress obsolete.
@@ -71,6 +71,12 @@ pub struct SiteRow {
     /// The time of the last change that was queued, or of the last finished round.
     #[prost(uint64, tag = "12")]
     pub changed_ms: u64,
+    /// Whether a worker has yet to repair the data that either site has lost.
+    #[prost(bool, tag = "13")]
+    pub is_repair_due: bool,
+    /// Why the last repair has left objects lost, or empty.
+    #[prost(string, tag = "14")]
+    pub repair_failure: String,
 }
 
 /// What either bucket of a pair knows about the other. Tags 1–7 in use.
@@ -99,7 +105,7 @@ pub struct PairRow {
     pub accepts_any: bool,
 }
 
-/// The state of either side of a mirror. Tags 1–13 in use.
+/// The state of either side of a mirror. Tags 1–14 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorRow {
     /// The snapshot of the last finished round, which both sites have. Empty = none.
@@ -141,6 +147,9 @@ pub struct MirrorRow {
     /// Whether the bucket has been a replica since it received `base`. Only conversions can then have changed it.
     #[prost(bool, tag = "13")]
     pub is_unwritten: bool,
+    /// The highest `MirrorRound::damage` since the source last had none.
+    #[prost(uint64, tag = "14")]
+    pub source_damage: u64,
 }
 
 /// A round that a mirror has begun. Tags 1–6 in use.

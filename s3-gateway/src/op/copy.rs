@@ -195,7 +195,7 @@ impl<B: Backend> Gateway<B> {
         let source = resolved.object.address();
         let mut reader =
             self.open_reader(&resolved.object.ctx, &source, &resolved.found, range, resolved.lock.as_ref())?;
-        let (mut writer, salt) = self.open_writer(destination, bucket, Some(length), lock)?;
+        let (mut writer, salt) = self.open_writer(&destination.ctx, bucket, Some(length), lock)?;
         let required_digests = DigestOptions { md5: true, stored: Some(algorithm), ..DigestOptions::default() };
         let mut digester = Digester::new(required_digests, self.md5.clone());
         while let Some(bytes) = reader.next().await? {

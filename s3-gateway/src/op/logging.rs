@@ -206,7 +206,7 @@ impl<B: Backend> Gateway<B> {
         let length = text.len() as u64;
         let _reservation = self.reserve_write(length).await?;
         let lock = self.new_object_key(user, &HeaderMap::new(), &bucket).await?;
-        let (mut writer, salt) = self.open_writer(&object, &bucket, Some(length), lock.as_ref())?;
+        let (mut writer, salt) = self.open_writer(&object.ctx, &bucket, Some(length), lock.as_ref())?;
         writer.write(text).await?;
         let written = writer.finish(&object.ctx).await?;
         let overhead = written.length - length;

@@ -2,24 +2,28 @@
 //! that the sites need only each other's S3 port.
 //!
 //! ```text
-//!   body = ApplyMirror message [‖ the file's data ‖ its CRC32C]
+//!   body = ApplyMirror message [‖ the data of a file or a part ‖ its CRC32C | ‖ the data to restore]
 //! ```
 //! A signed header has the message's length and hash. The message names a bucket of any volume, and the OM authorizes it.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
+use futures::{Stream, StreamExt, stream};
 use http::HeaderMap;
 use ozone_client::proto::om::v1::{self as om, apply_mirror::Step};
 use ozone_client::upload::Sink;
-use ozone_client::{CallContext, Hold};
+use ozone_client::{CallContext, Hold, Written};
 use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_encryption::{SSE_KMS, SSE_S3};
 use ozone_s3::replica::{MIRROR_STEP, describe_step};
+use ozone_s3::upload::UploadSettings;
 use prost::Message;
 
 use super::object::strict_text;
-use super::{Admission, Backend, ObjectRef, Request, replica};
+use super::{Backend, Bucket, Request, replica};
 use crate::body::Body;
-use crate::encryption::EncryptionMode;
+use crate::encryption::{EncryptionKey, EncryptionMode};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -46,6 +50,26 @@ async fn read_exactly(body: &mut Body, rest: &mut Bytes, length: usize) -> S3Res
     Ok(all.freeze())
 }
 
+/// The bytes that follow the message, starting with `rest`.
+struct Data<'a> {
+    body: &'a mut Body,
+    rest: Bytes,
+}
+
+impl Data<'_> {
+    fn into_stream(self) -> impl Stream<Item = S3Result<Bytes>> + Send {
+        let more = stream::try_unfold(self.body, |body| async { Ok(body.next().await?.map(|chunk| (chunk, body))) });
+        stream::iter([Ok(self.rest)]).chain(more)
+    }
+}
+
+/// Returns the response, without what the OM has told only this gateway.
+fn respond(mut reply: om::MirrorReply) -> Response {
+    reply.found = None;
+    reply.upload = reply.upload.map(|upload| Box::new(om::MirrorUpload { parts: upload.parts, ..Default::default() }));
+    replica::announce(Response::ok(), true).bytes(reply.encode_to_vec().into())
+}
+
 impl<B: Backend> Gateway<B> {
     pub(super) async fn apply_mirror(&self, mut request: Request) -> S3Result<Response> {
         if request.identity.user().is_empty() || request.identity.session().is_some() {
@@ -64,53 +88,135 @@ impl<B: Backend> Gateway<B> {
         }
         // ORDER: nothing else is decoded or stored for a user whom the OM refuses.
         let mut address = Addressed::decode(message.clone()).map_err(|_| invalid())?.bucket.unwrap_or_default();
-        if address.volume.is_empty() {
+        if address.volume.is_empty() && !address.is_cluster() {
             address.volume = request.volume().to_string();
         }
         let (ctx, mut _hold) = (self.ctx_with(&request, self.authorize_step(&request, &address).await), None);
         let bucket = Some(address);
         let describe = om::ApplyMirror { bucket: bucket.clone(), ..Default::default() };
         let mut reply = self.client.apply_mirror(&ctx, describe).await?;
-        let mut apply =
-            om::ApplyMirror { bucket, data: None, ..om::ApplyMirror::decode(message).map_err(|_| invalid())? };
-        if let Some(Step::File(entry)) = &apply.step {
-            drop(reservation);
-            let address = apply.bucket.clone().unwrap_or_default();
-            (apply.data, _hold) = Some(self.store_file(&ctx, address, entry, &mut request.body, rest).await?).unzip();
+        let om::ApplyMirror { attempt, step, .. } = om::ApplyMirror::decode(message).map_err(|_| invalid())?;
+        let mut apply = om::ApplyMirror { bucket, attempt, step, ..Default::default() };
+        // A transfer waits for memory of its own.
+        let has_data = matches!(
+            apply.step,
+            Some(Step::File(_) | Step::Part(_) | Step::Read(_) | Step::Hash(_) | Step::Restore(_))
+        );
+        let _reservation = (!has_data).then_some(reservation);
+        let (address, data) = (apply.bucket.clone().unwrap_or_default(), Data { body: &mut request.body, rest });
+        match &apply.step {
+            None => return Ok(respond(reply)),
+            Some(Step::File(file)) => {
+                (apply.data, _hold) = Some(self.store_file(&ctx, address, file, data).await?).unzip();
+            }
+            Some(Step::Upload(file)) => {
+                reply = self.client.apply_mirror(&ctx, apply.clone()).await?;
+                if reply.upload.is_some() {
+                    return Ok(respond(reply));
+                }
+                let encryption = self.file_key(&ctx, &address, file).await?.map(|key| key.encryption);
+                let meta = Some(om::ObjectMeta { encryption, ..Default::default() });
+                apply.data = Some(om::CommitKey { meta, ..Default::default() });
+            }
+            Some(Step::Part(om::MirrorPart { part, .. })) => {
+                let upload = self.client.apply_mirror(&ctx, apply.clone()).await?.upload.ok_or(S3Code::NoSuchUpload)?;
+                let stored = self.store_part(&ctx, address, *upload, part.clone().unwrap_or_default(), data).await?;
+                (apply.part_data, _hold) = Some(stored).unzip();
+            }
+            Some(Step::Read(_)) => {
+                return Ok(Response {
+                    body: self.read_copy(&ctx, apply.clone()).await?,
+                    ..respond(Default::default())
+                });
+            }
+            Some(Step::Hash(range)) => {
+                reply = self.client.apply_mirror(&ctx, apply.clone()).await?;
+                if let Some(found) = &reply.found {
+                    reply.hash = Some(self.hash_range(&ctx, &address, found, range).await?);
+                }
+                return Ok(respond(reply));
+            }
+            Some(Step::Restore(_)) => {
+                data.body.allow_any_rate();
+                self.restore(&ctx, apply.clone(), data.into_stream()).await?;
+                return Ok(respond(reply));
+            }
+            Some(_) => {}
         }
-        if apply.step.is_some() {
-            reply = self.client.apply_mirror(&ctx.renewed(self.timeout()), apply).await?;
-        }
-        Ok(replica::announce(Response::ok(), true).bytes(reply.encode_to_vec().into()))
+        Ok(respond(self.client.apply_mirror(&ctx.renewed(self.timeout()), apply).await?))
     }
 
-    /// Stores the data of a file, which starts with `rest`. It is encrypted if the original is, or by the bucket's default.
+    async fn bucket_at(&self, ctx: &CallContext, address: &om::BucketAddress) -> S3Result<Arc<Bucket>> {
+        let om::BucketAddress { volume, bucket } = address;
+        Ok(self.buckets.get(volume, bucket, |known| self.fetch_bucket(ctx, volume, bucket, known)).await?)
+    }
+
+    /// Generates the key of a file's copy. That is encrypted if the original is, or by the bucket's default.
+    async fn file_key(
+        &self,
+        ctx: &CallContext,
+        address: &om::BucketAddress,
+        file: &om::MirrorEntry,
+    ) -> S3Result<Option<EncryptionKey>> {
+        let user = ctx.user.as_deref().unwrap_or_default();
+        let mode = match file.meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
+            None => return self.new_object_key(user, &HeaderMap::new(), &*self.bucket_at(ctx, address).await?).await,
+            Some(om::Encryption { kind: SSE_S3, .. }) => EncryptionMode::Cluster,
+            Some(om::Encryption { kind: SSE_KMS, key, .. }) => {
+                EncryptionMode::from_algorithm("aws:kms", Some(key), None)?
+            }
+            Some(_) => return Err(S3Error::not_implemented("mirroring a file with SSE-C")),
+        };
+        self.keyring.generate_key(user, mode).await.map(Some)
+    }
+
     async fn store_file(
         &self,
         ctx: &CallContext,
-        om::BucketAddress { volume, bucket: name }: om::BucketAddress,
-        entry: &om::MirrorEntry,
-        body: &mut Body,
-        mut rest: Bytes,
+        address: om::BucketAddress,
+        file: &om::MirrorEntry,
+        data: Data<'_>,
     ) -> S3Result<(om::CommitKey, Hold)> {
-        let bucket = self.buckets.get(&volume, &name, |known| self.fetch_bucket(ctx, &volume, &name, known)).await?;
+        let (bucket, key) = (self.bucket_at(ctx, &address).await?, self.file_key(ctx, &address, file).await?);
+        let (written, salt) = self.store_data(ctx, &bucket, key.as_ref(), file.length, data).await?;
+        let overhead = written.length - file.length;
+        let encryption = key.map(|key| om::Encryption { salt, overhead, ..key.encryption.clone() });
+        let (bucket, meta) = (Some(address), Some(om::ObjectMeta { encryption, ..Default::default() }));
+        Ok(written.into_commit(om::CommitKey { bucket, key: file.path.clone(), meta, ..Default::default() }))
+    }
+
+    async fn store_part(
+        &self,
+        ctx: &CallContext,
+        address: om::BucketAddress,
+        upload: om::MirrorUpload,
+        om::PartInfo { part, length, md5, checksum, .. }: om::PartInfo,
+        data: Data<'_>,
+    ) -> S3Result<(om::CommitPart, Hold)> {
+        let settings = UploadSettings::new(upload.settings.unwrap_or_default());
+        let bucket = settings.bucket_for_parts(om::BucketInfo::clone(&*self.bucket_at(ctx, &address).await?));
         let user = ctx.user.as_deref().unwrap_or_default();
-        let key = match entry.meta.as_ref().and_then(|meta| meta.encryption.clone()) {
-            None => self.new_object_key(user, &HeaderMap::new(), &bucket).await?,
-            Some(om::Encryption { kind: SSE_S3, .. }) => {
-                Some(self.keyring.generate_key(user, EncryptionMode::Cluster).await?)
-            }
-            Some(om::Encryption { kind: SSE_KMS, key, .. }) => Some(
-                self.keyring.generate_key(user, EncryptionMode::from_algorithm("aws:kms", Some(&key), None)?).await?,
-            ),
-            Some(_) => return Err(S3Error::not_implemented("mirroring a file with SSE-C")),
-        };
-        let (admission, path) = (Admission::ByNativeAcls, entry.path.clone());
-        let object = ObjectRef { ctx: ctx.clone(), admission, volume: volume.into(), bucket: name, key: path.clone() };
-        self.client.await_placement(ctx, &bucket, Some(entry.length)).await?;
-        let mut flow = self.memory.flow(entry.length.min(self.write_window())).await?;
-        let (mut writer, salt) = self.open_writer(&object, &bucket, Some(entry.length), key.as_ref())?;
-        let (mut left, mut crc) = (entry.length, 0);
+        let key = self.keyring.unwrap_key(user, settings.encryption.as_ref(), None).await?;
+        let (written, salt) = self.store_data(ctx, &bucket, key.as_ref(), length, data).await?;
+        let overhead = written.length - length;
+        let (commit, hold) =
+            written.into_part(om::CommitPart { upload: upload.id, part, md5, checksum, ..Default::default() });
+        Ok((om::CommitPart { salt, overhead, ..commit }, hold))
+    }
+
+    /// Stores `length` bytes, and checks the CRC32C that follows them. Returns the salt with which they are encrypted.
+    async fn store_data(
+        &self,
+        ctx: &CallContext,
+        bucket: &om::BucketInfo,
+        key: Option<&EncryptionKey>,
+        length: u64,
+        Data { body, mut rest }: Data<'_>,
+    ) -> S3Result<(Written, Bytes)> {
+        self.client.await_placement(ctx, bucket, Some(length)).await?;
+        let mut flow = self.memory.flow(length.min(self.write_window())).await?;
+        let (mut writer, salt) = self.open_writer(ctx, bucket, Some(length), key)?;
+        let (mut left, mut crc) = (length, 0);
         body.allow_any_rate();
         while left != 0 {
             writer.set_narrow(flow.is_narrow()).await?;
@@ -126,10 +232,6 @@ impl<B: Backend> Gateway<B> {
         if read_exactly(body, &mut rest, 4).await?[..] != crc.to_be_bytes() {
             return Err(S3Code::BadDigest.into());
         }
-        let written = writer.finish(&ctx.renewed(self.timeout())).await?;
-        let overhead = written.length - entry.length;
-        let encryption = key.map(|key| om::Encryption { salt, overhead, ..key.encryption.clone() });
-        let meta = Some(om::ObjectMeta { encryption, ..Default::default() });
-        Ok(written.into_commit(om::CommitKey { bucket: Some(object.address()), key: path, meta, ..Default::default() }))
+        Ok((writer.finish(&ctx.renewed(self.timeout())).await?, salt))
     }
 }

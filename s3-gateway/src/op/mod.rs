@@ -66,6 +66,7 @@ mod rate_limit;
 mod rejected_part;
 mod rename;
 mod replica;
+mod restore;
 mod settings;
 mod site_rules;
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use ozone_client::CallContext;
 use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::upload::{Sink, Source, Upload};
@@ -106,16 +107,16 @@ impl<B: Backend> Gateway<B> {
     /// Returns a writer for `length` bytes in a bucket, and the salt with which it encrypts them.
     pub(super) fn open_writer(
         &self,
-        object: &ObjectRef,
+        ctx: &CallContext,
         bucket: &om::BucketInfo,
         length: Option<u64>,
         lock: Option<&EncryptionKey>,
     ) -> S3Result<(EncryptingWriter<B::Writer>, Bytes)> {
         let Some(lock) = lock else {
-            return Ok((EncryptingWriter::new(self.client.writer(&object.ctx, bucket, length)?, None), Bytes::new()));
+            return Ok((EncryptingWriter::new(self.client.writer(ctx, bucket, length)?, None), Bytes::new()));
         };
         let salt = self.keyring.generate_salt();
-        let writer = self.client.writer(&object.ctx, bucket, length.map(stored_length))?;
+        let writer = self.client.writer(ctx, bucket, length.map(stored_length))?;
         Ok((EncryptingWriter::new(writer, Some(lock.encryptor(&salt))), salt))
     }
 
@@ -148,7 +149,7 @@ impl<B: Backend> Gateway<B> {
         flow.set_throttle(self.throttle(object));
         body.enable_digests(algorithm);
         body.allow_any_rate();
-        let (mut writer, salt) = self.open_writer(object, bucket, announced, lock)?;
+        let (mut writer, salt) = self.open_writer(&object.ctx, bucket, announced, lock)?;
         let prefix_length = prefix.len() as u64;
         writer.write(prefix).await?;
         let length = upload.receive(&mut flow, body, &mut writer).await?;

@@ -1,19 +1,25 @@
 //! Sends one round of a mirror: the pages in order, and meanwhile the files whose data the other site lacks.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use ozone_client::CallContext;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::om::v1::apply_mirror::{Finish, Step};
 use ozone_common::Error;
 use ozone_common::checksum::{crc32c, crc32c_combine};
+use ozone_common::limits::PART_NUMBER_MAX;
 use ozone_http_client::Chunks;
 use tokio::task::JoinSet;
 
 use super::{Job, KEYS_MAX, context, failure, local};
-use crate::response::Payload;
+
+/// A larger file is sent in parts of about this size, so that an interrupted transfer repeats no more than that.
+const PART_SIZE: u64 = 16 << 20;
+/// LIMIT: parts of one file in transfer.
+const PARTS_MAX: usize = 4;
 
 struct Round {
     job: Arc<Job>,
@@ -36,13 +42,29 @@ pub(super) async fn send(job: Arc<Job>, round: om::MirrorRound) -> om::SiteResul
     result
 }
 
+/// Returns the parts of a file, each with its offset. It keeps its own, and otherwise gets as many as its ETag counts.
+fn split(file: &om::MirrorEntry, own: Vec<om::PartInfo>) -> Vec<om::PartInfo> {
+    let count = match file.meta.as_ref().map_or(0, |meta| meta.etag_parts) {
+        0 => file.length.div_ceil(PART_SIZE).min(PART_NUMBER_MAX.into()) as u32,
+        count => count,
+    };
+    let end_of = |number: u32| (u128::from(file.length) * u128::from(number) / u128::from(count)) as u64;
+    let equal = |part| om::PartInfo { part, length: end_of(part) - end_of(part - 1), ..Default::default() };
+    let mut parts = if own.is_empty() { (1..=count).map(equal).collect() } else { own };
+    parts.iter_mut().fold(0, |offset, part| {
+        part.offset = offset;
+        offset + part.length
+    });
+    parts
+}
+
 impl Round {
     fn request(&self, step: Option<Step>) -> om::ApplyMirror {
         om::ApplyMirror {
             bucket: self.job.lease.rules.as_ref().map(om::SiteRules::destination_address),
             attempt: self.attempt,
             step,
-            data: None,
+            ..Default::default()
         }
     }
 
@@ -93,34 +115,63 @@ impl Round {
         Ok(())
     }
 
-    async fn send_file(self: Arc<Self>, mut entry: om::MirrorEntry) -> Result<(), Error> {
-        let (remote, path, length) = (&self.job.link.remote, entry.path.clone(), entry.length);
+    async fn send_file(self: Arc<Self>, mut file: om::MirrorEntry) -> Result<(), Error> {
+        let (remote, path) = (&self.job.link.remote, file.path.clone());
         if let Some((own, key)) =
-            entry.meta.as_mut().and_then(|meta| meta.encryption.as_mut()).zip(remote.kms_key.as_ref())
+            file.meta.as_mut().and_then(|meta| meta.encryption.as_mut()).zip(remote.kms_key.as_ref())
         {
             own.key.clone_from(key);
         }
-        let open =
-            || async { self.read(&path, length).await.map_err(|error| ozone_s3_copy::Error::Invalid(error.message)) };
-        let sent = remote.mirror_file(&self.request(Some(Step::File(entry))), length + 4, open).await;
-        sent.map_err(|error| failure(&error).context(format_args!("`{}`", String::from_utf8_lossy(&path))))
+        let send = async {
+            let has_parts = file.meta.as_ref().is_some_and(|meta| meta.etag_parts != 0);
+            let upload = match file.length > PART_SIZE || has_parts && file.length != 0 {
+                true => self.call(Some(Step::Upload(file.clone()))).await?.upload,
+                false => None,
+            };
+            match upload {
+                Some(upload) => self.send_parts(file, upload.parts.into_iter().collect()).await,
+                None => self.send_data(&path, 0..file.length, Step::File(file)).await,
+            }
+        };
+        send.await.map_err(|error| error.context(format_args!("`{}`", String::from_utf8_lossy(&path))))
     }
 
-    /// Returns the plaintext of a file in the round's snapshot, followed by its CRC32C.
-    async fn read(&self, path: &[u8], length: u64) -> Result<Chunks, Error> {
-        let Job { gateway, lease, .. } = &*self.job;
-        let flow = gateway.memory.flow(length.min(gateway.read_window())).await?;
-        let ctx =
-            CallContext { user: Some(lease.owner.as_str().into()), ..context(gateway.timeout()) }.with_site_worker();
+    async fn send_parts(&self, file: om::MirrorEntry, arrived: BTreeSet<u32>) -> Result<(), Error> {
+        let own = self.look_up(&file.path, om::LookupKey::default()).await?.info.unwrap_or_default().parts;
+        let name = om::MirrorEntry { content: file.content, length: file.length, ..Default::default() };
+        let missing = split(&file, own).into_iter().filter(|part| !arrived.contains(&part.part));
+        let send = |om::PartInfo { part, length, md5, checksum, offset, .. }| {
+            let part = Some(om::PartInfo { part, length, md5, checksum, ..Default::default() });
+            let step = Step::Part(om::MirrorPart { file: Some(name.clone()), part });
+            self.send_data(&file.path, offset..offset + length, step)
+        };
+        stream::iter(missing).map(Ok).try_for_each_concurrent(PARTS_MAX, send).boxed().await?;
+        self.call(Some(Step::Join(file))).await.map(drop)
+    }
+
+    async fn send_data(&self, path: &[u8], range: Range<u64>, step: Step) -> Result<(), Error> {
+        let open = || async {
+            self.read(path, range.clone()).await.map_err(|error| ozone_s3_copy::Error::Invalid(error.message))
+        };
+        let (request, length) = (self.request(Some(step)), range.end - range.start + 4);
+        self.job.link.remote.mirror_file(&request, length, open).await.map_err(|error| failure(&error))
+    }
+
+    /// Looks up a file in the round's snapshot.
+    async fn look_up(&self, path: &[u8], options: om::LookupKey) -> Result<om::KeyFound, Error> {
         let key = [format!(".snapshot/{}/", self.round.snapshot).as_bytes(), path].concat().into();
-        let lookup = om::LookupKey { bucket: lease.bucket.clone(), key, want_data: true, ..Default::default() };
-        let found = gateway.client.lookup_key(&ctx, lookup).await?;
-        let mut reader = gateway.client.reader(&ctx, &lease.bucket.clone().unwrap_or_default(), &found, 0..length)?;
-        reader.set_window(flow.window());
-        let data = local::chunks(match reader.next().await? {
-            Some(first) => Payload::Streaming { first, rest: Box::new(reader), flow: Box::new(flow) },
-            None => Payload::Empty,
-        });
+        let lookup = om::LookupKey { bucket: self.job.lease.bucket.clone(), key, ..options };
+        self.job.gateway.client.lookup_key(&self.job.reader_context(), lookup).await
+    }
+
+    /// Returns the plaintext of a range of a file, followed by its CRC32C.
+    async fn read(&self, path: &[u8], range: Range<u64>) -> Result<Chunks, Error> {
+        let (data_offset, data_length) = (range.start, range.end - range.start);
+        let options =
+            om::LookupKey { want_data: true, only_range: true, data_offset, data_length, ..Default::default() };
+        let (found, address) = (self.look_up(path, options).await?, self.job.lease.bucket.clone().unwrap_or_default());
+        let data =
+            local::chunks(self.job.gateway.read_found(&self.job.reader_context(), &address, &found, range).await?);
         let with_checksum = stream::try_unfold(Some((data, 0)), |state| async move {
             let Some((mut data, crc)) = state else { return Ok(None) };
             Ok(Some(match data.try_next().await? {

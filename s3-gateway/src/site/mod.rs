@@ -5,6 +5,7 @@
 
 mod local;
 mod mirror;
+mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -94,6 +95,12 @@ fn link_to(
 }
 
 impl Job {
+    /// Returns the context of a call that reads the leased bucket.
+    fn reader_context(&self) -> CallContext {
+        CallContext { user: Some(self.lease.owner.as_str().into()), ..context(self.gateway.timeout()) }
+            .with_site_worker()
+    }
+
     async fn run(self: Arc<Self>) {
         match self.work().await {
             Err(error) if error.code != ErrorCode::KeyChanged => {
@@ -110,6 +117,10 @@ impl Job {
         if let Some(round) = self.lease.round.clone() {
             running.insert(Bytes::from(round.snapshot.clone()));
             tasks.spawn(mirror::send(self.clone(), round));
+        }
+        if self.lease.repairs {
+            running.insert(Bytes::new());
+            tasks.spawn(repair::run(self.clone()));
         }
         let (mut results, mut renewed) = (Vec::new(), Instant::now());
         loop {

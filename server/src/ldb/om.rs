@@ -2,14 +2,14 @@
 
 use ozone_client::proto::consensus::v1::LogMark;
 use ozone_client::proto::om::v1::{
-    Author, BucketAddress, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SitePartner, SiteProgress,
-    SiteRole,
+    Author, BucketAddress, ClusterReport, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SitePartner,
+    SiteProgress, SiteRole, Unshared,
 };
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
-    acl, bucket, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle, meta, open,
-    part, past, pinned, secret, setting, site, snapshot, upload, usage, version, volume, work,
+    acl, bucket, cluster_pair, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle,
+    meta, open, part, past, pinned, secret, setting, site, snapshot, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -81,17 +81,22 @@ rows! {
     SitePartner { cluster bucket bucket_id created_ms owner }
     SiteProgress { complete_ms is_final kept_keys interval_ms sends_deletes differing_settings copies_compared }
     Remote { name endpoint region access_key ca_pem allowed bandwidth kms_key proxy is_virtual_hosted }
-    MirrorRound { snapshot created_ms base epoch is_empty is_full }
+    ClusterReport { mark sequence complete_ms is_final unshared unshared_count was_forced }
+    Unshared { name reason }
+    MirrorRound { snapshot created_ms base epoch is_empty is_full damage }
     KeptSnapshot { name base }
     site::RemoteRow { remote revision, secret encrypted }
     site::SiteRow {
         revision ready failed kept scan_cursor scan_compares peer_created_ms mirror pair scan_erases scanned_ms
-        changed_ms
+        changed_ms is_repair_due repair_failure
     }
     site::PairRow { partner mark is_source progress since_ms copies_changed accepts_any }
     site::MirrorRow {
         base base_ms outgoing incoming is_due is_full_due behind_since_ms failure failed_files writer accepts_any kept
+        is_unwritten source_damage
     }
+    cluster_pair::ClusterRow { remote role partner report partner_mark changed since_ms accepts_any excluded interval_ms }
+    cluster_pair::SharedRow { hash bucket_id }
     site::IncomingRow { round attempt first_attempt previous is_complete is_promoting }
     work::WorkRow {
         sequence generation length queued_ms is_conversion cause attempts retry_ms old_version_changed kept_versions
@@ -185,6 +190,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         lifecycle::TABLE => ("bucket", message::<lifecycle::PassRow>),
         work::TABLE => ("bucket", message::<work::WorkRow>),
         site::TABLE => ("bucket", message::<site::SiteRow>),
+        cluster_pair::TABLE if row_key == cluster_pair::PAIR => ("", message::<cluster_pair::ClusterRow>),
+        cluster_pair::TABLE => ("", message::<cluster_pair::SharedRow>),
         site::REMOTES => ("", message::<site::RemoteRow>),
         work::QUEUE => ("bucket", as_text),
         work::STATES => ("bucket", message::<work::StateRow>),

@@ -8,6 +8,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::admin_quota::QuotaRights;
 use super::{controls, job, quota, volume};
+use crate::core::cluster_pair::definition::Kind;
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
@@ -224,8 +225,12 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         );
     }
     if row.settings_revision != 0 {
+        // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
+        let is_shared = tables::cluster_pair::shared(tx.view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some();
         for kind in job::KINDS {
-            job::check_change(tx.view, &tx.caller, id, kind)?;
+            if kind != SettingKind::SiteRules || !is_shared {
+                job::check_change(tx.view, &tx.caller, id, kind)?;
+            }
             job::record(tx, &tx.caller.as_author(), id, kind, false);
         }
         queue::dispatch_last(tx, id)?;

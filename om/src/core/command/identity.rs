@@ -135,6 +135,25 @@ impl Command {
                 | Self::Token(TokenChange::Issue { .. })
         )
     }
+
+    /// Returns whether the command can change something that a paired cluster follows.
+    pub(crate) const fn changes_definition(&self) -> bool {
+        match self {
+            Self::Token(_) | Self::ChangeAcl { object: super::AclTarget::Key(..), .. } => false,
+            Self::CreateVolume { .. }
+            | Self::UpdateVolume { .. }
+            | Self::DeleteVolume { .. }
+            | Self::CreateBucket(_)
+            | Self::UpdateBucket { .. }
+            | Self::DeleteBucket { .. }
+            | Self::PutSetting { .. }
+            | Self::ChangeAcl { .. }
+            | Self::RevokeSecret { .. }
+            | Self::PutPolicy { .. }
+            | Self::ChangeIdentity { .. } => true,
+            _ => self.manages_credentials(),
+        }
+    }
 }
 
 /// A change to the policies of a user or group, or to the members of a group.

@@ -159,6 +159,8 @@ pub enum Command {
     Work(WorkCommand),
     /// Controls or advances site replication.
     Site(SiteCommand),
+    /// A command of the pair of clusters.
+    Cluster(super::cluster_pair::ClusterCommand),
     /// Deletes a key or one of its versions.
     DeleteKey(DeleteKey),
     /// Deletes several keys or versions.

@@ -56,6 +56,7 @@ impl Command {
             | Self::RewriteKey(_)
             | Self::Work(_)
             | Self::Site(_)
+            | Self::Cluster(_)
             | Self::InitiateUpload(_)
             | Self::CommitPart(_)
             | Self::CompleteUpload(_)

@@ -88,7 +88,8 @@ fn is_in_trash(bucket: &BucketRow, key: &[u8]) -> bool {
 impl Tx<'_> {
     /// Records an event, or drops it if too many of the bucket's events wait for their dispatch.
     fn enqueue_event(&mut self, bucket: &BucketRow, key: Bytes, event: EventRow) -> Result<(), CoreError> {
-        if !bucket.has_notifications {
+        // A paired cluster has the same rules, and has already reported the change.
+        if !bucket.has_notifications || self.caller.is_other_site && self.caller.user == ozone_proto::site::PAIR_USER {
             return Ok(());
         }
         let id = BucketId(bucket.id);

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::{Ancestry, rows};
 use crate::core::CoreError;
+use crate::core::queries::list::scan_from;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow, Slice};
@@ -45,9 +46,11 @@ const SOURCES: [(Source, ozone_kvstore::Table); 4] = [
     (Source::Uploads, upload::TABLE),
 ];
 
-/// Returns the page after `cursor` of the keys that have a block for which `state` returns a state.
+/// Returns the page after `cursor` of the keys that have a block for which `state` returns a state, in `bucket`
+/// or in all.
 pub(crate) fn page(
     view: &dyn Read,
+    bucket: Option<BucketId>,
     cursor: &[u8],
     state: &dyn Fn(BlockId) -> Option<BlockState>,
 ) -> std::result::Result<AffectedKeyList, CoreError> {
@@ -57,9 +60,10 @@ pub(crate) fn page(
     }
     let mut scan = Scan { view, state, rows_read: 0 };
     let (mut keys, mut bytes) = (Vec::new(), 0);
+    let prefix = bucket.map(|id| id.get().to_be_bytes().to_vec()).unwrap_or_default();
     for (index, (source, table)) in SOURCES.into_iter().enumerate().skip(first) {
         let start = if index == first { Bound::Excluded(after) } else { Bound::Unbounded };
-        for entry in view.scan(table, start, Bound::Unbounded, Direction::Forward)? {
+        for entry in scan_from(view, table, &prefix, start)? {
             let (row_key, value) = entry?;
             scan.rows_read += 1;
             if let Some(key) = scan.affected(source, &row_key, value)? {

@@ -74,6 +74,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     // All blocks of a live grant count, whether they are used or not.
     (grant::USED, Content::NoBlocks),
     // A hold in `meta` keeps rows in `deleted` or `pinned`.
+    (crate::tables::cluster_pair::TABLE, Content::NoBlocks),
     (meta::TABLE, Content::NoBlocks),
     (value::TABLE, Content::NoBlocks),
     (volume::TABLE, Content::NoBlocks),

@@ -164,6 +164,16 @@ fn decrement_attachments(tx: &mut Tx<'_>, policy: &str) -> Result<(), CoreError>
     Ok(())
 }
 
+/// Updates the attachment counts for a user or group whose policies change from `old` to `new`.
+pub(crate) fn recount_attachments(tx: &mut Tx<'_>, old: &[String], new: &[String]) -> Result<(), CoreError> {
+    old.iter().filter(|policy| !new.contains(policy)).try_for_each(|policy| decrement_attachments(tx, policy))?;
+    for policy in new.iter().filter(|policy| !old.contains(policy)) {
+        let found = find_policy(tx.view, policy)?;
+        put_policy_row(tx, policy, &PolicyRow { attached: found.attached + 1, ..found });
+    }
+    Ok(())
+}
+
 /// Removes a user from all groups and detaches the user's policies, so that a later user with the same name does not
 /// inherit them. A suspension and a restriction remain, so that the removal lets nobody in.
 pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Result<(), CoreError> {

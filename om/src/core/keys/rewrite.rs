@@ -32,7 +32,8 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
-use crate::tables::{Feature, corrupt, decode, encode, value};
+use crate::tables::version::{self as versions, VersionId, VersionRow};
+use crate::tables::{Feature, corrupt, decode, encode, past, value};
 
 /// Replaces the data of a key's current version with a user's copy.
 pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreError> {
@@ -110,12 +111,54 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
         replace_current(tx, id, &entry.ok_or_else(|| corrupt(key::TABLE, "a key is not at its own path"))?, row)?;
         return Ok(response);
     }
-    tx.retire(id, &object.name()?, old, Removal { removed: object.removed, not_before_ms: 0 })?;
-    let usage = tx.usage(id, DirectoryId::ROOT)?;
-    usage.subtract_version(old);
-    usage.add_version(&row);
+    retire_noncurrent(tx, id, &object.name()?, (old, object.removed), &row)?;
     put_noncurrent(tx, &object, row);
     Ok(response)
+}
+
+/// Replaces the blocks of a key or a version, of which some are lost, with new ones that have the same bytes. Quotas
+/// and locks do not apply, because the object stays as it was.
+pub(crate) fn restore(tx: &mut Tx<'_>, rewrite: RewriteKey, id: Option<&VersionId>) -> Result<(), CoreError> {
+    let RewriteKey { holder, address, key: name, generation, replication, blocks, grants } = rewrite;
+    let (bucket, view) = (tx.bucket(&address)?, tx.view);
+    tx.enforces_quotas = false;
+    let current = find_object(view, &bucket, name.as_bytes(), None)?;
+    let found = match id {
+        Some(id) => version::find(view, &bucket, name.as_bytes(), id)?,
+        None => current.as_ref().map(|entry| VersionRow::current(entry.row.clone())),
+    };
+    let (removed, old) = found.map(|found| (found.removed, found.into_row())).ok_or_else(|| key_not_found(&name))?;
+    let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot restore `{name}`: {reason}")));
+    if old.client_generation() != generation || old.replication() != replication || old.is_open() {
+        return Err(rejected(ErrorCode::KeyChanged, "it is open, or was changed while its data was copied"));
+    }
+    let (id, has_fallback) = (BucketId(bucket.id), claim(tx, holder, replication, &grants, &blocks, old.length)?);
+    if combined_crc32c(all_blocks(view, id, &old)?.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
+        return Err(rejected(ErrorCode::ChecksumMismatch, "the other site's copy has another checksum"));
+    }
+    let row = KeyRow { has_fallback, ..with_blocks(tx, id, &old, &blocks)? };
+    if let Some(entry) = current.filter(|_| removed == u64::MAX) {
+        return replace_current(tx, id, &entry, row);
+    }
+    retire_noncurrent(tx, id, name.as_bytes(), (&old, removed), &row)?;
+    let key = past::key(id, name.as_bytes(), row.generation);
+    tx.batch.put(versions::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
+    Ok(())
+}
+
+/// Frees the data of a version that became noncurrent at `removed`, and counts that of `new` instead.
+fn retire_noncurrent(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    name: &[u8],
+    (old, removed): (&KeyRow, u64),
+    new: &KeyRow,
+) -> Result<(), CoreError> {
+    tx.retire(bucket, name, old, Removal { removed, not_before_ms: 0 })?;
+    let usage = tx.usage(bucket, DirectoryId::ROOT)?;
+    usage.subtract_version(old);
+    usage.add_version(new);
+    Ok(())
 }
 
 /// Gives an object the replication and the storage class of a task that needs no copy. Its usage stays the same.

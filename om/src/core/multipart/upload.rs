@@ -148,58 +148,71 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     check_order(&complete.parts)?;
     let (parts, unused) = select_parts(tx, bucket, &complete)?;
     check_lengths(&complete, &parts)?;
-    let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.length));
     let key_checksum = object_checksum(&complete, &upload, &parts)?;
 
-    let numbers = complete.parts.iter().map(|part| part.part as u16);
-    tx.index_parts((bucket, complete.upload), tx.stamp.sequence, PartStart::default(), numbers.zip(&parts));
-    let mut part_lengths: Vec<u64> = parts.iter().map(|part| part.length).collect();
-    for (number, row) in unused {
-        tx.free_part(&row, upload.replication().unwrap_or_else(|| bucket_row.initial_replication()));
-        tx.batch.delete(part::TABLE, part::key(bucket, complete.upload, number).to_vec());
-        part_lengths.push(row.length);
-    }
-    tx.delete_upload(&upload::key(bucket, complete.key.as_bytes(), complete.upload), upload.initiated_ms);
-    let replication = upload.replication();
-    let usage = tx.usage(bucket, DirectoryId::ROOT)?;
-    usage.uploads = usage.uploads.saturating_sub(1);
-    part_lengths.into_iter().for_each(|length| usage.subtract_part(replication, length));
     let owned_by_bucket_owner = upload.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner);
-    let mut meta = upload.meta;
-    if let Some(encryption) = meta.as_mut().and_then(|meta| meta.encryption.as_mut()) {
-        encryption.overhead = parts.iter().map(|part| part.overhead).sum();
-    }
+    let initiator = tx.stored_owner(&bucket_row, upload.owner.clone());
+    let used = complete.parts.iter().map(|part| part.part as u16).zip(parts).collect();
+    let data = assemble(tx, &bucket_row, (&complete.key, complete.upload), upload, Parts { used, unused })?;
     // The gateway has already reported the upload's ID as the version ID. If that ID is unavailable, the generation
     // replaces it, because an error would make the client upload all parts again.
     let id = complete.upload.into();
     let is_available =
         assigned_id::is_available(tx.view, &bucket_row, (&location.name, existing.as_ref()), tx.stamp.sequence, id)?;
-    let initiator = tx.stored_owner(&bucket_row, upload.owner);
     let owner = if owned_by_bucket_owner { String::new() } else { initiator.clone() };
     let (owner, attributes) =
         tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, Some(initiator)), None)?;
-    let row = KeyRow {
-        generation: tx.stamp.sequence,
-        assigned_id: is_available.then_some(id),
-        modified_ms: tx.stamp.now_ms,
-        length,
-        etag_md5: checksum::etag(parts.iter().map(|part| &part.md5)).unwrap_or_default(),
-        etag_parts: parts.len() as u32,
-        content_type: upload.content_type,
-        meta,
-        checksum: key_checksum,
-        attributes,
-        upload: Bytes::copy_from_slice(&complete.upload.0),
-        owner,
-        replication: key::replication_number(replication.unwrap_or_else(|| bucket_row.initial_replication())),
-        has_fallback: parts.iter().any(|part| part.has_fallback),
-        ..KeyRow::default()
-    };
+    let row = KeyRow { assigned_id: is_available.then_some(id), checksum: key_checksum, attributes, owner, ..data };
     let row = tx.as_replica(&bucket_row, &complete.key, complete.conditions.replica.as_deref(), row)?;
     let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
     let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
     tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
+}
+
+/// The parts of an upload with their numbers, in order.
+pub(in crate::core) struct Parts {
+    pub used: Vec<(u16, PartRow)>,
+    pub unused: Vec<(u16, PartRow)>,
+}
+
+/// Ends an upload, frees its unused parts, and returns the row of an object that consists of the others.
+pub(in crate::core) fn assemble(
+    tx: &mut Tx<'_>,
+    bucket_row: &BucketRow,
+    (key, id): (&KeyName, UploadId),
+    upload: UploadRow,
+    Parts { used, unused }: Parts,
+) -> Result<KeyRow, CoreError> {
+    let (bucket, chosen) = (BucketId(bucket_row.id), upload.replication());
+    let replication = chosen.unwrap_or_else(|| bucket_row.initial_replication());
+    let numbered = used.iter().map(|(number, part)| (*number, part));
+    tx.index_parts((bucket, id), tx.stamp.sequence, PartStart::default(), numbered);
+    for (number, row) in &unused {
+        tx.free_part(row, replication);
+        tx.batch.delete(part::TABLE, part::key(bucket, id, *number).to_vec());
+    }
+    tx.delete_upload(&upload::key(bucket, key.as_bytes(), id), upload.initiated_ms);
+    let usage = tx.usage(bucket, DirectoryId::ROOT)?;
+    usage.uploads = usage.uploads.saturating_sub(1);
+    used.iter().chain(&unused).for_each(|(_, part)| usage.subtract_part(chosen, part.length));
+    let (parts, mut meta) = (|| used.iter().map(|(_, part)| part), upload.meta);
+    if let Some(encryption) = meta.as_mut().and_then(|meta| meta.encryption.as_mut()) {
+        encryption.overhead = parts().map(|part| part.overhead).sum();
+    }
+    Ok(KeyRow {
+        generation: tx.stamp.sequence,
+        modified_ms: tx.stamp.now_ms,
+        length: parts().fold(0, |sum, part| sum.saturating_add(part.length)),
+        etag_md5: checksum::etag(parts().map(|part| &part.md5)).unwrap_or_default(),
+        etag_parts: used.len() as u32,
+        content_type: upload.content_type,
+        meta,
+        upload: Bytes::copy_from_slice(&id.0),
+        replication: key::replication_number(replication),
+        has_fallback: parts().any(|part| part.has_fallback),
+        ..KeyRow::default()
+    })
 }
 
 /// Returns whether a completion lists the parts that `row` consists of. An append clears the ETag that would tell.

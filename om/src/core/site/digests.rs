@@ -10,7 +10,8 @@ use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_proto::om::v1 as om;
 use ring::digest::{Context, SHA256};
 
-use super::{Site, pages};
+use super::{Site, pages, rounds};
+use crate::core::directories::path;
 use crate::core::versions::version::Versions;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::key::KeyRow;
@@ -21,7 +22,7 @@ pub(crate) const VERSIONS_MAX: u32 = 8192;
 const NAME_BYTES_MAX: usize = 512 << 10;
 
 /// The first 64 bits of the SHA-256 of a sequence of fields.
-pub(super) struct Hash(Context);
+pub(crate) struct Hash(Context);
 
 impl Hash {
     pub fn new() -> Self {
@@ -126,6 +127,37 @@ fn read_tree(view: &NamespaceView<'_>, site: &Site, request: &om::ReadDigests) -
     Ok(om::DigestPage { keys: entries.into_iter().map(digest).collect(), next, is_replica: site.role.is_replica })
 }
 
+/// Returns the objects with data that `keys` have, in the last round's snapshot if the bucket is a mirror.
+pub(crate) fn objects(
+    view: &NamespaceView<'_>,
+    site: &Site,
+    keys: Vec<Bytes>,
+) -> Result<Vec<om::SiteObject>, CoreError> {
+    let mut objects = Vec::new();
+    let mut add = |key: &Bytes, copy: Bytes, version: String, row: &KeyRow| {
+        let (key, length, modified_ms) = (key.clone(), row.object_length(), row.modified_ms);
+        objects.extend((length != 0).then_some(om::SiteObject { key, version, copy, length, modified_ms }));
+    };
+    let base = rounds::find_snapshot(view, site.id, &site.state.mirror.base)?;
+    for key in keys.iter().filter(|key| !key.is_empty()) {
+        if let Some(base) = &base {
+            let copy = [format!(".snapshot/{}/", site.state.mirror.base).as_bytes(), key].concat().into();
+            if let Some(entry) = path::find(view, &site.bucket, key, Some(base.sequence))? {
+                add(key, copy, String::new(), &entry.row);
+            }
+            continue;
+        }
+        let mut versions = Versions::from(view, &site.bucket, key, Bound::Included(key))?;
+        while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
+            let row = version.into_row();
+            if !row.is_hidden() {
+                add(key, key.clone(), VersionId::of(&row).to_string(), &row);
+            }
+        }
+    }
+    Ok(objects)
+}
+
 /// How a key's copy differs from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Difference {
@@ -152,7 +184,7 @@ impl Difference {
 /// The result for the keys that two pages both cover.
 pub(crate) struct Comparison {
     pub differences: BTreeMap<Bytes, Difference>,
-    pub equal: u64,
+    pub equal: Vec<Bytes>,
     /// The last of those keys, or empty if no keys follow.
     pub next: Bytes,
 }
@@ -164,7 +196,7 @@ pub(crate) fn compare(own: &om::DigestPage, other: &om::DigestPage, after: &[u8]
         digest.key[..] > *after && (next.is_empty() || digest.key <= next) && rules.rule_for(&digest.key).is_some()
     };
     let mut copies: BTreeMap<_, _> = other.keys.iter().filter(is_covered).map(|copy| (&copy.key, copy)).collect();
-    let (mut differences, mut equal) = (BTreeMap::new(), 0);
+    let (mut differences, mut equal) = (BTreeMap::new(), Vec::new());
     for original in own.keys.iter().filter(is_covered) {
         let difference = match copies.remove(&original.key) {
             None => Difference::Missing,
@@ -172,7 +204,7 @@ pub(crate) fn compare(own: &om::DigestPage, other: &om::DigestPage, after: &[u8]
             Some(copy) if copy.versions != original.versions => Difference::Versions,
             Some(copy) if copy.metadata != original.metadata => Difference::Metadata,
             Some(_) => {
-                equal += 1;
+                equal.push(original.key.clone());
                 continue;
             }
         };

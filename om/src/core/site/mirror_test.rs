@@ -90,7 +90,9 @@ impl TestSite {
                 Step::NeedsData => return Ok(false),
                 _ => *budget = budget.checked_sub(1).ok_or(CUT)?,
             }
-            let commit = content.clone().map(|content| Box::new(put(data(), &entry.path, "", content)));
+            let commit = content
+                .clone()
+                .map(|content| placement::Content::Whole(Box::new(put(data(), &entry.path, "", content))));
             self.command(SiteCommand::Place(site.id, attempt, Box::new(entry.clone()), commit)).unwrap();
         }
         panic!("{entry:?} does not settle");

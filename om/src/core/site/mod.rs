@@ -8,6 +8,8 @@
 //!   queue              the keys that a versioned bucket has yet to send
 //!   rounds             the snapshots from which a bucket with directories is mirrored
 //!   pages, placement   a round's entries as the source reads them, and as the mirror applies them
+//!   uploads            the files that a mirror receives in parts
+//!   repair             the objects that have lost their data, which the other site still has
 //! ```
 
 pub(crate) mod digests;
@@ -22,11 +24,13 @@ pub(crate) mod queue;
 #[cfg(test)]
 mod queue_test;
 pub(crate) mod remotes;
+pub(crate) mod repair;
 pub(crate) mod roles;
 pub(crate) mod rounds;
 pub(crate) mod status;
 #[cfg(test)]
 mod test_support;
+pub(crate) mod uploads;
 
 use std::ops::Bound;
 
@@ -35,11 +39,14 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 
-use crate::core::command::{Address, CommitKey};
+use crate::core::CoreError;
+use crate::core::command::{Address, CommitPart, InitiateUpload, RewriteKey};
+use crate::core::keys::rewrite;
+use crate::core::site::placement::{Content, Wanted};
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
-use crate::core::{CoreError, site::placement::Wanted};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::site::{self, RemoteRow, SiteRow};
+use crate::tables::version::VersionId;
 use crate::tables::{self, Feature, encode, setting, split_u64};
 
 /// LIMIT: buckets that have a rule or a role, and separately ordinary buckets that have a source, because users can
@@ -72,9 +79,15 @@ pub enum SiteCommand {
     /// Begins to receive a round.
     Begin(BucketId, om::MirrorRound),
     /// Takes one step towards an entry of an attempt, with its data if the mirror lacks that.
-    Place(BucketId, u64, Box<Wanted>, Option<Box<CommitKey>>),
+    Place(BucketId, u64, Box<Wanted>, Option<Content>),
+    /// Begins the upload of a file of an attempt.
+    Upload(BucketId, u64, Box<InitiateUpload>),
+    /// Adds a part to such an upload.
+    Part(BucketId, u64, Box<CommitPart>),
     /// Takes one step towards the end of an attempt.
     Finish(BucketId, u64),
+    /// Gives a key, or one of its versions, new blocks in place of lost ones.
+    Restore(Box<RewriteKey>, Option<VersionId>),
 }
 
 /// A bucket with the state of its site replication.
@@ -143,7 +156,7 @@ impl Site {
     }
 
     /// Writes the role and the state. A bucket that has neither a role nor snapshots to delete loses both rows.
-    fn save(mut self, tx: &mut Tx<'_>) -> Result<(), CoreError> {
+    pub fn save(mut self, tx: &mut Tx<'_>) -> Result<(), CoreError> {
         self.role.is_paired = self.state.pair.is_some();
         let is_unused = self.role == om::SiteRole::default() && rounds::own_snapshots(tx.view, self.id)?.is_empty();
         let role = (!is_unused).then_some(self.role);
@@ -200,14 +213,18 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
             true => rounds::advance(tx, site),
             false => queue::scan(tx, site, None),
         }),
-        C::Settle(id, revision, results) => {
-            update(Site::at_revision(view, id, revision)?, &|tx, site| match site.is_mirror() {
+        C::Settle(id, revision, results) => update(Site::at_revision(view, id, revision)?, &|tx, site| {
+            repair::settle(site, &results);
+            match site.is_mirror() {
                 true => results.iter().try_for_each(|result| rounds::settle(tx, site, result)),
                 false => queue::settle(tx, site, &results),
-            })
-        }
+            }
+        }),
         C::Begin(id, round) => update(Site::get(view, id)?, &|tx, site| rounds::begin(tx, site, &round)),
         C::Place(id, attempt, wanted, data) => placement::step(tx, &Site::get(view, id)?, attempt, &wanted, data),
+        C::Upload(id, attempt, upload) => uploads::begin(tx, &Site::get(view, id)?, attempt, *upload),
+        C::Part(id, attempt, part) => uploads::add_part(tx, &Site::get(view, id)?, attempt, *part),
+        C::Restore(blocks, version) => rewrite::restore(tx, *blocks, version.as_ref()),
         C::Finish(id, attempt) => update(Site::get(view, id)?, &|tx, site| rounds::finish(tx, site, attempt)),
     }?;
     Ok(empty_response())

@@ -52,7 +52,7 @@ pub(super) const fn time_if_stored(tx: &Tx<'_>) -> u64 {
 }
 
 /// Returns whether this OM has lost nothing up to `mark`. Unlike for the SCM, an accepted rollback is still a loss.
-fn has_history(view: &dyn Read, mark: Option<LogMark>) -> Result<bool, CoreError> {
+pub(crate) fn has_history(view: &dyn Read, mark: Option<LogMark>) -> Result<bool, CoreError> {
     let mark = Mark::from(mark);
     Ok(mark.sequence == 0 || mark.recovery == TIMELINE.head(view)?.recovery && TIMELINE.contains(view, mark)?)
 }
@@ -122,6 +122,7 @@ pub(crate) fn describe(
         is_versioned: site.bucket.versioning() == Versioning::Enabled,
         has_lock: site.bucket.lock.is_some(),
         settings: settings(view, site)?.into_iter().collect(),
+        has_lost_data: false,
     })
 }
 
@@ -292,6 +293,7 @@ pub(super) fn update(tx: &mut Tx<'_>, site: &mut Site, request: &om::UpdatePair)
         ..PairRow::default()
     };
     site.state.pair = Some(pair);
+    (site.state.is_repair_due, site.state.repair_failure) = Default::default();
     // The position that the source stores next must cover all that it has sent.
     Ok(TIMELINE.advance(tx.view, tx.stamp, &mut tx.batch)?)
 }

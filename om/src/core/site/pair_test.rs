@@ -167,6 +167,9 @@ fn drain(source: &mut TestSite, destination: &mut TestSite) -> usize {
         }
         scan(source, destination);
         sent += send(source, destination, 100);
+        if source.site().state.is_repair_due {
+            source.settle(om::SiteResult { key: Some(om::SiteKey::default()), ..Default::default() });
+        }
     }
     panic!("the source stays behind: {:?}", source.status());
 }

@@ -12,7 +12,7 @@ use ozone_common::Error;
 use ozone_common::id::DirectoryId;
 use ozone_proto::om::v1 as om;
 
-use super::{Site, rounds};
+use super::{Site, rounds, uploads};
 use crate::core::buckets::replication;
 use crate::core::command::{CommitKey, Intent};
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
@@ -39,6 +39,15 @@ pub struct Wanted {
     /// The entry's length and metadata, or `None` if the path must be vacant.
     pub(crate) row: Option<KeyRow>,
     pub(crate) is_encrypted: bool,
+}
+
+/// The data of a file that the mirror lacks.
+#[derive(Clone, Debug)]
+pub enum Content {
+    /// It has arrived in one request.
+    Whole(Box<CommitKey>),
+    /// It is in an upload.
+    Parts,
 }
 
 /// The next step towards a [`Wanted`] entry.
@@ -152,7 +161,7 @@ pub(super) fn step(
     site: &Site,
     attempt: u64,
     wanted: &Wanted,
-    data: Option<Box<CommitKey>>,
+    data: Option<Content>,
 ) -> Result<(), CoreError> {
     let (id, bucket) = (site.id, tx.bucket(&site.address)?);
     tx.enforces_quotas = false;
@@ -163,7 +172,7 @@ pub(super) fn step(
         Step::Create(location) => {
             tx.enforces_quotas = true;
             let row = match data.filter(|_| !location.name.ends_with(b"/")) {
-                Some(data) => new_file(tx, &bucket, wanted, *data)?,
+                Some(data) => new_file(tx, &bucket, wanted, data)?,
                 None => tx.new_directory(&bucket, &location.ancestors, None)?,
             };
             tx.create_entry(id, &location, &wanted.apply_to(&bucket, &row))
@@ -182,7 +191,20 @@ pub(super) fn step(
     }
 }
 
-fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, commit: CommitKey) -> Result<KeyRow, CoreError> {
+fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, content: Content) -> Result<KeyRow, CoreError> {
+    let original = wanted.row.clone().unwrap_or_default();
+    let row = match content {
+        Content::Whole(commit) => whole_file(tx, bucket, *commit)?,
+        Content::Parts => uploads::join(tx, bucket, &original)?,
+    };
+    if row.object_length() != original.length || wanted.is_encrypted && row.encryption().is_none() {
+        let path = wanted.path.escape_ascii();
+        return Err(Error::invalid(format!("the copy of `{path}` has another length, or no encryption")).into());
+    }
+    Ok(KeyRow { mirrored: original.mirrored, ..row })
+}
+
+fn whole_file(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<KeyRow, CoreError> {
     let replication = replication::of_commit(tx, bucket, &commit)?;
     let Intent::Put(object, None) = commit.intent else {
         return Err(Error::invalid(format!("the copy of `{}` must be a whole file", commit.key)).into());
@@ -192,8 +214,7 @@ fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, commit: Commit
         encryption::check_default(tx.view, bucket, &commit.key, meta.as_ref(), Destination::NewKey)?;
     }
     let data = tx.store_data(bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
-    let (length, mirrored) = wanted.row.as_ref().map_or((0, 0), |row| (row.length, row.mirrored));
-    let row = KeyRow {
+    Ok(KeyRow {
         generation: tx.stamp.sequence,
         length: commit.length,
         slices: data.slices,
@@ -202,13 +223,8 @@ fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, commit: Commit
         has_fallback: data.has_fallback,
         replication: key::replication_number(replication),
         meta,
-        mirrored,
         ..KeyRow::default()
-    };
-    if row.object_length() != length || wanted.is_encrypted && row.encryption().is_none() {
-        return Err(Error::invalid(format!("the copy of `{}` has another length, or no encryption", commit.key)).into());
-    }
-    Ok(row)
+    })
 }
 
 /// Moves an entry to the staging directory, or first creates that.

@@ -9,6 +9,7 @@ use super::{Site, roles};
 use crate::core::CoreError;
 use crate::core::buckets::job;
 use crate::core::transaction::Tx;
+use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::site::{REMOTES, RemoteRow};
 use crate::tables::{self, Feature, decode, encode};
 
@@ -52,6 +53,10 @@ pub(super) fn put(tx: &mut Tx<'_>, row: RemoteRow) -> Result<(), CoreError> {
 
 pub(super) fn delete(tx: &mut Tx<'_>, name: &str) -> Result<(), CoreError> {
     get(tx.view, name)?;
+    if ClusterRow::get(tx.view)?.is_some_and(|pair| pair.remote == name) {
+        let text = format!("remote `{name}` is in use; first run `ozone site unpair`");
+        return Err(Error::new(ErrorCode::EntityInUse, text).into());
+    }
     for site in Site::all(tx.view)? {
         if site.rules(tx.view)?.remote() == name {
             let text = format!("remote `{name}` is in use; first run `ozone site stop {}`", site.address);

@@ -11,6 +11,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::change_site::{Change, Demote, Promote};
 use ozone_proto::om::v1::{self as om, SettingKind};
+use ozone_proto::site::PAIR_USER;
 
 use super::{Site, pair, queue, remotes, rounds};
 use crate::core::CoreError;
@@ -18,6 +19,7 @@ use crate::core::buckets::setting;
 use crate::core::command::{AclTarget, Address, Caller, Command};
 use crate::core::transaction::{Tx, bucket_address};
 use crate::tables::bucket::Versioning;
+use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::site::{MirrorRow, PairRow};
 use crate::tables::{Feature, encode, open};
 
@@ -101,7 +103,7 @@ pub(crate) enum Scan {
     Exact,
 }
 
-pub(super) fn set_rules(
+pub(in crate::core) fn set_rules(
     tx: &mut Tx<'_>,
     site: &mut Site,
     address: &Address,
@@ -264,9 +266,11 @@ pub(super) fn change(tx: &mut Tx<'_>, site: &mut Site, change: &Change) -> Resul
         Change::Demote(request) => demote(tx, site, request),
         Change::Resync(_) if site.role.sends() => {
             restart(tx, site, Scan::Exact);
+            (site.state.is_repair_due, site.state.repair_failure) = (site.is_paired_source(), String::new());
             Ok(())
         }
         Change::Resync(_) => site.refuse("sends nothing; run this on its primary"),
+        Change::Pair(_) => site.refuse("is no cluster, and is paired by its rules"),
     }
 }
 
@@ -334,6 +338,8 @@ fn demote(tx: &Tx<'_>, site: &mut Site, Demote { writer, force }: &Demote) -> Re
     site.state.mirror.accepts_any = *force;
     if !writer.is_empty() {
         site.state.mirror.writer.clone_from(writer);
+    } else if site.state.mirror.writer.is_empty() && ClusterRow::get(tx.view)?.is_some() {
+        PAIR_USER.clone_into(&mut site.state.mirror.writer);
     }
     Ok(())
 }

@@ -5,19 +5,22 @@ use std::ops::Bound;
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::name::KeyName;
 use ozone_common::time::Utc;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
-use super::{Site, pages, pair, placement};
+use super::{Site, pages, pair, placement, uploads};
 use crate::core::CoreError;
 use crate::core::directories::inodes;
+use crate::core::multipart::upload;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::Tx;
 use crate::core::work::queue::with_failure;
 use crate::tables::site::IncomingRow;
 use crate::tables::snapshot::{Scope, SnapshotRow};
-use crate::tables::usage;
+use crate::tables::upload::UploadId;
+use crate::tables::{Feature, usage};
 
 /// Starts the names of the snapshots of rounds. The OM deletes those that it no longer needs.
 pub(crate) const PREFIX: &str = ".mirror-";
@@ -62,6 +65,13 @@ fn keep_tree(tx: &mut Tx<'_>, site: &mut Site, prefix: &str) -> Result<String, C
     Ok(name)
 }
 
+/// Preserves the tree while the source has lost data. It needs no diff, so the base is not kept with it.
+fn keep_intact(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError> {
+    let name = create_snapshot(tx, site, "intact-")?;
+    site.state.mirror.kept.push(om::KeptSnapshot { name, base: String::new() });
+    Ok(())
+}
+
 /// What the leader does for a mirror without a request.
 pub(super) enum Task {
     Start,
@@ -70,6 +80,8 @@ pub(super) enum Task {
     /// An admin has deleted or renamed the kept snapshot with this index.
     Forget(usize),
     Delete(String),
+    /// The round has ended without the file of this upload.
+    Abort(KeyName, UploadId),
     /// The bucket has no role and no snapshots any more, so saving it removes its rows.
     Leave,
 }
@@ -92,6 +104,9 @@ pub(super) fn next_task(view: &dyn Read, site: &Site, now_ms: u64) -> Result<Opt
     if let Some(incoming) = &mirror.incoming {
         return Ok(incoming.is_complete.then_some(Task::Finish(incoming.attempt)));
     }
+    if let Some((key, id)) = uploads::any(view, site.id)? {
+        return Ok(Some(Task::Abort(key, id)));
+    }
     if !site.role.sends() || mirror.outgoing.is_some() || !(mirror.is_due || has_changes(view, site)?) {
         return Ok((site.role == om::SiteRole::default() && snapshots.is_empty()).then_some(Task::Leave));
     }
@@ -108,13 +123,15 @@ pub(super) fn advance(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError>
         Some(Task::Finish(attempt)) => finish(tx, site, attempt)?,
         Some(Task::Forget(index)) => drop(site.state.mirror.kept.remove(index)),
         Some(Task::Delete(name)) => drop(snapshot::delete(tx, &site.address, &tx.caller.clone(), &name)?),
+        Some(Task::Abort(key, id)) => drop(upload::abort(tx, &site.address, &key, id)?),
         Some(Task::Start) => {
             // The other site may have used this time and sequence number, but in an earlier epoch.
             let prefix = format!("{PREFIX}{}-", site.role.epoch);
             let (snapshot, is_empty) = (create_snapshot(tx, site, &prefix)?, is_empty(tx.view, site)?);
             let (mirror, created_ms) = (&mut site.state.mirror, tx.stamp.now_ms);
             let (base, is_full) = (mirror.base.clone(), mirror.is_full_due);
-            mirror.outgoing = Some(om::MirrorRound { snapshot, created_ms, base, epoch: 0, is_empty, is_full });
+            mirror.outgoing =
+                Some(om::MirrorRound { snapshot, created_ms, base, is_empty, is_full, ..Default::default() });
             (mirror.is_due, mirror.is_full_due) = (false, false);
         }
     }
@@ -182,12 +199,22 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
     (mirror.outgoing, mirror.failure, mirror.failed_files, mirror.behind_since_ms) = Default::default();
     (mirror.accepts_any, site.role.peer_epoch) = (false, site.role.peer_epoch.max(round.epoch));
     let is_changed = has_changes(tx.view, site)?;
+    // The source's admin may delete the files that it has lost, whose only copies are here.
+    let is_damaged = round.damage > old.source_damage && !is_empty(tx.view, site)?;
+    if tx.has(Feature::SitePairs) {
+        site.state.mirror.source_damage = if round.damage == 0 { 0 } else { round.damage.max(old.source_damage) };
+    }
     let previous = match erases || is_changed && old.incoming.is_none() && !old.is_unwritten {
         true => keep_tree(tx, site, "kept-")?,
-        false => site.state.mirror.base.clone(),
+        false => {
+            if is_damaged && tx.has(Feature::SitePairs) {
+                keep_intact(tx, site)?;
+            }
+            site.state.mirror.base.clone()
+        }
     };
     let (attempt, is_full) = (tx.stamp.sequence, round.is_full || is_changed || !has_base);
-    let round = om::MirrorRound { base: site.state.mirror.base.clone(), is_full, ..round.clone() };
+    let round = om::MirrorRound { base: site.state.mirror.base.clone(), is_full, damage: 0, ..round.clone() };
     let first = IncomingRow { first_attempt: attempt, previous, ..IncomingRow::default() };
     site.state.mirror.incoming = Some(IncomingRow { round, attempt, ..old.incoming.unwrap_or(first) });
     Ok(())

@@ -94,12 +94,12 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
     let backlog = backlog(view, site, now_ms)?;
     let own = om::SiteProgress { complete_ms: backlog.complete_ms, kept_keys: state.kept, ..Default::default() };
     Ok(om::BucketSite {
-        is_behind: !backlog.is_empty || site.is_unconfirmed(),
+        is_behind: !backlog.is_empty || site.is_unconfirmed() || state.is_repair_due,
         is_scanning: state.scan_cursor.is_some(),
         lag_ms: status.lag_ms.max(now_ms.saturating_sub(backlog.oldest_ms)),
         pending_keys: state.ready,
         failed_keys: state.failed + mirror.failed_files,
-        error: backlog.error.unwrap_or_default(),
+        error: backlog.error.unwrap_or_else(|| state.repair_failure.clone()),
         progress: status.progress.take().or(Some(own)),
         ..status
     })

@@ -280,7 +280,7 @@ pub(in crate::core) fn with_failure(row: WorkRow, error: &Error, now_ms: u64) ->
     WorkRow { cause: Some(cause_row(error)), attempts: row.attempts.saturating_add(1), retry_ms, ..row }
 }
 
-pub(in crate::core) fn cause_row(error: &Error) -> CauseRow {
+pub(crate) fn cause_row(error: &Error) -> CauseRow {
     let fits = error.message.char_indices().take_while(|(index, _)| *index < MESSAGE_MAX);
     CauseRow { code: error.code as u32, message: fits.map(|(_, character)| character).collect() }
 }

@@ -13,7 +13,13 @@ fn remote(request: &om::PutRemote) -> super::Resource {
 /// Returns whether a request leaves the destination's data as it is.
 pub(super) const fn changes_no_data(request: &om::ApplyMirror) -> bool {
     use om::apply_mirror::Step;
-    matches!(request.step, None | Some(Step::Describe(_) | Step::Update(_) | Step::Digests(_)))
+    match &request.step {
+        Some(Step::Cluster(step)) => step.definitions.is_empty(),
+        step => matches!(
+            step,
+            None | Some(Step::Describe(_) | Step::Update(_) | Step::Digests(_) | Step::Lost(_) | Step::Hash(_))
+        ),
+    }
 }
 
 declare! { |r|

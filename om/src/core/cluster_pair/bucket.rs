@@ -1,0 +1,150 @@
+//! Creates and updates the replicas of a paired cluster's buckets, and starts to replicate to them.
+
+use std::collections::BTreeSet;
+
+use ozone_common::Error;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
+use ozone_proto::site::PAIR_USER;
+
+use super::definition::{self, Kind};
+use super::follow::{parse_acl, record};
+use super::{Received, refusal};
+use crate::core::CoreError;
+use crate::core::buckets::{bucket, job, setting};
+use crate::core::command::{Address, CreateBucket, InlinePolicy, Quota};
+use crate::core::site::{Site, roles};
+use crate::core::transaction::Tx;
+use crate::tables::acl::{self, PrefixRow};
+use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
+use crate::tables::cluster_pair::{ClusterRow, SharedRow, shared};
+use crate::tables::encode;
+use crate::tables::key::Pair;
+
+const fn layout(new: &om::SharedBucket) -> Layout {
+    if new.has_directories { Layout::FileSystemOptimized } else { Layout::ObjectStore }
+}
+
+fn link(new: &om::SharedBucket) -> Result<Option<Address>, Error> {
+    new.link.as_ref().map(|link| definition::address(&link.path())).transpose()
+}
+
+/// Creates a bucket without an owner. The next command, which can see it, gives it its definition.
+fn create(tx: &mut Tx<'_>, received: &Received, address: Address, new: &om::SharedBucket) -> Result<(), CoreError> {
+    let (replication, members) = received.placement;
+    let create = CreateBucket {
+        address,
+        owner: String::new(),
+        replication,
+        memory_durability: false,
+        inline: InlinePolicy::Auto,
+        layout: layout(new),
+        source: link(new)?,
+        quota: Quota::default(),
+        lock: None,
+        create_volume: false,
+        members,
+        settings: Vec::new(),
+        tags: Vec::new(),
+        root_mode: None,
+    };
+    let Op::Bucket(created) = bucket::create(tx, &create)? else { return Err(Error::internal("no bucket").into()) };
+    record(tx, &received.definition.name, Some(SharedRow { hash: 0, bucket_id: created.id }));
+    Ok(())
+}
+
+pub(super) fn put(tx: &mut Tx<'_>, received: &Received, new: &om::SharedBucket, hash: u64) -> Result<(), CoreError> {
+    let name = &received.definition.name;
+    let (path, known) = (Kind::split(name)?.1, shared(tx.view, name)?);
+    let address = definition::address(path)?;
+    let Some(old) = definition::bucket_row(tx.view, path)? else { return create(tx, received, address, new) };
+    let (id, mut site) = (BucketId(old.id), Site::get(tx.view, BucketId(old.id))?);
+    let is_new = known == Some(SharedRow { hash: 0, bucket_id: old.id });
+    if old.layout() != layout(new) || crate::core::buckets::link::target(&old)? != link(new)? {
+        return Err(refusal("the replica has one with another layout or another link; delete that"));
+    } else if old.link.is_none() && !is_new && !site.role.is_replica {
+        // Its own clients' objects would be mixed with the copies.
+        return Err(refusal(format!("it is not a replica; `ozone site demote {path}` there makes it one")));
+    } else if old.lock.is_some() && new.lock.is_none() {
+        return Err(refusal("only the replica has object lock, which cannot be turned off"));
+    }
+    let quota = new.quota.unwrap_or_default();
+    let is_versioned = old.link.is_none() && !new.has_directories;
+    tx.put_bucket(&BucketRow {
+        owner: new.owner.clone(),
+        versioning: if is_versioned { Versioning::Enabled as u32 } else { old.versioning },
+        posix_permissions: new.posix_permissions && new.has_directories,
+        lock: new.lock.filter(|_| is_versioned).map(|it| BucketLockRow {
+            mode: it.mode,
+            days: it.days,
+            years: it.years,
+        }),
+        quota_bytes: quota.bytes,
+        quota_names: quota.names,
+        admin_quota_bytes: quota.admin_bytes,
+        admin_quota_names: quota.admin_names,
+        acl: parse_acl(&new.acl)?,
+        prefix_acl_count: new.prefixes.len() as u64,
+        tags: new.tags.iter().map(|tag| Pair { name: tag.name.clone(), value: tag.value.clone() }).collect(),
+        ..old.clone()
+    })?;
+    if old.prefix_acl_count != 0 {
+        tx.batch.delete_range(acl::TABLE, acl::key(id, b""), acl::key(BucketId(old.id + 1), b""));
+    }
+    for prefix in &new.prefixes {
+        let row = PrefixRow { owner: prefix.owner.clone(), acl: parse_acl(&prefix.acl)? };
+        tx.batch.put(acl::TABLE, acl::key(id, &prefix.prefix), encode(&row));
+    }
+    record(tx, name, Some(SharedRow { hash, bucket_id: old.id }));
+    if old.link.is_some() {
+        return Ok(());
+    }
+    put_settings(tx, &site, new)?;
+    if site.state.mirror.writer.is_empty() {
+        PAIR_USER.clone_into(&mut site.state.mirror.writer);
+    }
+    site.role.is_replica = true;
+    site.save(tx)
+}
+
+/// The settings keep their authors, so that a user's rules have no more permissions after a failover.
+fn put_settings(tx: &mut Tx<'_>, site: &Site, new: &om::SharedBucket) -> Result<(), CoreError> {
+    let old = setting::all(tx.view, site.id)?;
+    let kinds: BTreeSet<_> = old.iter().map(|it| it.kind).chain(new.settings.iter().map(|it| it.kind)).collect();
+    for number in kinds.into_iter().filter(|kind| *kind != SettingKind::SiteRules as i32) {
+        let kind = SettingKind::try_from(number).ok().filter(|kind| *kind != SettingKind::Unspecified);
+        let kind = kind.ok_or_else(|| refusal("the replica's release does not know one of its settings"))?;
+        let wanted = new.settings.iter().find(|it| it.kind == number);
+        setting::put(tx, &site.address, &tx.caller.clone(), kind, wanted.map(|it| it.document.clone()))?;
+        let author = wanted.and_then(|it| it.author.clone());
+        job::record(tx, &author.clone().unwrap_or_default(), site.id, kind, author.is_some());
+    }
+    Ok(())
+}
+
+/// Deletes a link, or a replica that holds nothing. Any other bucket stays for an admin.
+pub(super) fn remove(tx: &mut Tx<'_>, path: &str) -> Result<(), CoreError> {
+    let Some(row) = definition::bucket_row(tx.view, path)? else { return Ok(()) };
+    let usage = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
+    let is_empty = usage.keys + usage.directories + usage.uploads + usage.versions + row.last_snapshot == 0;
+    if is_empty && (row.link.is_some() || row.site.is_some_and(|role| role.is_replica)) {
+        bucket::delete(tx, &definition::address(path)?)?;
+    }
+    Ok(())
+}
+
+/// Gives a bucket of the primary its rule when it is first shared, so that a later `stop` holds. Returns its ID.
+pub(super) fn start(tx: &mut Tx<'_>, pair: &ClusterRow, path: &str) -> Result<u64, CoreError> {
+    let Some(row) = definition::bucket_row(tx.view, path)? else { return Ok(0) };
+    let is_known = shared(tx.view, &Kind::Bucket.name(path))?.is_some_and(|known| known.bucket_id == row.id);
+    let mut site = Site::get(tx.view, BucketId(row.id))?;
+    if !is_known && row.link.is_none() && !site.role.has_rules && !site.role.is_read_only() {
+        let (address, is_mirror) = (site.address.clone(), site.is_mirror());
+        let interval_ms = Some(pair.interval_ms).filter(|ms| is_mirror && *ms != 0);
+        let destination = format!("{}{path}", pair.remote);
+        let rules = om::SiteRules::for_destination(&destination, &address.to_wire(), is_mirror, interval_ms);
+        roles::set_rules(tx, &mut site, &address, Some(&rules), None)?;
+        site.save(tx)?;
+    }
+    Ok(row.id)
+}

@@ -1,0 +1,238 @@
+//! Makes one name of the replica equal to the primary's, unless that would replace something that is the replica's own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use ozone_common::Error;
+use ozone_common::acl::{Entry, Right, Scope, Subject};
+use ozone_common::name::VolumeName;
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::{self as om, definition::Value};
+use ozone_proto::site::PAIR_USER;
+
+use super::definition::{self, Kind};
+use super::{Received, bucket, refusal};
+use crate::core::CoreError;
+use crate::core::buckets::{quota, volume as volumes};
+use crate::core::identity::{policy, tenant};
+use crate::core::transaction::Tx;
+use crate::tables::acl::AclRow;
+use crate::tables::cluster_pair::{self, ClusterRow, SharedRow, shared};
+use crate::tables::identity::{self, IdentityKind, IdentityRow};
+use crate::tables::secret::{self, SecretRow};
+use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
+use crate::tables::{decode, encode};
+
+/// Returns the shared names after `after` with their hashes, up to `last` if there is one.
+pub(crate) fn agreed(view: &dyn Read, after: &str, last: Option<&str>) -> Result<Vec<(String, SharedRow)>, CoreError> {
+    let start = Bound::Excluded(after.as_bytes().max(cluster_pair::PAIR));
+    let end = last.map_or(Bound::Unbounded, |last| Bound::Included(last.as_bytes()));
+    let rows = view.scan(cluster_pair::TABLE, start, end, Direction::Forward)?;
+    rows.map(|row| {
+        let (name, value) = row?;
+        Ok((String::from_utf8_lossy(&name).into_owned(), decode(cluster_pair::TABLE, value)?))
+    })
+    .collect()
+}
+
+/// Returns the names in the range of a page that the replica must be sent.
+pub(crate) fn compare(view: &dyn Read, page: &om::DefinitionPage) -> Result<Vec<String>, CoreError> {
+    let last = page.hashes.last().filter(|_| !page.is_last).map(|last| &*last.name);
+    let mut differing: BTreeSet<_> = agreed(view, &page.after, last)?.into_iter().map(|(name, _)| name).collect();
+    for om::DefinitionHash { name, hash } in &page.hashes {
+        let is_agreed = shared(view, name)?.is_some_and(|row| row.hash == *hash);
+        match is_agreed && definition::read_hash(view, name)? == *hash {
+            true => differing.remove(name),
+            false => differing.insert(name.clone()),
+        };
+    }
+    Ok(differing.into_iter().collect())
+}
+
+/// Orders the names to send. Keys are revoked before their users lose restrictions, each definition follows those that
+/// it needs, and nothing is removed while it is in use.
+pub(crate) fn in_order(names: BTreeSet<String>, defined: &BTreeMap<String, u64>) -> Vec<String> {
+    let (kept, removed): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| defined.contains_key(name));
+    let (early, late): (Vec<_>, Vec<_>) = removed.into_iter().rev().partition(|name| *name >= Kind::User.name(""));
+    [early, kept, late].concat()
+}
+
+pub(super) fn record(tx: &mut Tx<'_>, name: &str, row: Option<SharedRow>) {
+    match row {
+        Some(row) => tx.batch.put(cluster_pair::TABLE, name.as_bytes().to_vec(), encode(&row)),
+        None => tx.batch.delete(cluster_pair::TABLE, name.as_bytes().to_vec()),
+    }
+}
+
+/// Returns whether a user has access keys, and none of them or of her properties came from the other cluster.
+fn is_own_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
+    let mut keys = identity::get(view, IdentityKind::User, user)?.access_keys;
+    keys.extend(secret::get_owned(view, user, user)?.map(|_| user.to_owned()));
+    for name in keys.iter().map(|key| Kind::Key.name(key)).chain([Kind::User.name(user)]) {
+        if shared(view, &name)?.is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(!keys.is_empty())
+}
+
+/// Fails if taking a definition would replace or join something of this cluster's own.
+fn check_not_own(view: &dyn Read, new: &om::Definition, own_hash: u64) -> Result<(), CoreError> {
+    let reason = match shared(view, &new.name)? {
+        // A revocation always applies.
+        Some(_) if new.value.is_none() && Kind::split(&new.name)?.0 == Kind::Key => return Ok(()),
+        Some(SharedRow { hash, bucket_id }) if hash == own_hash || hash == 0 && bucket_id != 0 => return Ok(()),
+        Some(_) => "it was changed on the replica",
+        None if own_hash != 0 => "the replica has its own, which differs",
+        None => match definition::user_of(&new.name, new.value.as_ref()) {
+            Some(user) if is_own_user(view, user)? => "the replica has a user of its own with that name",
+            _ => return Ok(()),
+        },
+    };
+    Err(refusal(format!("{reason}; `ozone site demote / --force` there takes the primary's")))
+}
+
+pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> Result<(), CoreError> {
+    let new = &received.definition;
+    let (kind, own) = Kind::split(&new.name)?;
+    let (hash, own_hash) = (definition::hash(new.value.as_ref()), definition::read_hash(tx.view, &new.name)?);
+    if new.value.is_none() && shared(tx.view, &new.name)?.is_none() {
+        return Ok(());
+    }
+    if hash != own_hash {
+        if !pair.accepts_any {
+            check_not_own(tx.view, new, own_hash)?;
+        }
+        for om::DefinitionHash { name, hash } in &new.needs {
+            if definition::read_hash(tx.view, name)? != *hash {
+                return Err(refusal(format!("it needs {}, which differs", definition::describe(name))));
+            }
+        }
+    }
+    match (kind, new.value.clone()) {
+        (Kind::Bucket, Some(Value::Bucket(bucket))) => return bucket::put(tx, received, &bucket, hash),
+        (Kind::Bucket, None) => bucket::remove(tx, own)?,
+        (Kind::Volume, Some(Value::Volume(volume))) => put_volume(tx, &VolumeName::new(own)?, volume)?,
+        _ if hash == own_hash => {}
+        (Kind::Volume, None) => remove_volume(tx, &VolumeName::new(own)?)?,
+        (Kind::Policy, Some(Value::Policy(document))) => drop(policy::put_policy(tx, own, Some(document))?),
+        (Kind::Policy, None) => drop(policy::put_policy(tx, own, None)?),
+        (Kind::Group, Some(Value::Identity(group))) => put_identity(tx, IdentityKind::Group, own, group)?,
+        (Kind::Group, None) => put_identity(tx, IdentityKind::Group, own, Default::default())?,
+        (Kind::User, Some(Value::Identity(user))) => put_identity(tx, IdentityKind::User, own, user)?,
+        (Kind::User, None) => put_identity(tx, IdentityKind::User, own, Default::default())?,
+        (Kind::Key, Some(Value::Key(key))) => put_key(tx, own, Some((key, received)))?,
+        (Kind::Key, None) => put_key(tx, own, None)?,
+        _ => return Err(Error::invalid("its definition is of another kind").into()),
+    }
+    record(tx, &new.name, (hash != 0).then_some(SharedRow { hash, bucket_id: 0 }));
+    Ok(())
+}
+
+/// Records in the primary what the replica has taken.
+pub(super) fn confirm(tx: &mut Tx<'_>, pair: &ClusterRow, agreed: &om::DefinitionHash) -> Result<(), CoreError> {
+    let mut row = SharedRow { hash: agreed.hash, bucket_id: 0 };
+    match Kind::split(&agreed.name)? {
+        _ if agreed.hash == 0 => {}
+        (Kind::Bucket, path) => row.bucket_id = bucket::start(tx, pair, path)?,
+        // The other cluster writes here after a failover.
+        (Kind::Volume, own) => {
+            if let Some(volume) = volume::get(tx.view, own)? {
+                volumes::put(tx, &VolumeName::new(own)?, &VolumeRow { acl: with_pair(volume.acl.clone()), ..volume });
+            }
+        }
+        _ => {}
+    }
+    record(tx, &agreed.name, Some(row).filter(|row| row.hash != 0));
+    Ok(())
+}
+
+pub(super) fn parse_acl(entries: &[String]) -> Result<Vec<AclRow>, Error> {
+    entries.iter().map(|text| Ok(AclRow::from(&text.parse::<Entry>()?))).collect()
+}
+
+/// Returns a volume's ACL with the entry that the other cluster needs.
+fn with_pair(mut acl: Vec<AclRow>) -> Vec<AclRow> {
+    let (subject, rights) = (Subject::User(PAIR_USER.to_owned()), [Right::Read].into_iter().collect());
+    acl.retain(|entry| !definition::is_for_pair(entry));
+    acl.push(AclRow::from(&Entry { subject, rights, scope: Scope::Access }));
+    acl
+}
+
+fn put_volume(tx: &mut Tx<'_>, name: &VolumeName, new: om::SharedVolume) -> Result<(), CoreError> {
+    if !new.is_tenant && tenant::has_users(tx.view, name.as_str())? && tenant::is_tenant(tx.view, name.as_str())? {
+        return Err(refusal("its tenant still has users on the replica"));
+    }
+    let (old, quota) = (volume::get(tx.view, name.as_str())?, new.quota.unwrap_or_default());
+    let row = VolumeRow {
+        owner: new.owner,
+        tenant: new.is_tenant,
+        acl: with_pair(parse_acl(&new.acl)?),
+        quota_buckets: quota.names,
+        admin_quota_bytes: quota.admin_bytes,
+        admin_quota_buckets: quota.admin_names,
+        ..old.unwrap_or_else(|| volumes::new_row(tx, name, ""))
+    };
+    volumes::put(tx, name, &row);
+    match quota.bytes {
+        0 => tx.batch.delete(volume::USAGE, volume::key(name.as_str())),
+        quota => {
+            let usage = VolumeUsageRow { quota, ..quota::volume_usage(tx.view, name.as_str())? };
+            tx.batch.put(volume::USAGE, volume::key(name.as_str()), encode(&usage));
+        }
+    }
+    Ok(())
+}
+
+/// A volume that still has buckets or users stays, as this cluster's own.
+fn remove_volume(tx: &mut Tx<'_>, name: &VolumeName) -> Result<(), CoreError> {
+    let is_empty = volume::get(tx.view, name.as_str())?.is_some_and(|row| row.bucket_count == 0);
+    if is_empty && !tenant::has_users(tx.view, name.as_str())? {
+        tx.batch.delete(volume::TABLE, volume::key(name.as_str()));
+        tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
+    }
+    Ok(())
+}
+
+fn put_identity(tx: &mut Tx<'_>, kind: IdentityKind, name: &str, new: om::SharedIdentity) -> Result<(), CoreError> {
+    let old = identity::get(tx.view, kind, name)?;
+    policy::recount_attachments(tx, &old.policies, &new.policies)?;
+    let mut row = IdentityRow { policies: new.policies, is_restricted: new.is_restricted, ..old.clone() };
+    if kind == IdentityKind::User {
+        let (left, joined) = (BTreeSet::from_iter(&old.memberships), BTreeSet::from_iter(&new.groups));
+        for group in left.symmetric_difference(&joined) {
+            let mut members = identity::get(tx.view, IdentityKind::Group, group)?;
+            members.memberships.retain(|member| member != name);
+            members.memberships.extend(joined.contains(group).then(|| name.to_owned()));
+            policy::put_identity(tx, IdentityKind::Group, group, &members);
+        }
+        (row.role, row.suspended_until_ms) = (new.tenant_role, new.suspended_until_ms);
+        row.memberships = new.groups;
+    }
+    policy::put_identity(tx, kind, name, &row);
+    Ok(())
+}
+
+fn put_key(tx: &mut Tx<'_>, access_key: &str, new: Option<(om::SharedKey, &Received)>) -> Result<(), CoreError> {
+    let old = secret::get(tx.view, access_key)?;
+    if old.as_ref().is_some_and(|old| old.is_root) {
+        return Err(refusal("it is the replica's root credential"));
+    }
+    let owner = new.as_ref().map(|(key, _)| &*key.user);
+    let users = BTreeSet::from_iter(old.iter().map(|old| old.owner(access_key)).chain(owner));
+    // A user's row lists all her keys except the one that has her name.
+    for user in users.into_iter().filter(|user| *user != access_key) {
+        let mut row = identity::get(tx.view, IdentityKind::User, user)?;
+        row.access_keys.retain(|key| key != access_key);
+        row.access_keys.extend((owner == Some(user)).then(|| access_key.to_owned()));
+        policy::put_identity(tx, IdentityKind::User, user, &row);
+    }
+    let Some((om::SharedKey { user, created_ms, expires_ms }, received)) = new else {
+        tx.batch.delete(secret::TABLE, access_key.as_bytes().to_vec());
+        return Ok(());
+    };
+    let (user, encrypted) = (if user == access_key { String::new() } else { user }, received.encrypted_secret.clone());
+    let row = SecretRow { user, encrypted, created_ms, expires_ms, ..SecretRow::default() };
+    tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
+    Ok(())
+}

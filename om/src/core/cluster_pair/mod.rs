@@ -1,0 +1,109 @@
+//! Paired clusters: the *definitions* of the replica, which are its policies, groups, volumes, users, access keys and
+//! buckets, follow those of the primary (docs/internals/site-replication.md).
+//!
+//! ```text
+//!   definition   reads a name's definition and its hash
+//!   follow       decides whether the replica takes a definition, and applies it
+//!   bucket       applies the definition of a bucket
+//!   roles        which cluster sends, and the status
+//! ```
+//! Both clusters store the hash that each name had when they last agreed on it. A name that differs from that hash has
+//! been changed locally, and only an admin can have it replaced.
+
+mod bucket;
+pub(crate) mod definition;
+pub(crate) mod follow;
+#[cfg(test)]
+mod model_test;
+pub(crate) mod roles;
+
+use bytes::Bytes;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
+use crate::tables::Feature;
+use crate::tables::cluster_pair::ClusterRow;
+
+/// The cluster that sends a step.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    pub(crate) cluster: String,
+    pub(crate) epoch: u64,
+}
+
+/// A definition from the other cluster, with what this one adds.
+#[derive(Clone, Debug)]
+pub struct Received {
+    /// It has no secret.
+    pub(crate) definition: om::Definition,
+    pub(crate) encrypted_secret: Bytes,
+    /// The replication of a new bucket, and the number of OMs.
+    pub(crate) placement: (Replication, u32),
+}
+
+/// A command of the pair of clusters.
+#[derive(Clone, Debug)]
+pub enum ClusterCommand {
+    /// Makes, changes or ends the pair, or changes the cluster's role in it.
+    Change(om::change_site::Change),
+    /// Records the epoch of the other cluster.
+    NoteEpoch(u64),
+    /// In the replica, takes one step towards a definition.
+    Follow(Sender, Box<Received>),
+    /// In the replica, stores the end of a pass.
+    Receive(Sender, Box<om::ClusterReport>),
+    /// In the primary, records that the replica has a definition, and starts to replicate a new bucket.
+    Confirm(om::DefinitionHash),
+    /// In the primary, stores the end of a pass that began in this epoch, with the ID of the replica.
+    Finish(u64, String, Box<om::ClusterReport>),
+}
+
+pub(crate) fn require(view: &dyn Read) -> Result<ClusterRow, CoreError> {
+    ClusterRow::get(view)?.ok_or_else(|| refusal("the cluster is not paired; run `ozone site pair` there"))
+}
+
+fn refusal(reason: impl Into<String>) -> CoreError {
+    Error::new(ErrorCode::PreconditionFailed, reason.into()).into()
+}
+
+pub(crate) fn run(tx: &mut Tx<'_>, command: ClusterCommand) -> Result<Op, CoreError> {
+    tx.require(Feature::SitePairs, "pairing two clusters")?;
+    match command {
+        ClusterCommand::Change(change) => roles::change(tx, change)?,
+        ClusterCommand::NoteEpoch(epoch) => {
+            let mut pair = require(tx.view)?;
+            pair.role.peer_epoch = pair.role.peer_epoch.max(epoch);
+            pair.put(&mut tx.batch);
+        }
+        ClusterCommand::Follow(sender, received) => {
+            let pair = roles::admit(tx.view, &sender)?;
+            pair.put(&mut tx.batch);
+            follow::apply(tx, &pair, &received)?;
+        }
+        ClusterCommand::Receive(sender, report) => {
+            let pair = roles::admit(tx.view, &sender)?;
+            let accepts_any = pair.accepts_any && !report.was_forced;
+            ClusterRow { partner_mark: report.mark, accepts_any, report: *report, ..pair }.put(&mut tx.batch);
+        }
+        ClusterCommand::Confirm(agreed) => follow::confirm(tx, &require(tx.view)?, &agreed)?,
+        ClusterCommand::Finish(epoch, partner, report) => {
+            let pair = require(tx.view)?;
+            if pair.role.has_rules && pair.role.epoch == epoch {
+                ClusterRow { partner, report: *report, ..pair }.put(&mut tx.batch);
+            }
+        }
+    }
+    Ok(empty_response())
+}
+
+/// Has the next pass start at once, because this command has changed a definition.
+pub(in crate::core) fn note_change(tx: &mut Tx<'_>) -> Result<(), CoreError> {
+    if let Some(pair) = ClusterRow::get(tx.view)?.filter(|_| !tx.batch.is_empty()) {
+        ClusterRow { changed: tx.stamp.sequence, ..pair }.put(&mut tx.batch);
+    }
+    Ok(())
+}

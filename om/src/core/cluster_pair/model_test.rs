@@ -1,0 +1,234 @@
+//! Two clusters take random changes and switch their roles. A pass is made of the commands that the service proposes.
+
+use ozone_common::ErrorCode;
+use ozone_common::name::VolumeName;
+use ozone_common::replication::Replication;
+use ozone_proto::om::v1 as om;
+use ozone_proto::om::v1::change_site::{Change, Demote, Pair, Promote};
+
+use super::definition::{self, Kind};
+use super::{ClusterCommand, Received, Sender, follow, require};
+use crate::core::command::*;
+use crate::core::identity::policy;
+use crate::core::invariants;
+use crate::core::site::Site;
+use crate::core::test_support::{CoreFixture, address, bucket};
+use crate::tables::identity;
+use crate::tables::secret;
+use crate::tables::site::RemoteRow;
+
+const USERS: [&str; 4] = ["ann", "bob", "acme$ann", "acme$bob"];
+const KEYS: [&str; 7] = ["ann", "bob", "acme$ann", "acme$bob", "K0", "K1", "K2"];
+
+struct Cluster {
+    core: CoreFixture,
+    name: &'static str,
+}
+
+impl Cluster {
+    fn new(seed: u64, name: &'static str, is_replica: bool) -> Self {
+        let mut cluster = Self { core: CoreFixture::new(seed), name };
+        let remote = om::Remote { name: "other".into(), ..Default::default() };
+        cluster
+            .run(Command::Site(SiteCommand::PutRemote(Box::new(RemoteRow { remote, ..Default::default() }))))
+            .unwrap();
+        cluster.change(Change::Pair(Pair { remote: "other".into(), is_replica, ..Default::default() })).unwrap();
+        cluster
+    }
+
+    fn run(&mut self, command: Command) -> Result<(), ErrorCode> {
+        self.core.now_ms += 1;
+        let outcome = self.core.run_unapplied(CommandRequest::from(command));
+        self.core.apply(0);
+        outcome.map(drop)
+    }
+
+    fn change(&mut self, change: Change) -> Result<(), ErrorCode> {
+        self.run(Command::Cluster(ClusterCommand::Change(change)))
+    }
+
+    fn set_secret(&mut self, user: &str) {
+        self.run(Command::SetSecret { user: user.into(), secret_key: "secret".into() }).unwrap();
+    }
+
+    fn attach(&mut self, user: &str, policy: &str, document: &str) {
+        self.run(Command::PutPolicy { name: policy.into(), document: Some(document.into()) }).unwrap();
+        let change = IdentityChange::Attach(policy.into());
+        self.run(Command::ChangeIdentity { kind: IdentityKind::User, name: user.into(), change }).unwrap();
+    }
+
+    /// Many of these commands are invalid in the state that they find.
+    fn change_randomly(&mut self) {
+        let pick = |names: &[&str]| names[self.core.random_below(names.len())].to_owned();
+        let (user, group, policy) = (pick(&USERS), pick(&["dev", "ops"]), pick(&["read", "write"]));
+        let (acme, plain) = (VolumeName::new("acme").unwrap(), pick(&USERS[..2]));
+        let holder = if self.core.one_in(2) { (IdentityKind::User, &user) } else { (IdentityKind::Group, &group) };
+        let identity =
+            |(kind, name): (_, &String), change| Command::ChangeIdentity { kind, name: name.clone(), change };
+        let tenant = |change| Command::ChangeTenantUser {
+            tenant: acme.clone(),
+            user: plain.clone(),
+            change,
+            new_secret: "s".into(),
+        };
+        let place = address(&(pick(&["acme", "vol"]), pick(&["one", "two"])));
+        let admin = Caller { admin: true, ..Caller::default() };
+        let command = match self.core.random_below(17) {
+            0 => Command::PutPolicy { name: policy, document: Some(pick(&["a", "b"])) },
+            1 => Command::PutPolicy { name: policy, document: None },
+            2 | 3 => identity(holder, IdentityChange::Attach(policy)),
+            4 => identity(holder, IdentityChange::Detach(policy)),
+            5 => identity((IdentityKind::Group, &group), IdentityChange::AddUser(user.clone())),
+            6 => identity((IdentityKind::Group, &group), IdentityChange::RemoveUser(user.clone())),
+            7 => Command::SetSecret { user, secret_key: "secret".into() },
+            8 => Command::CreateAccessKey { user, access_key: pick(&KEYS[4..]), new_secret: "s".into(), expires_ms: 0 },
+            9 => Command::RevokeSecret { user, access_key: pick(&KEYS) },
+            10 => {
+                let changes = [UserChange::Suspend, UserChange::Resume, UserChange::Delete { is_federated: false }];
+                Command::ChangeUser { user, change: changes[self.core.random_below(3)] }
+            }
+            11 => Command::CreateVolume { volume: acme, owner: plain, quota: Quota::default(), tenant: true },
+            12 => tenant(TenantChange::Assign),
+            13 => tenant(TenantChange::Revoke),
+            14 => Command::CreateBucket(CreateBucket {
+                lock: Some(Default::default()),
+                ..bucket(place, &plain, Layout::ObjectStore)
+            }),
+            15 => Command::DeleteBucket { address: place },
+            _ => {
+                let document = self.core.one_in(2).then(|| pick(&["a", "b"]).into());
+                Command::PutSetting { address: place, caller: admin, kind: SettingKind::Policy, document }
+            }
+        };
+        assert_ne!(self.run(command), Err(ErrorCode::Internal));
+    }
+
+    /// Runs a pass, and returns the names that the replica has refused.
+    fn share(&mut self, replica: &mut Self) -> Vec<String> {
+        let pair = require(&self.core.store).unwrap();
+        let sender = Sender { cluster: self.name.into(), epoch: pair.role.epoch };
+        let own = ["site-pair".to_owned()];
+        let mut hashes = definition::list(&self.core.store, &pair, replica.name, &own).unwrap().hashes;
+        let listed = hashes.iter().map(|(name, hash)| om::DefinitionHash { name: name.clone(), hash: *hash }).collect();
+        let page = om::DefinitionPage { after: String::new(), hashes: listed, is_last: true };
+        let differing = follow::compare(&replica.core.store, &page).unwrap();
+        let mut refused = Vec::new();
+        for name in follow::in_order(differing.into_iter().collect(), &hashes) {
+            let definition = definition::with_needs(&self.core.store, name.clone()).unwrap();
+            let received = Received { definition, encrypted_secret: "secret".into(), placement: (Replication::ONE, 1) };
+            let command = Command::Cluster(ClusterCommand::Follow(sender.clone(), Box::new(received)));
+            if replica.run(command.clone()).and_then(|()| replica.run(command)).is_err() {
+                refused.push(name);
+            }
+        }
+        for (name, _) in follow::agreed(&self.core.store, "", None).unwrap() {
+            hashes.entry(name).or_insert(0);
+        }
+        for (name, hash) in hashes.into_iter().filter(|(name, _)| !refused.contains(name)) {
+            self.run(Command::Cluster(ClusterCommand::Confirm(om::DefinitionHash { name, hash }))).unwrap();
+        }
+        let was_forced = require(&replica.core.store).unwrap().accepts_any;
+        let report = om::ClusterReport { complete_ms: self.core.now_ms, was_forced, ..Default::default() };
+        replica.run(Command::Cluster(ClusterCommand::Receive(sender, Box::new(report)))).unwrap();
+        refused.iter().map(|name| definition::describe(name)).collect()
+    }
+
+    /// Returns what a gateway learns about each key, and each bucket's owner and policy.
+    fn observe(&self) -> Vec<String> {
+        assert_eq!(invariants::check(&self.core.store).unwrap(), [""; 0]);
+        let view = &self.core.store;
+        let key = |name: &str| {
+            let row = secret::get(view, name).unwrap()?;
+            let user = identity::get(view, IdentityKind::User, row.owner(name)).unwrap();
+            let documents = policy::documents(view, &user, &[]).unwrap();
+            Some(format!("{name} {} {documents:?} {} {}", row.owner(name), user.role, user.suspended_until_ms))
+        };
+        let bucket = |site: Site| {
+            let policy = crate::tables::setting::get(view, site.id, SettingKind::Policy).unwrap();
+            format!("{} {} {policy:?}", site.address, site.bucket.owner)
+        };
+        let mut all: Vec<_> =
+            Site::all(view).unwrap().into_iter().map(bucket).chain(KEYS.into_iter().filter_map(key)).collect();
+        all.sort();
+        all
+    }
+
+    fn switch_to(&mut self, other: &mut Self) {
+        for site in Site::all(&self.core.store).unwrap() {
+            self.run(Command::Site(SiteCommand::Change(site.address, Change::Demote(Demote::default())))).unwrap();
+        }
+        self.change(Change::Demote(Demote::default())).unwrap();
+        other.core.now_ms = other.core.now_ms.max(self.core.now_ms);
+        other.change(Change::Promote(Promote::default())).unwrap();
+        for site in Site::all(&other.core.store).unwrap() {
+            let rules = Some(om::SiteRules::for_destination("other", &site.address.to_wire(), false, None));
+            let rules =
+                rules.map(|rules| om::SiteRules { destination: site.address.to_wire().path()[1..].into(), ..rules });
+            let promote = Change::Promote(Promote { rules, force: true });
+            other.run(Command::Site(SiteCommand::Change(site.address, promote))).unwrap();
+        }
+    }
+}
+
+fn clusters(seed: u64) -> (Cluster, Cluster) {
+    (Cluster::new(seed, "east", false), Cluster::new(seed + 1, "west", true))
+}
+
+#[test]
+fn the_replica_admits_what_the_primary_does_through_switches() {
+    for seed in 0..20 {
+        let (mut primary, mut replica) = clusters(seed);
+        for round in 0..30 {
+            (0..primary.core.random_below(20)).for_each(|_| primary.change_randomly());
+            assert_eq!(primary.share(&mut replica), [""; 0], "seed {seed}, round {round}");
+            assert_eq!(primary.observe(), replica.observe(), "seed {seed}, round {round}");
+            if primary.core.one_in(4) {
+                primary.switch_to(&mut replica);
+                std::mem::swap(&mut primary, &mut replica);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_namesake_is_replaced_only_by_force_and_lends_no_permissions() {
+    let (mut east, mut west) = clusters(1);
+    east.attach("ann", "read", "narrow");
+    west.attach("carl", "read", "wide");
+    ["ann", "bob"].into_iter().for_each(|user| east.set_secret(user));
+    west.core.now_ms += 1000;
+    west.set_secret("bob");
+    let before = west.observe();
+    assert_eq!(east.share(&mut west), ["policy read", "user ann", "access key ann", "access key bob"]);
+    assert_eq!(west.observe(), before);
+    west.change(Change::Demote(Demote { force: true, ..Default::default() })).unwrap();
+    assert_eq!(east.share(&mut west), [""; 0]);
+    assert_eq!(east.observe(), west.observe());
+    assert!(!require(&west.core.store).unwrap().accepts_any);
+}
+
+#[test]
+fn a_revocation_holds_on_whichever_site_it_was_made() {
+    let (mut east, mut west) = clusters(1);
+    ["ann", "bob"].into_iter().for_each(|user| east.set_secret(user));
+    east.share(&mut west);
+    let revoke = |user: &str| Command::RevokeSecret { user: user.into(), access_key: String::new() };
+    west.run(revoke("ann")).unwrap();
+    west.set_secret("bob");
+    east.run(revoke("bob")).unwrap();
+    assert_eq!(east.share(&mut west), ["access key ann"]);
+    assert_eq!(west.observe(), [""; 0]);
+}
+
+#[test]
+fn a_bucket_of_the_replicas_own_takes_no_copies() {
+    let (mut east, mut west) = clusters(1);
+    let place = address(&("vol".into(), "one".into()));
+    let create = CreateBucket { lock: Some(Default::default()), ..bucket(place.clone(), "ann", Layout::ObjectStore) };
+    [&mut east, &mut west].into_iter().for_each(|site| site.run(Command::CreateBucket(create.clone())).unwrap());
+    assert_eq!(east.share(&mut west), [definition::describe(&Kind::Bucket.name("/vol/one"))]);
+    assert!(Site::all(&east.core.store).unwrap().is_empty());
+    west.run(Command::Site(SiteCommand::Change(place.clone(), Change::Demote(Demote::default())))).unwrap();
+    assert_eq!(east.share(&mut west), [""; 0]);
+    assert!(Site::find(&east.core.store, &place).unwrap().role.sends());
+}

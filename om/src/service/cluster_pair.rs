@@ -1,0 +1,288 @@
+//! Sends the definitions of a primary cluster to its replica in passes, and takes them there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, apply_mirror::Step, definition::Value};
+use ozone_proto::site::PAIR_USER;
+use ozone_s3_copy::Remote;
+use prost::Message;
+
+use super::site_probe::with_timeout;
+use super::{Context, Om};
+use crate::core::cluster_pair::definition::{self, Kind, Listing};
+use crate::core::cluster_pair::{self, ClusterCommand, Received, Sender, follow, roles};
+use crate::core::command::Command;
+use crate::core::site::{pair::has_history, remotes};
+use crate::core::work::queue::cause_row;
+use crate::log::Log;
+use crate::prepare::site::check_definition;
+use crate::tables::cluster_pair::ClusterRow;
+use crate::tables::marks::TIMELINE;
+use crate::tables::secret;
+
+/// The time after which a pass runs even without changes, so that both clusters notice the replica's own.
+const REFRESH_MS: u64 = 30_000;
+/// LIMIT: hashes in a page, and definitions and their bytes in a request.
+const HASHES_MAX: usize = 2000;
+const DEFINITIONS_MAX: usize = 64;
+const BYTES_MAX: usize = 2 << 20;
+/// LIMIT: the names that do not follow and that a report lists.
+const UNSHARED_MAX: usize = 100;
+/// LIMIT: commands of a pass in flight.
+const COMMANDS_MAX: usize = 64;
+
+/// One pass over all names.
+struct Pass<'a, L> {
+    om: &'a Om<L>,
+    remote: Arc<Remote>,
+    epoch: u64,
+    /// The names that do not follow, each with the reason.
+    unshared: BTreeMap<String, String>,
+}
+
+impl<L: Log> Pass<'_, L> {
+    async fn call(&self, step: om::ClusterStep) -> Result<om::ClusterReply, Error> {
+        let step =
+            Some(Step::Cluster(om::ClusterStep { cluster: self.om.cluster.to_string(), epoch: self.epoch, ..step }));
+        let request = om::ApplyMirror { bucket: Some(Default::default()), step, ..Default::default() };
+        let reply = with_timeout(self.remote.mirror(&request)).await?.cluster;
+        Ok(*reply.ok_or_else(|| Error::new(ErrorCode::NotSupported, "the other cluster needs O3 0.3"))?)
+    }
+
+    /// Returns the names in which the replica differs from `hashes`.
+    async fn compare(&self, hashes: &BTreeMap<String, u64>) -> Result<BTreeSet<String>, Error> {
+        let mut rest = hashes.clone().into_iter().map(|(name, hash)| om::DefinitionHash { name, hash }).peekable();
+        let (mut after, mut differing) = (String::new(), BTreeSet::new());
+        loop {
+            let hashes: Vec<_> = rest.by_ref().take(HASHES_MAX).collect();
+            let (is_last, last) = (rest.peek().is_none(), hashes.last().map(|last| last.name.clone()));
+            let after = std::mem::replace(&mut after, last.unwrap_or_default());
+            let page = Some(om::DefinitionPage { after, hashes, is_last });
+            differing.extend(self.call(om::ClusterStep { page, ..Default::default() }).await?.differing);
+            if is_last {
+                return Ok(differing);
+            }
+        }
+    }
+
+    /// Reads a definition with its secret. Fails if it cannot be sent, or has changed since it had `hash`.
+    async fn read(&self, name: String, hash: u64) -> Result<om::Definition, Error> {
+        let read = self.om.read_blocking(move |view| {
+            let key = name.strip_prefix(&Kind::Key.name("")).map(|key| secret::get(view, key)).transpose()?;
+            Ok((definition::with_needs(view, name)?, key.flatten()))
+        });
+        let (mut found, key) = read.await?;
+        if definition::hash(found.value.as_ref()) != hash {
+            return Err(Error::new(ErrorCode::KeyChanged, "it has changed during the pass"));
+        } else if found.encoded_len() > BYTES_MAX {
+            return Err(Error::invalid(format!("its settings exceed the maximum of {BYTES_MAX} bytes")));
+        } else if let Some(row) = key {
+            if !self.remote.endpoint().starts_with("https:") {
+                return Err(Error::invalid("a secret is sent only to an https endpoint"));
+            }
+            found.secret = self.om.secrets.reveal_text(row.secret_key, &row.encrypted)?;
+        }
+        Ok(found)
+    }
+
+    async fn flush(&mut self, definitions: &mut Vec<om::Definition>) -> Result<(), Error> {
+        if !definitions.is_empty() {
+            let reply =
+                self.call(om::ClusterStep { definitions: std::mem::take(definitions), ..Default::default() }).await?;
+            self.unshared.extend(reply.refused.into_iter().map(|refused| (refused.name, refused.reason)));
+        }
+        Ok(())
+    }
+
+    /// Sends the definitions of `differing`. Returns those that have changed meanwhile, which the next pass sends.
+    async fn send(
+        &mut self,
+        differing: BTreeSet<String>,
+        hashes: &BTreeMap<String, u64>,
+    ) -> Result<Vec<String>, Error> {
+        let (mut batch, mut changed) = (Vec::<om::Definition>::new(), Vec::new());
+        for name in follow::in_order(differing, hashes) {
+            let found = match hashes.get(&name) {
+                Some(hash) => self.read(name.clone(), *hash).await,
+                None => Ok(om::Definition { name: name.clone(), ..Default::default() }),
+            };
+            match found {
+                Ok(found) => batch.push(found),
+                Err(error) if error.code == ErrorCode::KeyChanged => changed.push(name),
+                Err(error) => drop(self.unshared.insert(name, error.message)),
+            }
+            if batch.len() == DEFINITIONS_MAX || batch.iter().map(Message::encoded_len).sum::<usize>() > BYTES_MAX / 2 {
+                self.flush(&mut batch).await?;
+            }
+        }
+        self.flush(&mut batch).await.map(|()| changed)
+    }
+
+    /// Records the names on which both clusters now agree.
+    async fn confirm(&mut self, hashes: BTreeMap<String, u64>, unsent: Vec<String>) -> Result<(), Error> {
+        let read = self.om.read_blocking(move |view| {
+            let mut news = hashes;
+            for (name, row) in follow::agreed(view, "", None)? {
+                match news.get(&name) {
+                    Some(hash) if *hash == row.hash && definition::bucket_id(view, &name)? == row.bucket_id => {
+                        news.remove(&name)
+                    }
+                    Some(_) => None,
+                    None => news.insert(name, 0),
+                };
+            }
+            Ok(news)
+        });
+        let mut news = read.await?;
+        news.retain(|name, _| !self.unshared.contains_key(name) && !unsent.contains(name));
+        let om = self.om;
+        let confirm = |(name, hash): (String, u64)| async move {
+            let outcome =
+                om.propose_cluster(ClusterCommand::Confirm(om::DefinitionHash { name: name.clone(), hash })).await;
+            outcome.err().map(|error| (name, error.message))
+        };
+        let failures: Vec<_> = stream::iter(news).map(confirm).buffer_unordered(COMMANDS_MAX).boxed().collect().await;
+        self.unshared.extend(failures.into_iter().flatten());
+        Ok(())
+    }
+}
+
+impl<L: Log> Om<L> {
+    async fn propose_cluster(&self, command: ClusterCommand) -> Result<(), Error> {
+        self.admit_change().await?;
+        self.log.propose_internal(Command::Cluster(command)).await.map(drop)
+    }
+
+    /// Returns the users that each site has for itself. A key of the other site's admin would make her one here.
+    fn own_users(&self) -> Vec<String> {
+        self.config.with_admins(|admins| admins.iter().cloned().chain([PAIR_USER.to_owned()]).collect())
+    }
+
+    /// Checks the other cluster, and runs a pass if one is due.
+    pub(crate) async fn share_definitions(&self) -> Result<(), Error> {
+        let read = self.read_blocking(|view| {
+            let pair = cluster_pair::require(view)?;
+            Ok((remotes::get(view, &pair.remote)?, pair))
+        });
+        let (remote, pair) = read.await?;
+        let mut pass =
+            Pass { om: self, remote: self.remote_client(remote)?, epoch: pair.role.epoch, unshared: BTreeMap::new() };
+        let found = pass.call(om::ClusterStep::default()).await?;
+        let (peer_epoch, now_ms) = (found.role.unwrap_or_default().epoch, self.now_ms());
+        if peer_epoch > pair.role.epoch {
+            return self.propose_cluster(ClusterCommand::NoteEpoch(peer_epoch)).await;
+        }
+        let is_fresh = now_ms.abs_diff(pair.report.complete_ms) < REFRESH_MS && pair.report.unshared_count == 0;
+        if is_fresh && found.sequence == pair.changed && !roles::is_behind(&pair) && !found.accepts_any {
+            return Ok(());
+        }
+        let (own_users, partner) = (self.own_users(), found.cluster.clone());
+        let read = self.read_blocking(move |view| {
+            let pair = cluster_pair::require(view)?;
+            if !found.accepts_any && !has_history(view, found.mark)? {
+                let text = "this cluster was restored, and the other may have newer users and revocations; promote \
+                            that, or run `ozone site demote / --force` there to continue from this one";
+                return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
+            }
+            let report = om::ClusterReport {
+                mark: TIMELINE.head(view)?.into(),
+                sequence: pair.changed,
+                complete_ms: now_ms,
+                is_final: pair.role.is_replica,
+                was_forced: found.accepts_any,
+                ..Default::default()
+            };
+            Ok((definition::list(view, &pair, &found.cluster, &own_users)?, report))
+        });
+        let (Listing { hashes, left_out }, mut report) = read.await?;
+        pass.unshared = left_out;
+        let unsent = pass.send(pass.compare(&hashes).await?, &hashes).await?;
+        pass.confirm(hashes, unsent).await?;
+        let unshared = pass.unshared.iter().take(UNSHARED_MAX).map(|(name, reason)| (name.clone(), reason.clone()));
+        report.unshared = unshared.map(|(name, reason)| om::Unshared { name, reason }).collect();
+        report.unshared_count = pass.unshared.len() as u64;
+        pass.call(om::ClusterStep { report: Some(report.clone()), ..Default::default() }).await?;
+        self.propose_cluster(ClusterCommand::Finish(pass.epoch, partner, Box::new(report))).await
+    }
+
+    /// Applies one of the primary's definitions.
+    async fn follow_definition(&self, sender: &Sender, mut definition: om::Definition) -> Result<(), Error> {
+        check_definition(&definition)?;
+        let user = definition::user_of(&definition.name, definition.value.as_ref());
+        if user.is_some_and(|user| self.own_users().iter().any(|own| own == user)) && definition.value.is_some() {
+            return Err(Error::invalid("its user is an admin of the replica, and each site has its own admins"));
+        }
+        let secret = std::mem::take(&mut definition.secret);
+        let encrypted_secret = match definition.value {
+            Some(Value::Key(_)) => self.secrets.encrypt(super::secret::check_secret(secret)?.as_bytes())?,
+            _ => Bytes::new(),
+        };
+        // A new bucket needs a second command.
+        let commands = 1 + usize::from(matches!(definition.value, Some(Value::Bucket(_))));
+        let placement = (self.bucket_replication("").await?, self.member_count());
+        let received = Box::new(Received { definition, encrypted_secret, placement });
+        for _ in 0..commands {
+            self.propose_cluster(ClusterCommand::Follow(sender.clone(), received.clone())).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a step that the primary has sent.
+    pub(super) async fn take_cluster_step(
+        &self,
+        context: &Context<'_>,
+        step: Option<Step>,
+    ) -> Result<Option<Box<om::ClusterReply>>, Error> {
+        // Pairing reserves the name, so no other user has it while the steps below succeed.
+        if context.identity.user != PAIR_USER {
+            return Err(Error::new(ErrorCode::PermissionDenied, "only the key of `ozone site pair` may send this"));
+        }
+        let Some(Step::Cluster(om::ClusterStep { cluster, epoch, page, definitions, report })) = step else {
+            return self.read_blocking(|view| cluster_pair::require(view).map(|_| None)).await;
+        };
+        let (own, sender) = (self.cluster.to_string(), Sender { cluster, epoch });
+        let (from, has_changes) = (sender.clone(), page.is_some() || !definitions.is_empty());
+        let read = self.read_blocking(move |view| {
+            let reply = roles::describe(view, own, &from)?;
+            if has_changes {
+                roles::admit(view, &from)?;
+            }
+            let differing = page.map(|page| follow::compare(view, &page)).transpose()?.unwrap_or_default();
+            Ok(om::ClusterReply { differing, ..reply })
+        });
+        let mut reply = read.await?;
+        for definition in definitions {
+            let name = definition.name.clone();
+            if let Err(error) = self.follow_definition(&sender, definition).await {
+                reply.refused.push(om::Unshared { name, reason: cause_row(&error).message });
+            }
+        }
+        if let Some(mut report) = report {
+            report.unshared.truncate(UNSHARED_MAX);
+            self.propose_cluster(ClusterCommand::Receive(sender, Box::new(report))).await?;
+        }
+        Ok(Some(Box::new(reply)))
+    }
+
+    /// Returns the status of the pair of clusters, if there is one. It lists its keys only for the first page.
+    pub(super) async fn cluster_status(&self, lists_keys: bool) -> Result<Option<om::BucketSite>, Error> {
+        let Some(row) = self.read_blocking(|view| Ok(ClusterRow::get(view)?)).await? else { return Ok(None) };
+        let (role, mut status) = (row.role, roles::status(row, self.now_ms()));
+        if !lists_keys {
+            status.keys.clear();
+        }
+        match &self.sites().last_pass {
+            _ if !role.sends() => {}
+            // After a restart, either cluster may have been restored. Only a check can tell.
+            None => status.is_behind = true,
+            // A demoted cluster that has sent everything needs the other no more.
+            Some(Err(error)) if status.is_behind || !role.is_replica => status.error.clone_from(error),
+            Some(_) => {}
+        }
+        Ok(Some(status))
+    }
+}

@@ -1,0 +1,146 @@
+//! Notices that this site has lost data, and runs the steps with which a pair repairs it from the other site.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::id::BlockId;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, BlockState, FsckPhase, om_request, om_response::Op};
+use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+
+use super::{Context, Om, decode_reply};
+use crate::core::command::{RewriteKey, SiteCommand};
+use crate::core::queries::read::KeyDetails;
+use crate::core::site::{Site, repair};
+use crate::fsck::Run;
+use crate::log::Log;
+use crate::prepare::convert;
+
+/// The time between two requests for the SCM's report, and the timeout of one.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the SCM has last reported about the containers that cannot be read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LostContainers {
+    count: u64,
+    /// When the count last rose. An earlier check has missed something.
+    rose_ms: u64,
+    next_report: Duration,
+}
+
+fn is_lost(run: &Run) -> impl Fn(BlockId) -> bool + use<> {
+    let findings = run.findings();
+    move |block| findings.state(block) == Some(BlockState::Lost)
+}
+
+impl<L: Log> Om<L> {
+    /// Asks the SCM for the lost containers if that is due. Without an answer, the last one stays.
+    pub(crate) async fn count_lost_containers(&self) {
+        let now = self.env.clock.boot();
+        if now < self.sites().lost.next_report {
+            return;
+        }
+        self.sites().lost.next_report = now + REPORT_INTERVAL;
+        let request = self.scm.call(scm_request::Op::ReplicationStatus(scm::ReplicationStatus {}));
+        let Ok(Ok(scm_response::Op::Replication(report))) = tokio::time::timeout(REPORT_TIMEOUT, request).await else {
+            return tracing::debug!("the SCM has not reported the health of its containers");
+        };
+        let (count, now_ms, mut sites) = (report.missing + report.unhealthy, self.now_ms(), self.sites());
+        if count > std::mem::replace(&mut sites.lost.count, count) {
+            sites.lost.rose_ms = now_ms;
+        }
+    }
+
+    fn latest_check(&self) -> Option<Arc<Run>> {
+        self.fsck.latest(self.log.state().term)
+    }
+
+    /// Returns a number that grows with the data that cannot be read, according to the SCM and the latest fsck.
+    pub(crate) fn damage(&self) -> u64 {
+        let blocks = self.latest_check().and_then(|run| run.status().totals).map_or(0, |totals| totals.lost_blocks);
+        self.sites().lost.count + blocks
+    }
+
+    /// Lists a bucket's lost objects. Starts fsck if the SCM knows of a loss that no check has covered.
+    pub(super) async fn list_lost(&self, site: Site, request: om::ListLost) -> Result<om::LostPage, Error> {
+        let LostContainers { count, rose_ms, .. } = self.sites().lost;
+        let covers = |status: om::FsckStatus| {
+            status.phase() != FsckPhase::Failed
+                && (count == 0 || status.scope.is_empty() && status.started_ms >= rose_ms)
+        };
+        match self.latest_check().filter(|run| covers(run.status())) {
+            None if count == 0 => return Ok(om::LostPage::default()),
+            None => drop(self.start_fsck(om::StartFsck::default()).await?),
+            Some(run) if run.phase() == FsckPhase::Done => {
+                let is_lost = is_lost(&run);
+                return self.read_blocking(move |view| repair::page(view, &site, &request.cursor, &is_lost)).await;
+            }
+            // Its findings decide nothing yet, and a resync of a healthy site must not wait for a routine check.
+            Some(_) if count == 0 && request.cursor.is_empty() && self.damage() == 0 => {
+                return Ok(om::LostPage::default());
+            }
+            Some(_) => {}
+        }
+        Ok(om::LostPage { is_checking: true, ..Default::default() })
+    }
+
+    async fn located(&self, context: &Context<'_>, details: KeyDetails) -> Result<Box<om::KeyFound>, Error> {
+        match decode_reply(self.locate_key(context, details, true, false).await?)? {
+            Op::KeyFound(found) => Ok(Box::new(found)),
+            _ => Err(Error::internal("a lookup has returned no key")),
+        }
+    }
+
+    /// Looks up the copy of an object that the other site has lost.
+    pub(super) async fn find_copy(
+        &self,
+        context: &Context<'_>,
+        site: Site,
+        lost: om::SiteObject,
+    ) -> Result<Box<om::KeyFound>, Error> {
+        if context.identity.is_site_worker {
+            let (bucket, key, version) = (Some(site.address.to_wire()), lost.copy.clone(), lost.version.clone());
+            let lookup = om::LookupKey { bucket: bucket.clone(), key, version, ..Default::default() };
+            self.check_replicated_read(&bucket, &om_request::Op::LookupKey(lookup)).await?;
+        }
+        self.located(context, self.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?).await
+    }
+
+    /// Gives a lost object the blocks of `restored`. Without those, describes the object if it is still lost.
+    pub(super) async fn restore_object(
+        &self,
+        context: &Context<'_>,
+        site: Site,
+        lost: om::SiteObject,
+        restored: Option<om::RewriteKey>,
+    ) -> Result<Option<Box<om::KeyFound>>, Error> {
+        let (address, key, version) = (site.address.clone(), lost.key.clone(), convert::version(&lost.version)?);
+        let details = self.read_blocking(move |view| repair::find(view, &site, lost.key, &lost.version)).await?;
+        let run = self.latest_check().filter(|run| run.phase() == FsckPhase::Done);
+        let run = run.ok_or_else(|| Error::new(ErrorCode::PreconditionFailed, "fsck no longer has its findings"))?;
+        // A CRC32C can be forged, so only this keeps the other site from changing intact data.
+        let is_lost = is_lost(&run);
+        if !details.blocks.iter().any(|(block, ..)| is_lost(*block)) {
+            return Ok(None);
+        } else if (details.info.length, details.info.modified_ms) != (lost.length, lost.modified_ms) {
+            return Err(Error::new(ErrorCode::KeyChanged, "it has changed since it was listed"));
+        }
+        let Some(restored) = restored else {
+            return self.located(context, KeyDetails { blocks: Vec::new(), ..details }).await.map(Some);
+        };
+        self.pool.record(&restored.blocks);
+        let rewrite = RewriteKey {
+            holder: context.identity.client,
+            address,
+            key: convert::key(key)?,
+            generation: restored.generation,
+            replication: details.info.replication.parse::<Replication>()?,
+            blocks: restored.blocks,
+            grants: convert::grants(restored.grants),
+        };
+        self.propose_site(SiteCommand::Restore(Box::new(rewrite), version)).await?;
+        Ok(None)
+    }
+}
