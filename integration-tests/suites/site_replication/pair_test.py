@@ -1,6 +1,7 @@
 """Two secure servers, whose remotes have the keys of a user without any policy, pair their buckets and switch."""
 
 import json
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
@@ -69,6 +70,21 @@ class Side:
         self.server.run(f"restore {self.server.directory}/backups --yes")
         self.boot()
 
+    def lose_blocks(self):
+        self.server.stop("server")
+        for container in list(self.server.directory.glob("**/containers/*")):
+            shutil.rmtree(container)
+        self.server.start()
+        wait_for("fsck finds lost blocks", self.lost_keys)
+
+    def differences(self):
+        buckets = json.loads(self.attempt("verify --all --content --json").stdout)
+        return {f"{bucket['bucket']}/{it['key']}": it["kind"] for bucket in buckets for it in bucket["differences"]}
+
+    def lost_keys(self):
+        report = json.loads(self.server.attempt("admin fsck --json").stdout or "{}")
+        return [it for it in report.get("affectedKeys", []) if it["state"] == "LOST"]
+
 
 @pytest.fixture
 def sides(servers):
@@ -120,15 +136,48 @@ def check_complete(primary, replica):
     assert {it["differentKeys"] for it in primary.site("verify --all")} == {0}
 
 
+def repair(primary, damaged):
+    """Takes all blocks of a site, and follows the manual. Only the versions that the primary has erased stay lost."""
+    for client in primary.clients.values():
+        client.put_object(Bucket="data", Key="large", Body=bytes(200_000))
+    primary.site("status --wait")
+    before = primary.view()
+    damaged.lose_blocks()
+    wait_for("no copy is complete", lambda: damaged is primary or not any(it["completeAt"] for it in primary.site("status")))
+    for volume in primary.clients:
+        primary.site(f"resync /{volume}/data")
+    wait_for("the repair ends", primary.differences, expected={})
+    for it in damaged.lost_keys():
+        assert it["versionId"] not in {entry["VersionId"] for entry in before[it["volume"]]}
+        damaged.clients[it["volume"]].delete_object(Bucket="data", Key=it["key"], VersionId=it["versionId"])
+    assert not damaged.lost_keys() and primary.view() == before
+    damaged.server.run("admin container prune --yes")
+    for volume in primary.clients:
+        primary.site(f"resync /{volume}/data")
+
+
+def fail_over_after_restore(primary, replica):
+    primary.site("status --wait")
+    before = primary.view()
+    primary.restore()
+    wait_for("the restore is reported", lambda: all("was restored" in str(it["error"]) for it in primary.site("status")))
+    replica.site(f"promote --all --replicate-to {primary.name}")
+    wait_for("the site is fenced", lambda: {it["role"] for it in primary.site("status")}, expected={"fenced"})
+    assert_failed(primary.attempt("status --wait"), "fenced")
+    primary.site("demote --all --writer mover")
+    assert replica.view() == before
+
+
 def test_a_complete_replica_shows_clients_what_the_primary_did(sides):
     (primary, replica), random = sides, Random(SEED)
     pair_all(primary, replica)
-    events = ["switch", "restore the replica", "set the rules again", "switch"] * (4 if IS_LONG else 1)
+    events = ["switch", "restore the replica", "set the rules again", "switch", "restore the primary", "lose blocks"]
+    events *= 4 if IS_LONG else 1
     random.shuffle(events)
     for event in events:
         print(event)
-        if event == "restore the replica":
-            replica.back_up()
+        if event.startswith("restore"):
+            (primary if event == "restore the primary" else replica).back_up()
         for client in primary.clients.values():
             change(client, random)
         if event == "switch":
@@ -140,6 +189,11 @@ def test_a_complete_replica_shows_clients_what_the_primary_did(sides):
             primary.site("status --wait")
             replica.restore()
             wait_for("the copy is whole again", lambda site=primary: site.attempt("verify --all").returncode == 0)
+        elif event == "restore the primary":
+            fail_over_after_restore(primary, replica)
+            primary, replica = replica, primary
+        elif event == "lose blocks":
+            repair(primary, random.choice(sides))
         else:
             primary.site("stop /acme/data")
             change(primary.clients["acme"], random)

@@ -1,0 +1,185 @@
+"""Two secure clusters are paired and switched with the manual's commands, and applications change only their address."""
+
+import json
+import re
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+
+import hdfs_native
+import pytest
+from botocore.exceptions import ClientError
+
+from harness import ROOT, s3
+from harness.hadoop import class_path
+from harness.manual import code_block
+from harness.program import assert_failed, give_files, run
+from harness.tools import self_signed_certificate
+from harness.wait import TIMEOUT, wait_for
+from suites.s3_import.histories import observe
+
+PAGE = "site-replication.md"
+ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
+EXPIRY = {"Rules": [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 30}}]}
+
+
+def policy(effect, action, resource, **more):
+    statement = {"Effect": effect, "Action": action, "Resource": f"arn:aws:s3:::{resource}", **more}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+
+class Sites:
+    def __init__(self, servers, directory):
+        self.east, self.west = both = servers(2)
+        self.directory = directory
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self.start, both))
+        (directory / "pair.secret").write_text(secrets.token_hex(32))
+
+    @staticmethod
+    def start(server):
+        server.run(f"init --managers {server.address}")
+        self_signed_certificate(server.directory / "s3", server.address)
+        server.configure("om", 'replication = "RATIS/ONE"')
+        server.configure("s3", 'tls_certificate = "s3.pem"\ntls_key = "s3.key"')
+        server.configure("fs", 'simple_auth_networks = ["127.0.0.0/8"]')
+        give_files(server.directory)
+        server.start()
+        server.run(f"health --wait {TIMEOUT}s")
+
+    def follow(self, heading, *, scheme="https"):
+        """Runs the `ozone` commands of a section of the manual."""
+        block = code_block(f"{PAGE}#{heading}").replace("pair.secret", str(self.directory / "pair.secret"))
+        for name in ("east", "west"):
+            server = getattr(self, name)
+            port = 9879 if scheme == "https" else 9878
+            block = block.replace(f"https://{name}.example.com:9879", f"{scheme}://{server.address}:{port}")
+            block = block.replace(f"{name}-s3-ca.pem", str(server.directory / "s3.pem"))
+        for name, commands in re.findall(r"^# on (east|west)\n((?:ozone .*\n)+)", block, flags=re.MULTILINE):
+            for line in commands.splitlines():
+                done = getattr(self, name).attempt(line + " --every 1s" * line.startswith("ozone site pair"))
+                assert done.returncode == 0 and "missing" not in done.stderr, f"{line}\n{done.stdout}{done.stderr}"
+
+    def unshared(self):
+        return {entry["key"]: entry["reason"] for entry in self.east.json("site status / --keys")}
+
+
+@pytest.fixture
+def sites(servers, directory):
+    return Sites(servers, directory)
+
+
+@pytest.fixture(scope="session")
+def hadoop():
+    return class_path("hadoop-versions", "hadoop.version=3.5.0")
+
+
+def create(client, bucket):
+    client.create_bucket(Bucket=bucket)
+    client.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+
+
+def is_refused(call, **arguments):
+    try:
+        call(**arguments)
+    except ClientError as error:
+        return error.response["ResponseMetadata"]["HTTPStatusCode"] == 403
+    return False
+
+
+def count_words(server, hadoop, directory, output):
+    """Runs the job, and returns its result."""
+    address, source = f"hdfs://{server.address}:8020", ROOT / "integration-tests/clients/hadoop-versions/WordCount.java"
+    java = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-cp", hadoop]
+    run([*java, source, address, "/user/etl/in", f"/user/etl/{output}", directory / "job"], {"HADOOP_USER_NAME": "etl"})
+    with hdfs_native.Client(address).read(f"/user/etl/{output}/part-r-00000") as result:
+        return result.read().decode()
+
+
+def write_input(server, name, text):
+    with hdfs_native.Client(f"hdfs://{server.address}:8020").create(f"/user/etl/in/{name}") as file:
+        file.write(text.encode())
+
+
+def test_the_drill_moves_an_s3_application_and_a_hadoop_job(hadoop, sites, directory, monkeypatch):
+    monkeypatch.setenv("HADOOP_USER_NAME", "etl")
+    east, west = sites.east, sites.west
+    owner, reader = east.access_key("app"), east.access_key("reader")
+    east.run("tenant create acme")
+    tenant = s3.exported(east.run("tenant user assign bob --tenant acme"))
+    (declared := directory / "declared.toml").write_text(
+        f"[policies.reports]\ndocument = '{policy('Allow', 's3:GetObject', 'shop/reports/*')}'\n"
+        '[groups.analysts]\nusers = ["reader"]\npolicies = ["reports"]\n'
+    )
+    east.run(f"apply {declared}")
+    create(app := east.s3(owner), "shop")
+    app.put_bucket_encryption(Bucket="shop", ServerSideEncryptionConfiguration=ENCRYPTION)
+    app.put_bucket_lifecycle_configuration(Bucket="shop", LifecycleConfiguration=EXPIRY)
+    app.put_bucket_policy(Bucket="shop", Policy=policy("Deny", "s3:GetObject*", "shop/private/*", Principal="*"))
+    for key in ("reports/1", "private/1"):
+        app.put_object(Bucket="shop", Key=key, Body=b"one")
+    assert not list(hdfs_native.Client(f"hdfs://{east.address}:8020").list_status("/"))
+    east.run("fs -mkdir -p /s3v/hdfs/user/etl")
+    east.run("fs -chown etl /s3v/hdfs/user/etl")
+    write_input(east, "1", "a b a")
+    assert count_words(east, hadoop, directory, "first") == "a\t2\nb\t1\n"
+    sites.follow("Pair two clusters")
+    create(east.s3(tenant), "shop")
+    east.s3(tenant).put_object(Bucket="shop", Key="own", Body=b"acme")
+
+    def check(server, number):
+        client, limited = server.s3(owner), server.s3(reader)
+        assert client.put_object(Bucket="shop", Key=f"new/{number}", Body=b"x")["ServerSideEncryption"] == "AES256"
+        assert client.get_bucket_lifecycle_configuration(Bucket="shop")["Rules"] == EXPIRY["Rules"]
+        assert limited.get_object(Bucket="shop", Key="reports/1")["Body"].read() == b"one"
+        assert is_refused(client.get_object, Bucket="shop", Key="private/1")
+        assert is_refused(limited.get_object, Bucket="shop", Key=f"new/{number}")
+        assert client.list_objects_v2(Bucket="shop")["KeyCount"] == 1 + number
+        assert [it["Key"] for it in observe(server.s3(tenant), "shop")] == ["own"]
+        write_input(server, str(number), "b")
+        assert count_words(server, hadoop, directory, f"run{number}") == f"a\t2\nb\t{number}\n"
+
+    sites.follow("Run a drill")
+    check(west, 2)
+    # What changes during the drill goes back too. The owner's rules are still her own.
+    west.s3(owner).put_bucket_lifecycle_configuration(Bucket="shop", LifecycleConfiguration=EXPIRY)
+    create(west.s3(late := west.access_key("late")), "late")
+    west.s3(late).put_object(Bucket="late", Key="k", Body=b"late")
+    sites.follow("Switch back")
+    check(east, 3)
+    assert east.s3(late).get_object(Bucket="late", Key="k")["Body"].read() == b"late"
+    assert not any(it["differingSettings"] for it in east.json("site status --wait"))
+    assert {it["differentKeys"] for it in east.json("site verify --all --content")} == {0}
+
+    east.run("s3 revokesecret -u late")
+    east.run("s3 user suspend reader")
+    east.json("site status --wait")
+    wait_for("the revoked key is refused", lambda: is_refused(west.s3(late).get_object, Bucket="late", Key="k"))
+    wait_for("the user is suspended", lambda: is_refused(west.s3(reader).get_object, Bucket="shop", Key="reports/1"))
+
+
+def test_what_cannot_follow_is_named_and_nothing_local_is_replaced(sites):
+    east, west = sites.east, sites.west
+    theirs, ours = west.access_key("alice"), east.access_key("alice")
+    for client, text in [(west.s3(theirs), b"west"), (east.s3(ours), b"east")]:
+        create(client, "both")
+        client.put_object(Bucket="both", Key="k", Body=text)
+    east.s3(ours).create_bucket(Bucket="scratch")
+    admin = east.access_key(east.json("whoami")["user"])
+    sites.follow("Pair two clusters", scheme="http")
+    expected = {"access key alice": "https", "bucket /s3v/both": "not a replica", "bucket /s3v/scratch": "versioning"}
+    wait_for("the names are reported", lambda: set(sites.unshared()), expected=set(expected))
+    assert all(cause in sites.unshared()[name] for name, cause in expected.items())
+    assert "SITE_FAILING" in west.attempt("admin status --json").stdout
+
+    sites.follow("Pair two clusters")
+    wait_for("the secret is sent", lambda: "has its own" in sites.unshared()["access key alice"])
+    assert west.s3(theirs).get_object(Bucket="both", Key="k")["Body"].read() == b"west"
+    west.run("site demote / --force")
+    wait_for("the key is replaced", lambda: not is_refused(west.s3(ours).list_buckets))
+    assert is_refused(west.s3(admin).list_buckets)
+    assert len(observe(west.s3(ours), "both")) == 1
+    assert "did not follow" in west.attempt("site promote --all").stderr
+    wait_for("east is fenced", lambda: east.json("site status /")[0]["role"], expected="fenced")
+    assert_failed(east.attempt("site remote delete west"), "unpair")
+    east.run("site unpair")
+    east.run("site remote delete west")
