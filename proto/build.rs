@@ -74,6 +74,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Unboxed, these rare messages would enlarge all others.
     let builder = tonic_prost_build::configure()
         .boxed(".ozone.om.v1.OmRequest.op.apply_mirror")
+        .boxed(".ozone.om.v1.VerifySite.own")
+        .boxed(".ozone.om.v1.SiteVerified.found")
         .boxed(".ozone.om.v1.MirrorReply.upload")
         .boxed(".ozone.om.v1.MirrorReply.cluster")
         .boxed(".ozone.om.v1.MirrorReply.found")

@@ -1,5 +1,7 @@
 //! The meaning of the roles and rules of site replication, on which the OM and its clients must agree.
 
+use ozone_common::ErrorCode;
+
 use crate::om::v1::site_rules::Rule;
 use crate::om::v1::{BucketAddress, SitePartner, SiteRole, SiteRules};
 
@@ -11,6 +13,14 @@ pub const PAIR_USER: &str = "site-pair";
 
 /// LIMIT: bytes in an `ObjectRange`, so that hashing it fits into one request.
 pub const RANGE_LENGTH_MAX: u64 = 64 << 20;
+
+/// Returns whether the lookup of a `SiteObject` has failed because that was deleted or replaced.
+pub const fn is_gone(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::KeyNotFound | ErrorCode::VersionNotFound | ErrorCode::SnapshotNotFound | ErrorCode::KeyChanged
+    )
+}
 
 impl BucketAddress {
     /// Returns whether the address stands for the pair of clusters.

@@ -164,7 +164,7 @@ fn way_back(site: &om::BucketSite, to: &str, every: Option<TimeSpan>) -> Option<
 
 /// Waits until the new buckets of a paired cluster have their rules and know their partners, or have failed.
 async fn await_new_buckets(connection: &Connection) -> Result<()> {
-    let Some(remote) = paired_remote(connection).await? else { return Ok(()) };
+    let Some(om::BucketSite { remote, .. }) = cluster_pair(connection).await? else { return Ok(()) };
     let is_busy = |site: &om::BucketSite| {
         let is_new = site.remote == remote && site.role.is_some_and(|role| role.sends()) && !site.can_switch;
         site.error.is_empty() && if is_cluster(site) { site.is_behind } else { is_new }
@@ -172,8 +172,16 @@ async fn await_new_buckets(connection: &Connection) -> Result<()> {
     wait(connection, &[], is_busy).await.map(drop)
 }
 
-async fn paired_remote(connection: &Connection) -> Result<Option<String>> {
-    Ok(fetch(connection, &[]).await?.into_iter().find(is_cluster).map(|pair| pair.remote))
+/// Returns the status of the pair of clusters, if there is one.
+async fn cluster_pair(connection: &Connection) -> Result<Option<om::BucketSite>> {
+    Ok(fetch(connection, &[]).await?.into_iter().find(is_cluster))
+}
+
+/// Returns the remote of the paired cluster, unless `site` has nothing to do with that or has a rule for another.
+fn paired_remote<'a>(pair: &'a om::BucketSite, site: &om::BucketSite) -> Option<&'a String> {
+    let cluster = pair.partner.as_ref().map(|partner| &partner.cluster);
+    let is_shared = !site.is_leftover && site.partner.as_ref().is_none_or(|partner| Some(&partner.cluster) == cluster);
+    (is_shared && (site.remote.is_empty() || site.remote == pair.remote)).then_some(&pair.remote)
 }
 
 impl Site {
@@ -216,7 +224,11 @@ impl Command {
             }
             Self::Promote { selection, replicate_to, every, force, yes } => {
                 let names_bucket = replicate_to.as_ref().is_some_and(|to| to.contains('/'));
-                let replicate_to = replicate_to.or(paired_remote(connection).await?);
+                let pair = cluster_pair(connection).await?;
+                let remote_for = |site: &om::BucketSite| {
+                    let paired = || pair.as_ref().and_then(|pair| paired_remote(pair, site));
+                    replicate_to.as_ref().or_else(paired).filter(|_| !is_cluster(site))
+                };
                 let choose = async |site: &om::BucketSite| {
                     if is_cluster(site) {
                         return Ok(switch::for_promotion(site, ""));
@@ -227,9 +239,8 @@ impl Command {
                 };
                 let chosen = selection.choose(connection, choose).await?;
                 ensure!(!names_bucket || chosen.sites.len() == 1, "--replicate-to names one bucket for several");
-                let guesses =
-                    |site: &&om::BucketSite| site.partner.is_none() && site.destination.is_empty() && !is_cluster(site);
-                for site in chosen.sites.iter().filter(guesses).filter(|_| replicate_to.is_some() && !names_bucket) {
+                let guesses = |site: &&om::BucketSite| site.partner.is_none() && site.destination.is_empty();
+                for site in chosen.sites.iter().filter(guesses).filter(|it| remote_for(it).is_some() && !names_bucket) {
                     let bucket = SiteStatus::from(site).bucket;
                     print_stderr(format_args!(
                         "warning: {bucket}: it has no partner, so the way back goes by its name"
@@ -237,8 +248,7 @@ impl Command {
                 }
                 chosen.confirm_promotion(yes)?;
                 let change = |site: &om::BucketSite| {
-                    let rules =
-                        replicate_to.as_ref().filter(|_| !is_cluster(site)).and_then(|to| way_back(site, to, every));
+                    let rules = remote_for(site).and_then(|to| way_back(site, to, every));
                     Change::Promote(Promote { rules, force })
                 };
                 let outcome = chosen.change(connection, change).await?;

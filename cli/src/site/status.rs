@@ -33,13 +33,14 @@ pub struct StatusArgs {
 
 impl StatusArgs {
     pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
+        let is_named = self.bucket.is_some();
         let is_failing =
             |site: &om::BucketSite| !site.error.is_empty() && site.role.is_some_and(|it| !it.is_read_only());
         let is_busy = |site: &om::BucketSite| self.wait && (site.is_behind || is_failing(site));
         let sites = wait(connection, self.bucket.as_slice(), is_busy).await?;
         if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }?;
-        let is_stuck = |site: &&om::BucketSite| site.role.is_some_and(|role| !role.sends() && !role.receives());
-        match sites.iter().filter(|_| self.wait).find(is_stuck).map(SiteStatus::from) {
+        let is_stuck = |role: om::SiteRole| role.is_fenced() || is_named && !role.sends() && !role.receives();
+        match sites.iter().find(|site| self.wait && site.role.is_some_and(is_stuck)).map(SiteStatus::from) {
             Some(site) => bail!("{} cannot become current, because it is fenced or has no rule", site.bucket),
             None => Ok(()),
         }

@@ -42,6 +42,7 @@ pub struct Chosen {
 pub fn for_promotion(site: &om::BucketSite, owner: &str) -> Choice {
     let role = site.role.unwrap_or_default();
     match &site.partner {
+        _ if site.is_leftover => Choice::Skip,
         _ if role.is_replica => Choice::Take,
         _ if role.is_fenced() => Choice::LeaveOut("it is fenced, and lacks the other site's changes; demote it first"),
         Some(source) if role.receives() && source.owner == owner => Choice::Take,
@@ -72,6 +73,11 @@ impl Selection {
     ) -> Result<Chosen> {
         let mut chosen = Chosen { sites: Vec::new(), is_complete: true };
         for site in fetch(connection, &self.buckets).await? {
+            if self.all && super::is_cluster(&site) && site.failed_keys != 0 {
+                let names = count(site.failed_keys, "name");
+                print_stderr(format_args!("left out {names} that did not follow; see `ozone site status / --keys`"));
+                chosen.is_complete = false;
+            }
             match if self.all { choose(&site).await? } else { Choice::Take } {
                 Choice::Take => chosen.sites.push(site),
                 Choice::Skip => {}

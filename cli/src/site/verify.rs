@@ -81,7 +81,7 @@ async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: b
     let mut result = Verified { bucket: SiteStatus::from(site).bucket, ..Verified::default() };
     let (bucket, mut next) = (&site.bucket.clone().unwrap_or_default(), Some(Bytes::new()));
     while let Some(after) = next {
-        let request = om::VerifySite { bucket: site.bucket.clone(), after, lists_objects, range: None };
+        let request = om::VerifySite { bucket: site.bucket.clone(), after, lists_objects, ..Default::default() };
         let page = connection.client.verify_site(&connection.context(), request).await?;
         result.equal_keys += page.equal_keys;
         result.pending_keys += page.pending_keys;

@@ -21,7 +21,8 @@ pub struct SiteStatus {
     /// `primary`, `replica`, `fenced`, or `destination` for a copy that also takes ordinary writes.
     #[schema(value_type = String)]
     pub role: &'static str,
-    /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`.
+    /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`. A replica
+    /// is a `leftover` if the paired cluster has deleted its bucket.
     #[schema(value_type = String)]
     pub state: &'static str,
     /// The remote and its bucket, if the bucket has a rule.
@@ -73,15 +74,17 @@ impl From<&om::BucketSite> for SiteStatus {
             (site.is_scanning, "scanning"),
             (site.is_behind, "behind"),
             (site.is_receiving, "receiving"),
+            (site.is_leftover, "leftover"),
             (role.sends(), "current"),
         ];
         let kept = |it: &om::KeptSnapshot| KeptSnapshot { name: it.name.clone(), base: present(&it.base) };
         let om::SiteProgress { complete_ms, differing_settings, .. } = site.progress.clone().unwrap_or_default();
-        let partner = site.partner.as_ref();
+        let partner = site.partner.as_ref().filter(|partner| partner.bucket.is_some());
         // A rule need not name the volume.
         let path =
             partner.filter(|it| !site.is_destination && it.bucket.as_ref().is_some_and(|it| it.volume != S3_VOLUME));
-        let path = path.map_or(format!("/{}", site.destination), om::SitePartner::path);
+        let named = present(&site.destination).map(|name| format!("/{name}"));
+        let path = path.map(om::SitePartner::path).or(named).unwrap_or_default();
         Self {
             bucket: site.bucket.as_ref().map(om::BucketAddress::path).unwrap_or_default(),
             role: role.name(),

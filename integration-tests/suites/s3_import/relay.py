@@ -9,8 +9,11 @@ from urllib.parse import urlsplit
 
 
 @contextmanager
-def relay(store, change):
-    """Yields `store` behind a relay. `change` returns what is sent for a chunk of a response, or None to disconnect."""
+def relay(store, change, watch=bytes):
+    """Yields `store` behind a relay. `change` returns what is sent for a chunk of a response, or None to disconnect.
+
+    `watch` does the same for requests.
+    """
     url = urlsplit(store.endpoint)
 
     class Handler(socketserver.BaseRequestHandler):
@@ -20,7 +23,7 @@ def relay(store, change):
                 while True:
                     sender = select.select([server, self.request], [], [])[0][0]
                     data = sender.recv(1 << 20)
-                    if not (data := change(data) if sender is server else data):
+                    if not (data := change(data) if sender is server else watch(data)):
                         return
                     (self.request if sender is server else server).sendall(data)
 

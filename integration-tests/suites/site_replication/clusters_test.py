@@ -15,7 +15,8 @@ from harness.manual import code_block
 from harness.program import assert_failed, give_files, run
 from harness.tools import self_signed_certificate
 from harness.wait import TIMEOUT, wait_for
-from suites.s3_import.histories import observe
+from suites.s3_import.histories import listing, observe
+from suites.site_replication.pair_test import Side
 
 PAGE = "site-replication.md"
 ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
@@ -178,8 +179,63 @@ def test_what_cannot_follow_is_named_and_nothing_local_is_replaced(sites):
     wait_for("the key is replaced", lambda: not is_refused(west.s3(ours).list_buckets))
     assert is_refused(west.s3(admin).list_buckets)
     assert len(observe(west.s3(ours), "both")) == 1
-    assert "did not follow" in west.attempt("site promote --all").stderr
+    assert_failed(west.attempt("site promote --all"), "left out 2 names")
     wait_for("east is fenced", lambda: east.json("site status /")[0]["role"], expected="fenced")
     assert_failed(east.attempt("site remote delete west"), "unpair")
     east.run("site unpair")
     east.run("site remote delete west")
+
+
+def erase(client, bucket):
+    for entry in listing(client, bucket)[0]:
+        client.delete_object(Bucket=bucket, Key=entry["Key"], VersionId=entry["VersionId"])
+    client.delete_bucket(Bucket=bucket)
+
+
+def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_else_its_data(sites):
+    east, west = sites.east, sites.west
+    alice, bob = east.access_key("alice"), east.access_key("bob")
+    for bucket in ("again", "taken", "gone", "stopped", "excluded"):
+        create(east.s3(alice), bucket)
+        east.s3(alice).put_object(Bucket=bucket, Key="old", Body=b"alice")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    west.stop("server")
+    for bucket, keys in [("again", alice), ("taken", bob), ("gone", None)]:
+        erase(east.s3(alice), bucket)
+        if keys:
+            create(east.s3(keys), bucket)
+            east.s3(keys).put_object(Bucket=bucket, Key="new", Body=b"x")
+    east.run("site stop stopped")
+    west.start()
+    expected = {"bucket /s3v/taken", "bucket /s3v/stopped"}
+    wait_for("the buckets are reported", lambda: set(sites.unshared()), expected=expected)
+    assert is_refused(west.s3(bob).get_object, Bucket="taken", Key="old")
+    assert west.json("site status gone")[0]["state"] == "leftover"
+
+    west.run("site demote taken --force")
+    east.run("site replicate stopped west")
+    pair = f"site pair west https://{west.address}:9879 --remote-ca-file {west.directory}/s3.pem"
+    east.run(f"{pair} --pair-secret-file {sites.directory}/pair.secret --exclude /s3v/excluded")
+    assert "/s3v/excluded" not in [it["bucket"] for it in east.json("site status --wait")]
+    sites.follow("Run a drill")
+    assert [it["Key"] for it in observe(west.s3(alice), "again")] == ["new"]
+    assert "gone" not in [it["Name"] for it in east.s3(alice).list_buckets()["Buckets"]]
+    east.s3(alice).put_object(Bucket="excluded", Key="new", Body=b"x")
+
+
+def test_a_restored_replica_undoes_no_revocation_when_it_is_promoted(sites):
+    east, west = sites.east, sites.west
+    keys = east.access_key("alice")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    Side(west, "west").back_up()
+    east.run("s3 revokesecret -u alice")
+    east.json("site status --wait")
+    east.stop("server")
+    Side(west, "west").restore()
+    west.run("site promote --all")
+    Side(east, "east").boot()
+    east.run("site demote --all --no-wait")
+    wait_for("the restore is reported", lambda: "was restored" in str(west.json("site status /")[0]["error"]))
+    assert is_refused(east.s3(keys).list_buckets)

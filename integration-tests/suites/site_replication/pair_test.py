@@ -10,10 +10,14 @@ from botocore.exceptions import ClientError
 
 from harness import IS_LONG, SEED, s3
 from harness.program import assert_failed, give_files
+from harness.tools import tool
 from harness.wait import TIMEOUT, wait_for
-from suites.s3_import.histories import in_days, listing, observe, write_randomly
+from suites.s3_import import conftest
+from suites.s3_import.histories import MIB, in_days, listing, observe, write_randomly
+from suites.s3_import.relay import relay
 
 TENANTS = ["acme", "beta"]
+minio = conftest.minio
 
 
 class Side:
@@ -224,6 +228,42 @@ def test_a_restored_primary_undoes_nothing_and_gets_the_newer_data_back(sides):
     assert west.view() == newer == east.view()
 
 
+@pytest.fixture(scope="session")
+def minio_program():
+    return tool("minio")
+
+
+@pytest.mark.usefixtures("minio_program")
+def test_a_restored_source_undoes_nothing_in_another_store_and_is_verified_by_the_import(servers, minio):
+    (east := Side(*servers(1), "east")).start()
+    client, where = east.clients["s3v"], {"Bucket": "data", "Key": "k"}
+    minio.s3.create_bucket(Bucket="data", ObjectLockEnabledForBucket=True)
+    keys = {name.replace("AWS", "REMOTE"): value for name, value in minio.keys.items()}
+    east.server.run(f"site remote set other {minio.endpoint}", **keys)
+    east.site("replicate data other")
+    own = conftest.Store(f"http://{east.server.address}:9878", east.server.access_key("alice"))
+    client.put_object(**where, Body=b"x")
+    east.site("status --wait")
+    east.back_up()
+    client.put_object_legal_hold(**where, LegalHold={"Status": "ON"})
+    client.put_object(Bucket="data", Key="newer", Body=b"y")
+    east.site("status --wait")
+    assert_failed(east.attempt("verify data"), "import --verify")
+    own.pull(minio, "data", "--verify", "--skip-settings")
+    east.restore()
+    east.site("resync data")
+    wait_for("the restore is reported", lambda: "was restored" in str(east.status()["error"]))
+    assert "data/newer" in own.pull(minio, "data", "--verify", "--skip-settings", code=5)["lines"]
+    own.pull(minio, "data", "--skip-settings")
+    east.site("replicate data other")
+    east.site("status --wait")
+    assert minio.s3.get_object_legal_hold(**where)["LegalHold"]["Status"] == "ON"
+    assert len(listing(minio.s3, "data")[0]) == 2
+    client.put_object(Bucket="data", Key="last", Body=b"z")
+    east.site("status --wait")
+    own.pull(minio, "data", "--verify", "--skip-settings")
+
+
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
     east, west = sides
     own, vault = east.clients["s3v"], west.clients["s3v"]
@@ -267,6 +307,39 @@ def test_a_mirror_is_verified_while_its_rounds_go_on(sides):
         east.clients["s3v"].put_object(Bucket="tree", Key=f"dir/{len(rounds)}", Body=b"x")
         assert east.site("verify tree")[0]["differentKeys"] == 0
         rounds.add(east.status("tree")["mirroredAt"])
+
+
+def test_a_mirror_sends_only_the_missing_parts_of_an_interrupted_file(sides):
+    (east, west), sent, data = sides, [], Random(SEED).randbytes(128 * MIB)
+    mirror = west.clients["s3v"]
+
+    def watch(chunk):
+        sent.append(len(chunk))
+        return chunk
+
+    def arrived():
+        uploads = mirror.list_multipart_uploads(Bucket="tree").get("Uploads", [])
+        lists = [mirror.list_parts(Bucket="tree", Key=it["Key"], UploadId=it["UploadId"]) for it in uploads]
+        return sum(part["Size"] for it in lists for part in it.get("Parts", []))
+
+    for side in sides:
+        side.server.run("sh bucket create /s3v/tree --layout FSO --user alice")
+    east.clients["s3v"].put_object(Bucket="tree", Key="large", Body=data)
+    west.site("demote tree --writer mover")
+    store = conftest.Store(f"http://{west.server.address}:9878", west.server.access_key("mover"))
+    with relay(store, bytes, watch) as watched:
+        keys = {name.replace("AWS", "REMOTE"): value for name, value in store.keys.items()}
+        east.server.run(f"site remote set west {watched.endpoint} --bandwidth 12MiB", **keys)
+        east.site("replicate tree west")
+        wait_for("some parts have arrived", arrived)
+        east.server.stop("server")
+        missing = len(data) - arrived()
+        sent.clear()
+        east.boot()
+        east.site("status --wait")
+        east.server.stop("server")
+    assert sum(sent) < missing + 8 * MIB < len(data)
+    assert mirror.get_object(Bucket="tree", Key="large")["Body"].read() == data and not arrived()
 
 
 def test_only_the_writer_reaches_a_replica_in_another_volume_and_destroys_nothing(sides):

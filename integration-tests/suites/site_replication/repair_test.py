@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from harness import SEED
+from harness.program import assert_failed
 from harness.wait import wait_for
 from suites.s3_import.histories import MIB, observe, upload
 from suites.site_replication import pair_test
@@ -36,7 +37,7 @@ def view(side):
 def resync(primary):
     for bucket in ("data", "tree"):
         primary.site(f"resync {bucket}")
-    wait_for("the repair ends", lambda: primary.differences(), 30, expected={})
+    wait_for("the repair ends", primary.differences, expected={})
 
 
 @pytest.fixture
@@ -61,6 +62,7 @@ def test_a_replica_without_its_blocks_is_not_complete_and_is_repaired(paired):
         wait_for("the loss is reported", lambda it=side: "has lost data" in (it.status()["error"] or ""))
         assert side.status()["completeAt"] is None
     assert set(east.differences().values()) == {"unreadable-copy"}
+    assert_failed(west.attempt("promote data"), "has lost data")
     resync(east)
     assert view(west) == view(east)
     wait_for("no snapshot has the old blocks", lambda: not west.lost_keys())
@@ -83,8 +85,5 @@ def test_a_primary_without_its_blocks_deletes_no_copy_and_is_repaired(paired):
     (kept,) = west.status("tree")["keptSnapshots"]
     assert west.clients["s3v"].get_object(Bucket="tree", Key=f".snapshot/{kept['name']}/gone")["Body"].read() == gone
     assert west.clients["s3v"].get_object(**erased)["Body"].read() == gone
-    try:
-        resync(east)
-    finally:
-        print(east.attempt('status').stdout)
+    resync(east)
     assert view(east) == before

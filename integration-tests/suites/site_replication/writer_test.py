@@ -5,6 +5,7 @@ import json
 import pytest
 from botocore.exceptions import ClientError
 
+from harness.program import assert_failed
 from harness.wait import wait_for
 from suites.s3_import.histories import listing
 from suites.site_replication import pair_test
@@ -61,6 +62,7 @@ def test_the_writers_own_deny_applies_in_every_volume_and_her_allow_only_in_hers
         writer = as_site(west, "mover", volume)
         wait_for(f"the Deny applies in {volume}", lambda writer=writer: is_refused(reader(writer, "private/k")))
         assert reader(writer, "k")() == b"x"
+        assert_failed(east.attempt(f"verify /{volume}/data --content"), "AccessDenied")
     assert is_refused(erase(west, "mover", "acme", "k", versions["acme"], VersionId=versions["acme"]))
     erase(west, "mover", "s3v", "k", versions["s3v"], VersionId=versions["s3v"])()
     assert [it["Key"] for it in listing(west.clients["s3v"], "data")[0]] == ["private/k"]

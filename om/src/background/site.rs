@@ -56,6 +56,7 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
         return Ok(Step::After(2 * POLL_MS));
     }
     om.count_lost_containers().await;
+    om.store_loss().await?;
     let now_ms = om.now_ms();
     let read = om.read_blocking(move |view| {
         let describe = |site: Site| {

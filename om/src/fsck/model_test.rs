@@ -429,3 +429,21 @@ async fn one_check_runs_at_a_time_until_it_is_canceled() {
     assert_eq!(test.run(scoped(100)).await.totals.unwrap().orphan_blocks, 1);
     assert_eq!(test.om.get_fsck(om::GetFsck { id }).await.unwrap_err().code, ErrorCode::EntityNotFound);
 }
+
+#[tokio::test]
+async fn a_site_remembers_lost_blocks_until_a_whole_check_finds_none() {
+    let test = Test::new(1, 0);
+    let block = test.state().put(address("files"), name("a"), false);
+    test.lose(block);
+    test.check().await;
+    test.om.store_loss().await.unwrap();
+
+    let test = Test::start(test.om.log.clone(), test.cluster, test.clock);
+    assert_eq!(test.om.damage().unwrap(), 1);
+    test.state().write(block);
+    test.run(om::StartFsck { containers: vec![block.0], ..Default::default() }).await;
+    test.om.store_loss().await.unwrap();
+    assert_eq!(test.om.damage().unwrap(), 1);
+    test.check().await;
+    assert_eq!(test.om.damage().unwrap(), 0);
+}

@@ -122,6 +122,13 @@ impl<L: Log> Pass<'_, L> {
         self.flush(&mut batch).await.map(|()| changed)
     }
 
+    /// Revokes the replica's keys that would otherwise work only because a change has not followed.
+    async fn withdraw_keys(&mut self) -> Result<(), Error> {
+        let unshared: Vec<_> = self.unshared.keys().cloned().collect();
+        let keys = self.om.read_blocking(move |view| follow::outdated_keys(view, &unshared)).await?;
+        self.send(keys, &BTreeMap::new()).await.map(drop)
+    }
+
     /// Records the names on which both clusters now agree.
     async fn confirm(&mut self, hashes: BTreeMap<String, u64>, unsent: Vec<String>) -> Result<(), Error> {
         let read = self.om.read_blocking(move |view| {
@@ -180,7 +187,7 @@ impl<L: Log> Om<L> {
         if is_fresh && found.sequence == pair.changed && !roles::is_behind(&pair) && !found.accepts_any {
             return Ok(());
         }
-        let (own_users, partner) = (self.own_users(), found.cluster.clone());
+        let own_users = self.own_users();
         let read = self.read_blocking(move |view| {
             let pair = cluster_pair::require(view)?;
             if !found.accepts_any && !has_history(view, found.mark)? {
@@ -198,22 +205,29 @@ impl<L: Log> Om<L> {
             };
             Ok((definition::list(view, &pair, &found.cluster, &own_users)?, report))
         });
-        let (Listing { hashes, left_out }, mut report) = read.await?;
+        let (Listing { hashes, left_out, replaced }, mut report) = read.await?;
         pass.unshared = left_out;
-        let unsent = pass.send(pass.compare(&hashes).await?, &hashes).await?;
+        let mut differing = pass.compare(&hashes).await?;
+        differing.extend(replaced);
+        // A bucket that is left out has not been deleted.
+        differing.retain(|name| !pass.unshared.contains_key(name));
+        let unsent = pass.send(differing, &hashes).await?;
+        pass.withdraw_keys().await?;
         pass.confirm(hashes, unsent).await?;
         let unshared = pass.unshared.iter().take(UNSHARED_MAX).map(|(name, reason)| (name.clone(), reason.clone()));
         report.unshared = unshared.map(|(name, reason)| om::Unshared { name, reason }).collect();
         report.unshared_count = pass.unshared.len() as u64;
-        pass.call(om::ClusterStep { report: Some(report.clone()), ..Default::default() }).await?;
-        self.propose_cluster(ClusterCommand::Finish(pass.epoch, partner, Box::new(report))).await
+        let reply = pass.call(om::ClusterStep { report: Some(report.clone()), ..Default::default() }).await?;
+        self.propose_cluster(ClusterCommand::Finish(pass.epoch, Box::new((report, reply)))).await
     }
 
     /// Applies one of the primary's definitions.
     async fn follow_definition(&self, sender: &Sender, mut definition: om::Definition) -> Result<(), Error> {
         check_definition(&definition)?;
+        let is_admin = |user: &str| self.own_users().iter().any(|own| own == user);
+        let is_admins = definition::owner_of(definition.value.as_ref()).is_some_and(is_admin);
         let user = definition::user_of(&definition.name, definition.value.as_ref());
-        if user.is_some_and(|user| self.own_users().iter().any(|own| own == user)) && definition.value.is_some() {
+        if user.is_some_and(is_admin) && definition.value.is_some() {
             return Err(Error::invalid("its user is an admin of the replica, and each site has its own admins"));
         }
         let secret = std::mem::take(&mut definition.secret);
@@ -224,7 +238,7 @@ impl<L: Log> Om<L> {
         // A new bucket needs a second command.
         let commands = 1 + usize::from(matches!(definition.value, Some(Value::Bucket(_))));
         let placement = (self.bucket_replication("").await?, self.member_count());
-        let received = Box::new(Received { definition, encrypted_secret, placement });
+        let received = Box::new(Received { definition, encrypted_secret, placement, is_admins });
         for _ in 0..commands {
             self.propose_cluster(ClusterCommand::Follow(sender.clone(), received.clone())).await?;
         }
@@ -264,6 +278,7 @@ impl<L: Log> Om<L> {
         if let Some(mut report) = report {
             report.unshared.truncate(UNSHARED_MAX);
             self.propose_cluster(ClusterCommand::Receive(sender, Box::new(report))).await?;
+            reply.own_mark = self.read_blocking(|view| Ok(TIMELINE.head(view)?)).await?.into();
         }
         Ok(Some(Box::new(reply)))
     }

@@ -239,13 +239,16 @@ impl<L: Log> Om<L> {
                 response.upload = attempt.add_part(context, site, &file.unwrap_or_default(), request.part_data).await?
             }
             Request::Join(file) => drop(attempt.place(vec![(0, attempt.wanted(file)?)], Some(Content::Parts)).await?),
-            Request::Finish(_) => self.propose_site(SiteCommand::Finish(id, request.attempt)).await?,
+            Request::Finish(_) => self.finish_round(id, request.attempt).await?,
             Request::Cluster(_) => return Err(Error::invalid("a step of the pair of clusters names no bucket")),
             Request::Lost(list) => response.lost = Some(self.list_lost(site, list).await?),
             Request::Read(lost) => response.found = Some(self.find_copy(context, site, lost).await?),
             Request::Hash(range) => match self.find_copy(context, site, range.object.unwrap_or_default()).await {
                 Ok(found) => response.found = Some(found),
-                Err(error) => response.hash = Some(om::RangeHash { error: error.message, ..Default::default() }),
+                Err(error) => {
+                    let is_gone = ozone_proto::site::is_gone(error.code);
+                    response.hash = Some(om::RangeHash { error: error.message, is_gone, ..Default::default() });
+                }
             },
             Request::Restore(lost) => {
                 response.found = self.restore_object(context, site, lost, request.restored).await?
@@ -269,7 +272,7 @@ impl<L: Log> Om<L> {
             let site = Site::get(view, id)?;
             pair::describe(view, &site, om::SitePartner { bucket: Some(address), ..site.as_partner(cluster) }, seen)
         });
-        Ok(Some(Box::new(om::PairState { has_lost_data: self.damage() != 0, ..read.await? })))
+        Ok(Some(Box::new(om::PairState { has_lost_data: self.damage()? != 0, ..read.await? })))
     }
 
     /// Returns the round's attempt, or 0 if it is finished, and whether it compares all entries.
@@ -289,6 +292,16 @@ impl<L: Log> Om<L> {
             }
         }
         Err(Error::new(ErrorCode::Unavailable, "the mirror has begun another round in the meantime"))
+    }
+
+    /// Ends a round, including its snapshot, from which the source may read as soon as this returns.
+    async fn finish_round(&self, id: BucketId, attempt: u64) -> Result<(), Error> {
+        self.propose_site(SiteCommand::Finish(id, attempt)).await?;
+        let is_unfinished = |site: Site| site.state.mirror.incoming.is_some_and(|it| it.attempt == attempt);
+        while is_unfinished(self.read_blocking(move |view| Site::get(view, id)).await?) {
+            self.propose_site(SiteCommand::Advance(id)).await?;
+        }
+        Ok(())
     }
 
     /// Restores the tree from before the unfinished round of a promoted mirror, and then lets it take writes.

@@ -470,7 +470,7 @@ impl<L: Log> Om<L> {
             Op::ListRemotes(_) => self.list_remotes().await,
             Op::ChangeSite(request) => Box::pin(self.change_site(context, request)).await,
             Op::GetSiteStatus(request) => Box::pin(self.get_site_status(request)).await,
-            Op::VerifySite(request) => Box::pin(self.verify_site(request)).await,
+            Op::VerifySite(request) => Box::pin(self.verify_site(context, request)).await,
             Op::LeaseSites(_) => Box::pin(self.lease_sites(context)).await,
             Op::PullSiteWork(request) => Box::pin(self.pull_site_work(context, request)).await,
             Op::ReadMirror(request) => Box::pin(self.read_mirror(request)).await,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::telemetry::Protocol;
+use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::change_site::{Change, Demote, Promote};
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -115,6 +115,10 @@ impl<L: Log> Om<L> {
     pub(super) async fn change_site(&self, context: &Context<'_>, request: om::ChangeSite) -> Result<Bytes, Error> {
         let change = request.change.ok_or_else(|| Error::invalid("the change is missing or unknown to this OM"))?;
         match &change {
+            Change::Promote(Promote { force: false, .. }) if self.damage()? != 0 => {
+                let text = "this site has lost data, which `ozone admin fsck` lists; --force accepts that";
+                return Err(Error::new(ErrorCode::InvalidBucketState, text));
+            }
             Change::Promote(Promote { rules: Some(rules), .. }) => check_site_rules(rules)?,
             Change::Demote(Demote { writer, .. }) if !writer.is_empty() => {
                 drop(check_identity_name(writer.clone(), "user")?)
@@ -151,10 +155,10 @@ impl<L: Log> Om<L> {
 
     /// Returns a function that describes a bucket, with the obstacles that only the leader knows.
     pub(crate) fn site_describer(&self) -> impl Fn(&dyn Read, &Site) -> Result<om::BucketSite, CoreError> + use<L> {
-        let has_lost_data = self.damage() != 0;
+        let damage = self.damage();
         let (now_ms, sites, now) = (self.now_ms(), self.sites().clone(), self.env.clock.boot());
         move |view, site| {
-            let found = om::BucketSite { has_lost_data, ..status::describe(view, site, now_ms)? };
+            let found = om::BucketSite { has_lost_data: damage.clone()? != 0, ..status::describe(view, site, now_ms)? };
             Ok(sites.complete(site, found, now))
         }
     }

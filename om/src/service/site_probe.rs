@@ -163,7 +163,15 @@ impl<L: Log> Om<L> {
         let can_pair = |found: &om::PairState| {
             site.is_paired_source() || !site.role.is_replica && pair::taken(&own, found).is_none()
         };
+        let refusal = |error: Error| Error::new(error.code, cannot_replicate(rules, &error.message));
         let Some(found) = probe.found.clone().filter(can_pair) else {
+            // A replica has one source, and would miss the deletes of another.
+            if let Some(reason) = probe.found.as_ref().and_then(|found| pair::taken(&own, found)).filter(|_| is_replica)
+            {
+                return Err(refusal(Error::new(ErrorCode::InvalidBucketState, reason)));
+            }
+            let read = self.read_blocking(move |view| pair::require_unrestored(view, &Site::get(view, id)?));
+            read.await.map_err(refusal)?;
             let is_in_volume = probe.found.is_some() || site.is_mirror();
             return if is_in_volume { Ok(None) } else { self.find_gap(site, rules, &remote).await };
         };
@@ -171,7 +179,6 @@ impl<L: Log> Om<L> {
         let read = self.read_blocking(move |view| {
             pair::plan(view, &Site::at_revision(view, id, revision)?, own, (&found, is_replica), now_ms)
         });
-        let refusal = |error: Error| Error::new(error.code, cannot_replicate(rules, &error.message));
         let plan = read.await.map_err(refusal)?;
         if let Some(update) = plan.update {
             let progress = update.progress.clone().unwrap_or_default();

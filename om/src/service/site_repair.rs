@@ -16,6 +16,7 @@ use crate::core::site::{Site, repair};
 use crate::fsck::Run;
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::tables::{Feature, fsck};
 
 /// The time between two requests for the SCM's report, and the timeout of one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,29 +58,47 @@ impl<L: Log> Om<L> {
         self.fsck.latest(self.log.state().term)
     }
 
-    /// Returns a number that grows with the data that cannot be read, according to the SCM and the latest fsck.
-    pub(crate) fn damage(&self) -> u64 {
-        let blocks = self.latest_check().and_then(|run| run.status().totals).map_or(0, |totals| totals.lost_blocks);
-        self.sites().lost.count + blocks
+    fn stored_loss(&self) -> Result<u64, Error> {
+        fsck::lost_blocks(&self.log.view()).map_err(|error| crate::error::store(&error))
     }
 
-    /// Lists a bucket's lost objects. Starts fsck if the SCM knows of a loss that no check has covered.
+    /// Returns the number of blocks that fsck has found lost. Only a finished check of everything lowers it.
+    fn lost_blocks(&self) -> Result<u64, Error> {
+        let status = self.latest_check().map(|run| run.status()).unwrap_or_default();
+        let is_whole = status.phase() == FsckPhase::Done && status.scope.is_empty();
+        let found = status.totals.map_or(0, |totals| totals.lost_blocks);
+        Ok(if is_whole { found } else { found.max(self.stored_loss()?) })
+    }
+
+    /// Stores that number, which would otherwise end with this leader or with the next check.
+    pub(crate) async fn store_loss(&self) -> Result<(), Error> {
+        let (blocks, can_store) = (self.lost_blocks()?, Feature::SitePairs.is_in(self.log.layout()?));
+        if can_store && blocks != self.stored_loss()? {
+            self.propose_site(SiteCommand::NoteLoss(blocks)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a number that grows with the data that cannot be read, according to the SCM and fsck.
+    pub(crate) fn damage(&self) -> Result<u64, Error> {
+        let blocks = self.lost_blocks()?;
+        Ok(self.sites().lost.count + blocks)
+    }
+
+    /// Lists a bucket's lost objects. Starts fsck if no check has covered the loss.
     pub(super) async fn list_lost(&self, site: Site, request: om::ListLost) -> Result<om::LostPage, Error> {
-        let LostContainers { count, rose_ms, .. } = self.sites().lost;
+        if self.damage()? == 0 {
+            return Ok(om::LostPage::default());
+        }
+        let rose_ms = self.sites().lost.rose_ms;
         let covers = |status: om::FsckStatus| {
-            status.phase() != FsckPhase::Failed
-                && (count == 0 || status.scope.is_empty() && status.started_ms >= rose_ms)
+            status.phase() != FsckPhase::Failed && status.scope.is_empty() && status.started_ms >= rose_ms
         };
         match self.latest_check().filter(|run| covers(run.status())) {
-            None if count == 0 => return Ok(om::LostPage::default()),
             None => drop(self.start_fsck(om::StartFsck::default()).await?),
             Some(run) if run.phase() == FsckPhase::Done => {
                 let is_lost = is_lost(&run);
                 return self.read_blocking(move |view| repair::page(view, &site, &request.cursor, &is_lost)).await;
-            }
-            // Its findings decide nothing yet, and a resync of a healthy site must not wait for a routine check.
-            Some(_) if count == 0 && request.cursor.is_empty() && self.damage() == 0 => {
-                return Ok(om::LostPage::default());
             }
             Some(_) => {}
         }
@@ -101,8 +120,10 @@ impl<L: Log> Om<L> {
         lost: om::SiteObject,
     ) -> Result<Box<om::KeyFound>, Error> {
         if context.identity.is_site_worker {
-            let (bucket, key, version) = (Some(site.address.to_wire()), lost.copy.clone(), lost.version.clone());
-            let lookup = om::LookupKey { bucket: bucket.clone(), key, version, ..Default::default() };
+            let bucket = Some(site.address.to_wire());
+            let key = repair::copy_key(&site, &lost.copy);
+            let lookup =
+                om::LookupKey { bucket: bucket.clone(), key, version: lost.version.clone(), ..Default::default() };
             self.check_replicated_read(&bucket, &om_request::Op::LookupKey(lookup)).await?;
         }
         self.located(context, self.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?).await

@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::site_probe::with_timeout;
-use super::{Om, reply};
+use super::{Context, Om, reply};
 use crate::core::command::Address;
 use crate::core::site::{Site, digests, status};
 use crate::core::{CoreError, NamespaceView};
@@ -36,10 +36,18 @@ fn read_own(view: &NamespaceView<'_>, site: &Site, request: &om::ReadDigests) ->
 }
 
 impl<L: Log> Om<L> {
-    pub(super) async fn verify_site(&self, request: om::VerifySite) -> Result<Bytes, Error> {
+    pub(super) async fn verify_site(&self, context: &Context<'_>, request: om::VerifySite) -> Result<Bytes, Error> {
         self.log.require_leader().await?;
         if let Some(range) = request.range {
             return self.hash_copy(convert::address(request.bucket)?, range).await;
+        } else if let Some(own) = request.own {
+            let address = convert::address(request.bucket)?;
+            let site = self.read_blocking(move |view| Site::find(view, &address)).await?;
+            if !site.is_paired_source() {
+                return Err(Error::new(ErrorCode::InvalidBucketState, "the bucket is not the source of a pair"));
+            }
+            let found = Some(self.find_copy(context, site, *own).await?);
+            return Ok(reply(Op::SiteVerified(om::SiteVerified { found, ..Default::default() })));
         }
         // A mirror ends a round shortly before its source does, and both then delete the snapshot of the previous one.
         for _ in 0..ROUND_WAITS_MAX {
@@ -70,7 +78,8 @@ impl<L: Log> Om<L> {
             let reason = if !site.role.sends() {
                 "sends nothing; run this on its primary"
             } else if !site.is_paired_source() {
-                "is not paired, because its destination is another store or a site that has not been upgraded"
+                "is not paired, because its destination is another store or a site that has not been upgraded; \
+                 `ozone s3 import --verify` compares it with that"
             } else if site.is_mirror() && snapshot.is_empty() {
                 "has not finished its first round"
             } else {
@@ -109,7 +118,7 @@ impl<L: Log> Om<L> {
             pending_keys,
             next,
             objects,
-            hash: None,
+            ..Default::default()
         })))
     }
 }

@@ -84,7 +84,9 @@ impl Sites {
             (progress.complete_ms, progress.is_final) = (0, false);
         }
         // What a repair could not restore says more than the loss itself.
-        let gap = gap.filter(|_| site.state.repair_failure.is_empty());
+        let is_damaged =
+            status.has_lost_data || probe.and_then(|it| it.found.as_ref()).is_some_and(|it| it.has_lost_data);
+        let gap = Some(site.state.repair_failure.clone()).filter(|failure| is_damaged && !failure.is_empty()).or(gap);
         status.error = self.obstacle(site, status.is_behind, now).or(gap).unwrap_or(status.error);
         status
     }
@@ -142,7 +144,7 @@ impl<L: Log> Om<L> {
             Ok(due)
         });
         let (mut due, mut leases) = (read.await?, Vec::new());
-        let damage = self.damage();
+        let damage = self.damage()?;
         let (now, mut sites) = (self.env.clock.boot(), self.sites());
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
@@ -191,7 +193,7 @@ impl<L: Log> Om<L> {
         let om::PullSiteWork { bucket_id, revision, results, running, limit } = request;
         let (id, holder, is_running) = (BucketId(bucket_id), Some(context.identity.client), !running.is_empty());
         self.log.require_leader().await?;
-        let is_damaged = self.damage() != 0;
+        let is_damaged = self.damage()? != 0;
         let limit = {
             let (now, mut sites) = (self.env.clock.boot(), self.sites());
             let tracked = sites.buckets.entry(id).or_default();

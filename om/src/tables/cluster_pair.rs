@@ -25,7 +25,7 @@ pub struct ClusterRow {
     /// The end of the last pass, whichever cluster has sent it.
     #[prost(message, required, tag = "4")]
     pub report: om::ClusterReport,
-    /// The position of the other cluster's OM when that last was the primary.
+    /// The position of the other cluster's OM at the end of that pass.
     #[prost(message, optional, tag = "5")]
     pub partner_mark: Option<ozone_proto::consensus::v1::LogMark>,
     /// Sequence number of the last command that has changed a definition or the role.
@@ -60,6 +60,13 @@ impl ClusterRow {
     /// Reads the pair, if there is one.
     pub fn get(view: &dyn Read) -> Result<Option<Self>> {
         super::get(view, TABLE, PAIR)
+    }
+
+    /// Returns whether a volume or bucket stays on this site.
+    pub fn excludes(&self, path: &str) -> bool {
+        self.excluded
+            .iter()
+            .any(|it| path.strip_prefix(it).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
     }
 
     /// Writes the pair.

@@ -11,6 +11,8 @@ use super::{encode, meta};
 pub const PROGRESS: &[u8] = b"fsck";
 /// The row key of the number of commands that have corrected usage counters, a big-endian `u64`.
 const REPAIRS: &[u8] = b"fsck_repairs";
+/// The row key of the number of blocks that the checks have found lost, a big-endian `u64`.
+const LOST: &[u8] = b"fsck_lost";
 
 /// How far an unfinished check has come. Tags 1–10 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -69,6 +71,16 @@ pub fn repairs(view: &dyn Read) -> Result<u64> {
 /// Stores the number of commands that have corrected usage counters.
 pub fn put_repairs(batch: &mut Batch, count: u64) {
     batch.put(meta::TABLE, REPAIRS, count.to_be_bytes().to_vec());
+}
+
+/// Reads the number of lost blocks, which only a site that replicates stores.
+pub fn lost_blocks(view: &dyn Read) -> Result<u64> {
+    meta::get_count(view, LOST)
+}
+
+/// Stores the number of lost blocks.
+pub fn put_lost_blocks(batch: &mut Batch, count: u64) {
+    batch.put(meta::TABLE, LOST, count.to_be_bytes().to_vec());
 }
 
 #[cfg(test)]

@@ -172,6 +172,31 @@ impl<B: Backend> Gateway<B> {
         if self.may_be_source(request, &bucket) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
     }
 
+    /// Checks that no policy denies a replica's writer to read `key`, whose copy she needs for a repair or a comparison.
+    ///
+    /// # Errors
+    /// `AccessDenied` if one does.
+    pub(super) fn authorize_copy(
+        &self,
+        request: &mut Request,
+        bucket: &Bucket,
+        volume: &str,
+        key: &[u8],
+    ) -> S3Result<()> {
+        if volume != &**request.volume() {
+            request.identity = request.identity.in_volume(volume);
+        }
+        request.extras.is_site_writer = true;
+        let mut evaluated = self.evaluate(request, Some(bucket), Action::ReplicateObject, Subject::key(key));
+        if bucket.versioning() == om::Versioning::Enabled && !matches!(evaluated, Verdict::Denied(_)) {
+            evaluated = self.evaluate(request, Some(bucket), Action::GetObjectVersion, Subject::key(key));
+        }
+        match evaluated {
+            Verdict::Denied(_) => Err(access_denied(request, Action::GetObjectVersion)),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether the S3 rules let the user pair `bucket` with a source.
     fn may_be_source(&self, request: &Request, bucket: &Bucket) -> bool {
         let needed = [

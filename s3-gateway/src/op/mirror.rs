@@ -103,7 +103,12 @@ impl<B: Backend> Gateway<B> {
             Some(Step::File(_) | Step::Part(_) | Step::Read(_) | Step::Hash(_) | Step::Restore(_))
         );
         let _reservation = (!has_data).then_some(reservation);
-        let (address, data) = (apply.bucket.clone().unwrap_or_default(), Data { body: &mut request.body, rest });
+        let address = apply.bucket.clone().unwrap_or_default();
+        if let Some(Step::Read(object) | Step::Hash(om::ObjectRange { object: Some(object), .. })) = &apply.step {
+            let bucket = self.bucket_at(&ctx, &address).await?;
+            self.authorize_copy(&mut request, &bucket, &address.volume, &object.copy)?;
+        }
+        let data = Data { body: &mut request.body, rest };
         match &apply.step {
             None => return Ok(respond(reply)),
             Some(Step::File(file)) => {

@@ -99,8 +99,8 @@ impl<B: Backend> Gateway<B> {
             Ok::<_, Error>(Bytes::copy_from_slice(hash.finish().as_ref()))
         };
         Ok(match hash.await {
-            Ok(sha256) => om::RangeHash { sha256, error: String::new() },
-            Err(error) => om::RangeHash { sha256: Bytes::new(), error: error.message },
+            Ok(sha256) => om::RangeHash { sha256, ..Default::default() },
+            Err(error) => om::RangeHash { error: error.message, ..Default::default() },
         })
     }
 

@@ -196,7 +196,8 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
     if row.last_snapshot != 0 {
-        let message = format!("bucket `{address}` still has snapshots");
+        let advice = if row.site.is_some() { "; those of its mirror end with `ozone site stop`" } else { "" };
+        let message = format!("bucket `{address}` still has snapshots{advice}");
         return Err(Error::new(ErrorCode::ContainsSnapshot, message).into());
     }
     let usage = *tx.usage(id, DirectoryId::ROOT)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 use ozone_proto::site::PAIR_USER;
 
@@ -53,7 +54,32 @@ fn create(tx: &mut Tx<'_>, received: &Received, address: Address, new: &om::Shar
     Ok(())
 }
 
-pub(super) fn put(tx: &mut Tx<'_>, received: &Received, new: &om::SharedBucket, hash: u64) -> Result<(), CoreError> {
+/// Makes `source` the partner of a replica, if it has replaced a bucket of the same owner. Its first scan or round then
+/// hides what that had. Any other owner must not get the data.
+fn adopt(site: &mut Site, source: om::SitePartner) -> Result<(), CoreError> {
+    let is_mirror = site.is_mirror();
+    let Some(pair) = site.state.pair.as_mut().filter(|pair| !pair.partner.is_same(&source) && !pair.accepts_any) else {
+        return Ok(());
+    };
+    let (old, owner, path) = (&pair.partner, &site.bucket.owner, source.path());
+    if (&old.cluster, old.path(), owner) != (&source.cluster, path.clone(), &source.owner) {
+        return Err(refusal(format!(
+            "the replica has the data of another bucket, which belongs to `{owner}`; remove it there, or give it to \
+             this one with `ozone site demote {path} --force`"
+        )));
+    }
+    pair.partner = source;
+    site.state.mirror.accepts_any = is_mirror;
+    Ok(())
+}
+
+pub(super) fn put(
+    tx: &mut Tx<'_>,
+    pair: &ClusterRow,
+    received: &Received,
+    new: &om::SharedBucket,
+    hash: u64,
+) -> Result<(), CoreError> {
     let name = &received.definition.name;
     let (path, known) = (Kind::split(name)?.1, shared(tx.view, name)?);
     let address = definition::address(path)?;
@@ -68,6 +94,14 @@ pub(super) fn put(tx: &mut Tx<'_>, received: &Received, new: &om::SharedBucket, 
     } else if old.lock.is_some() && new.lock.is_none() {
         return Err(refusal("only the replica has object lock, which cannot be turned off"));
     }
+    let source = om::SitePartner {
+        cluster: pair.partner.clone(),
+        bucket: Some(address.to_wire()),
+        bucket_id: received.definition.bucket_id,
+        created_ms: received.definition.bucket_created_ms,
+        owner: new.owner.clone(),
+    };
+    adopt(&mut site, source)?;
     let quota = new.quota.unwrap_or_default();
     let is_versioned = old.link.is_none() && !new.has_directories;
     tx.put_bucket(&BucketRow {
@@ -104,6 +138,7 @@ pub(super) fn put(tx: &mut Tx<'_>, received: &Received, new: &om::SharedBucket, 
         PAIR_USER.clone_into(&mut site.state.mirror.writer);
     }
     site.role.is_replica = true;
+    site.state.is_leftover = false;
     site.save(tx)
 }
 
@@ -122,13 +157,35 @@ fn put_settings(tx: &mut Tx<'_>, site: &Site, new: &om::SharedBucket) -> Result<
     Ok(())
 }
 
-/// Deletes a link, or a replica that holds nothing. Any other bucket stays for an admin.
+/// Deletes a link, or a replica that holds nothing. Any other replica stays for an admin, as a *leftover*.
 pub(super) fn remove(tx: &mut Tx<'_>, path: &str) -> Result<(), CoreError> {
     let Some(row) = definition::bucket_row(tx.view, path)? else { return Ok(()) };
     let usage = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
     let is_empty = usage.keys + usage.directories + usage.uploads + usage.versions + row.last_snapshot == 0;
-    if is_empty && (row.link.is_some() || row.site.is_some_and(|role| role.is_replica)) {
+    let is_replica = row.site.is_some_and(|role| role.is_replica);
+    if is_empty && (row.link.is_some() || is_replica) {
         bucket::delete(tx, &definition::address(path)?)?;
+    } else if is_replica {
+        let mut site = Site::get(tx.view, BucketId(row.id))?;
+        site.state.is_leftover = true;
+        site.save(tx)?;
+    }
+    Ok(())
+}
+
+pub(super) fn is_leftover(view: &dyn Read, path: &str) -> Result<bool, CoreError> {
+    let Some(row) = definition::bucket_row(view, path)? else { return Ok(false) };
+    Ok(Site::get(view, BucketId(row.id))?.state.is_leftover)
+}
+
+/// Removes the pair's rule from a bucket of the primary that has been excluded.
+pub(super) fn stop(tx: &mut Tx<'_>, pair: &ClusterRow, path: &str) -> Result<(), CoreError> {
+    let Some(row) = definition::bucket_row(tx.view, path)?.filter(|_| pair.excludes(path)) else { return Ok(()) };
+    let mut site = Site::get(tx.view, BucketId(row.id))?;
+    if site.role.has_rules && site.rules(tx.view)?.remote() == pair.remote {
+        let address = site.address.clone();
+        roles::set_rules(tx, &mut site, &address, None, None)?;
+        site.save(tx)?;
     }
     Ok(())
 }

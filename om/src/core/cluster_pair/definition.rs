@@ -1,6 +1,6 @@
 //! Reads the definitions that a cluster shares, in the form in which both clusters hash them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ozone_common::Error;
@@ -18,7 +18,7 @@ use crate::core::identity::tenant;
 use crate::core::site::{Site, digests::Hash};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
-use crate::tables::cluster_pair::ClusterRow;
+use crate::tables::cluster_pair::{ClusterRow, shared};
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::{self, decode, secret, volume};
 
@@ -206,7 +206,12 @@ pub(crate) fn with_needs(view: &dyn Read, name: String) -> Result<om::Definition
     let names = value.as_ref().map(|value| references(view, &name, value)).transpose()?.unwrap_or_default();
     let need = |name: String| Ok(om::DefinitionHash { hash: read_hash(view, &name)?, name });
     let needs = names.into_iter().map(need).collect::<Result<_, CoreError>>()?;
-    Ok(om::Definition { name, value, needs, secret: String::new() })
+    let bucket = match Kind::split(&name)? {
+        (Kind::Bucket, path) => bucket_row(view, path)?,
+        _ => None,
+    };
+    let (bucket_id, bucket_created_ms) = bucket.map_or((0, 0), |row| (row.id, row.created_ms));
+    Ok(om::Definition { name, value, needs, secret: String::new(), bucket_id, bucket_created_ms })
 }
 
 /// Returns the user whom a definition describes or admits.
@@ -218,21 +223,40 @@ pub(crate) fn user_of<'a>(name: &'a str, value: Option<&'a Value>) -> Option<&'a
     }
 }
 
+/// Returns the owner of a volume or bucket.
+pub(crate) fn owner_of(value: Option<&Value>) -> Option<&str> {
+    match value? {
+        Value::Volume(volume) => Some(&volume.owner),
+        Value::Bucket(bucket) => Some(&bucket.owner),
+        _ => None,
+    }
+}
+
+/// Returns the path of a volume or bucket, or of the tenant to which a user or key belongs.
+pub(super) fn path_of(name: &str, value: Option<&Value>) -> Option<String> {
+    match Kind::split(name).ok()? {
+        (Kind::Bucket, path) => Some(path.to_owned()),
+        (Kind::Volume, own) => Some(format!("/{own}")),
+        _ => user_of(name, value).and_then(tenant::tenant_of).map(|tenant| format!("/{tenant}")),
+    }
+}
+
 /// Returns why the objects of a bucket cannot be replicated to the cluster `partner`, if they cannot.
-fn bucket_obstacle(view: &dyn Read, path: &str, partner: &str) -> Result<Option<&'static str>, CoreError> {
-    let Some(row) = bucket_row(view, path)?.filter(|row| row.link.is_none()) else { return Ok(None) };
-    let site = Site::get(view, BucketId(row.id))?;
+fn bucket_obstacle(site: &Site, rules: &om::SiteRules, is_known: bool, pair: (&str, &str)) -> Option<&'static str> {
+    let (remote, partner) = pair;
     let is_paired = match &site.state.pair {
-        Some(pair) => pair.partner.cluster == partner && pair.partner.path() == path,
-        None => !site.role.has_rules || tables::cluster_pair::shared(view, &Kind::Bucket.name(path))?.is_some(),
+        Some(pair) => pair.partner.cluster == partner && pair.partner.path() == site.address.to_wire().path(),
+        None => !site.role.has_rules || rules.remote() == remote,
     };
-    Ok(if !is_paired {
+    if !is_paired {
         Some("it is replicated to or from another place")
-    } else if !site.is_mirror() && row.versioning() != Versioning::Enabled {
+    } else if is_known && !site.role.has_rules && !site.role.is_read_only() {
+        Some("it has no rule, which `ozone site replicate` sets")
+    } else if !site.is_mirror() && site.bucket.versioning() != Versioning::Enabled {
         Some("its objects are copied only once its versioning is enabled")
     } else {
         None
-    })
+    }
 }
 
 /// What a cluster shares.
@@ -241,6 +265,8 @@ pub(crate) struct Listing {
     pub hashes: BTreeMap<String, u64>,
     /// The buckets that cannot follow, each with the reason.
     pub left_out: BTreeMap<String, String>,
+    /// The buckets that have taken the name of a shared one.
+    pub replaced: BTreeSet<String>,
 }
 
 /// Lists the definitions for the cluster `partner`. The users in `own_users` and their keys stay on this site.
@@ -251,27 +277,41 @@ pub(crate) fn list(
     own_users: &[String],
 ) -> Result<Listing, CoreError> {
     let mut listing = Listing::default();
-    let is_excluded = |path: &str| pair.excluded.iter().any(|it| path == it || path.starts_with(&format!("{it}/")));
+    // The number of leftovers in each volume.
+    let mut leftovers = BTreeMap::<String, u64>::new();
     for (kind, _, table, prefix) in KINDS {
         for row in view.scan_prefix(table, prefix, Bound::Unbounded)? {
             let own = String::from_utf8_lossy(&row?.0[prefix.len()..]).into_owned();
             let own = if kind == Kind::Bucket { format!("/{}", own.replace('\0', "/")) } else { own };
             let name = kind.name(&own);
             let Some(value) = read(view, &name)? else { continue };
-            let user = user_of(&name, Some(&value));
-            let path = match kind {
-                Kind::Bucket => Some(own.clone()),
-                Kind::Volume => Some(format!("/{own}")),
-                _ => user.and_then(tenant::tenant_of).map(|tenant| format!("/{tenant}")),
-            };
-            if user.is_some_and(|user| own_users.iter().any(|it| it == user)) || path.is_some_and(|it| is_excluded(&it))
-            {
+            let is_own = user_of(&name, Some(&value)).is_some_and(|user| own_users.iter().any(|it| it == user));
+            if is_own || path_of(&name, Some(&value)).is_some_and(|path| pair.excludes(&path)) {
                 continue;
             }
-            match if kind == Kind::Bucket { bucket_obstacle(view, &own, partner)? } else { None } {
-                Some(reason) => drop(listing.left_out.insert(name, format!("{reason}; `--exclude` accepts that"))),
-                None => drop(listing.hashes.insert(name, hash(Some(&value)))),
+            if matches!(&value, Value::Bucket(bucket) if bucket.link.is_none()) {
+                let site = Site::find(view, &address(&own)?)?;
+                let is_known = shared(view, &name)?.map(|row| row.bucket_id == site.bucket.id);
+                let rules = site.rules(view)?;
+                if site.state.is_leftover {
+                    *leftovers.entry(site.address.volume.to_string()).or_default() += 1;
+                    continue;
+                } else if let Some(reason) =
+                    bucket_obstacle(&site, &rules, is_known == Some(true), (&pair.remote, partner))
+                {
+                    listing.left_out.insert(name, format!("{reason}; `--exclude` accepts that"));
+                    continue;
+                }
+                listing.replaced.extend((is_known == Some(false)).then(|| name.clone()));
             }
+            listing.hashes.insert(name, hash(Some(&value)));
+        }
+    }
+    // The other cluster has deleted a volume that remains only for its leftovers.
+    for (own, count) in leftovers {
+        let name = Kind::Volume.name(&own);
+        if shared(view, &name)?.is_none() && volume::get(view, &own)?.is_some_and(|row| row.bucket_count == count) {
+            listing.hashes.remove(&name);
         }
     }
     Ok(listing)

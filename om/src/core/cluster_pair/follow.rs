@@ -14,7 +14,7 @@ use super::definition::{self, Kind};
 use super::{Received, bucket, refusal};
 use crate::core::CoreError;
 use crate::core::buckets::{quota, volume as volumes};
-use crate::core::identity::{policy, tenant};
+use crate::core::identity::{credentials, policy, tenant};
 use crate::core::transaction::Tx;
 use crate::tables::acl::AclRow;
 use crate::tables::cluster_pair::{self, ClusterRow, SharedRow, shared};
@@ -64,32 +64,94 @@ pub(super) fn record(tx: &mut Tx<'_>, name: &str, row: Option<SharedRow>) {
     }
 }
 
-/// Returns whether a user has access keys, and none of them or of her properties came from the other cluster.
-fn is_own_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
+/// Returns the names of a user's access keys.
+fn keys_of(view: &dyn Read, user: &str) -> Result<Vec<String>, CoreError> {
     let mut keys = identity::get(view, IdentityKind::User, user)?.access_keys;
     keys.extend(secret::get_owned(view, user, user)?.map(|_| user.to_owned()));
-    for name in keys.iter().map(|key| Kind::Key.name(key)).chain([Kind::User.name(user)]) {
-        if shared(view, &name)?.is_some() {
-            return Ok(false);
+    Ok(keys.iter().map(|key| Kind::Key.name(key)).collect())
+}
+
+fn shared_keys(view: &dyn Read, user: &str) -> Result<Vec<String>, CoreError> {
+    let mut names = Vec::new();
+    for name in keys_of(view, user)? {
+        names.extend(shared(view, &name)?.map(|_| name));
+    }
+    Ok(names)
+}
+
+/// Returns whether the clusters share a key or the properties of a user.
+pub(super) fn is_shared_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
+    Ok(shared(view, &Kind::User.name(user))?.is_some() || !shared_keys(view, user)?.is_empty())
+}
+
+/// Returns whether a user has access keys, and nothing of her came from the other cluster.
+fn is_own_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
+    Ok(!is_shared_user(view, user)? && !keys_of(view, user)?.is_empty())
+}
+
+/// Returns the shared keys that have been replaced, or whose users are suspended, although that has not followed.
+pub(crate) fn outdated_keys(view: &dyn Read, unshared: &[String]) -> Result<BTreeSet<String>, CoreError> {
+    let mut keys = BTreeSet::new();
+    for name in unshared {
+        match Kind::split(name) {
+            Ok((Kind::Key, _)) => {
+                let hash = definition::read_hash(view, name)?;
+                keys.extend(shared(view, name)?.filter(|row| row.hash != hash).map(|_| name.clone()));
+            }
+            Ok((Kind::User, user)) if identity::get(view, IdentityKind::User, user)?.suspended_until_ms != 0 => {
+                keys.extend(shared_keys(view, user)?);
+            }
+            _ => {}
         }
     }
-    Ok(!keys.is_empty())
+    Ok(keys)
+}
+
+/// Returns why a new name would give its permissions or data to a user of this cluster's own, if it would.
+fn namesake(
+    view: &dyn Read,
+    Received { definition: new, is_admins, .. }: &Received,
+) -> Result<Option<String>, CoreError> {
+    let owner = definition::owner_of(new.value.as_ref()).filter(|_| !is_admins);
+    if let Some(user) = definition::user_of(&new.name, new.value.as_ref()).or(owner) {
+        return Ok(is_own_user(view, user)?.then(|| format!("the replica has a user `{user}` of its own")));
+    } else if let (Kind::Group, group) = Kind::split(&new.name)? {
+        for member in identity::get(view, IdentityKind::Group, group)?.memberships {
+            if !is_shared_user(view, &member)? {
+                return Ok(Some(format!("on the replica, it has the member `{member}`")));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Fails if taking a definition would replace or join something of this cluster's own.
-fn check_not_own(view: &dyn Read, new: &om::Definition, own_hash: u64) -> Result<(), CoreError> {
+fn check_not_own(view: &dyn Read, received: &Received, own_hash: u64) -> Result<(), CoreError> {
+    let new = &received.definition;
+    let (kind, own) = Kind::split(&new.name)?;
     let reason = match shared(view, &new.name)? {
         // A revocation always applies.
-        Some(_) if new.value.is_none() && Kind::split(&new.name)?.0 == Kind::Key => return Ok(()),
-        Some(SharedRow { hash, bucket_id }) if hash == own_hash || hash == 0 && bucket_id != 0 => return Ok(()),
-        Some(_) => "it was changed on the replica",
-        None if own_hash != 0 => "the replica has its own, which differs",
-        None => match definition::user_of(&new.name, new.value.as_ref()) {
-            Some(user) if is_own_user(view, user)? => "the replica has a user of its own with that name",
-            _ => return Ok(()),
-        },
+        Some(_) if new.value.is_none() && kind == Kind::Key => None,
+        Some(SharedRow { hash, bucket_id }) if hash == own_hash || hash == 0 && bucket_id != 0 => None,
+        Some(_) => Some("it was changed on the replica".to_owned()),
+        None if kind == Kind::Bucket && bucket::is_leftover(view, own)? => None,
+        None if own_hash != 0 => Some("the replica has its own, which differs".to_owned()),
+        None => namesake(view, received)?,
     };
-    Err(refusal(format!("{reason}; `ozone site demote / --force` there takes the primary's")))
+    reason.map_or(Ok(()), |it| Err(refusal(format!("{it}; `ozone site demote / --force` there takes the primary's"))))
+}
+
+/// Returns the user whose last shared key, or whose properties without such a key, a removal takes away.
+fn departing_user(view: &dyn Read, name: &str) -> Result<Option<String>, CoreError> {
+    let own = definition::read(view, name)?;
+    let Some(user) = definition::user_of(name, own.as_ref()) else { return Ok(None) };
+    for key in keys_of(view, user)? {
+        let is_root = secret::get(view, Kind::split(&key)?.1)?.is_some_and(|row| row.is_root);
+        if is_root || key != name && shared(view, &key)?.is_some() {
+            return Ok(None);
+        }
+    }
+    Ok(Some(user.to_owned()))
 }
 
 pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> Result<(), CoreError> {
@@ -98,10 +160,12 @@ pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> 
     let (hash, own_hash) = (definition::hash(new.value.as_ref()), definition::read_hash(tx.view, &new.name)?);
     if new.value.is_none() && shared(tx.view, &new.name)?.is_none() {
         return Ok(());
+    } else if definition::path_of(&new.name, new.value.as_ref()).is_some_and(|path| pair.excludes(&path)) {
+        return Err(refusal("the replica excludes it; `--exclude` accepts that"));
     }
     if hash != own_hash {
         if !pair.accepts_any {
-            check_not_own(tx.view, new, own_hash)?;
+            check_not_own(tx.view, received, own_hash)?;
         }
         for om::DefinitionHash { name, hash } in &new.needs {
             if definition::read_hash(tx.view, name)? != *hash {
@@ -109,19 +173,23 @@ pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> 
             }
         }
     }
+    // The keys and tokens that she has got from this cluster end too.
+    let departing = if new.value.is_none() { departing_user(tx.view, &new.name)? } else { None };
+    let ended = departing.map(|user| credentials::end_all(tx, &user)).transpose()?;
     match (kind, new.value.clone()) {
-        (Kind::Bucket, Some(Value::Bucket(bucket))) => return bucket::put(tx, received, &bucket, hash),
+        (Kind::Bucket, Some(Value::Bucket(bucket))) => return bucket::put(tx, pair, received, &bucket, hash),
         (Kind::Bucket, None) => bucket::remove(tx, own)?,
         (Kind::Volume, Some(Value::Volume(volume))) => put_volume(tx, &VolumeName::new(own)?, volume)?,
         _ if hash == own_hash => {}
         (Kind::Volume, None) => remove_volume(tx, &VolumeName::new(own)?)?,
         (Kind::Policy, Some(Value::Policy(document))) => drop(policy::put_policy(tx, own, Some(document))?),
         (Kind::Policy, None) => drop(policy::put_policy(tx, own, None)?),
-        (Kind::Group, Some(Value::Identity(group))) => put_identity(tx, IdentityKind::Group, own, group)?,
-        (Kind::Group, None) => put_identity(tx, IdentityKind::Group, own, Default::default())?,
-        (Kind::User, Some(Value::Identity(user))) => put_identity(tx, IdentityKind::User, own, user)?,
-        (Kind::User, None) => put_identity(tx, IdentityKind::User, own, Default::default())?,
+        (Kind::Group, Some(Value::Identity(group))) => put_identity(tx, IdentityKind::Group, own, None, group)?,
+        (Kind::Group, None) => put_identity(tx, IdentityKind::Group, own, None, Default::default())?,
+        (Kind::User, Some(Value::Identity(user))) => put_identity(tx, IdentityKind::User, own, None, user)?,
+        (Kind::User, None) => put_identity(tx, IdentityKind::User, own, ended, Default::default())?,
         (Kind::Key, Some(Value::Key(key))) => put_key(tx, own, Some((key, received)))?,
+        (Kind::Key, None) if ended.is_some() => {}
         (Kind::Key, None) => put_key(tx, own, None)?,
         _ => return Err(Error::invalid("its definition is of another kind").into()),
     }
@@ -133,6 +201,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> 
 pub(super) fn confirm(tx: &mut Tx<'_>, pair: &ClusterRow, agreed: &om::DefinitionHash) -> Result<(), CoreError> {
     let mut row = SharedRow { hash: agreed.hash, bucket_id: 0 };
     match Kind::split(&agreed.name)? {
+        (Kind::Bucket, path) if agreed.hash == 0 => bucket::stop(tx, pair, path)?,
         _ if agreed.hash == 0 => {}
         (Kind::Bucket, path) => row.bucket_id = bucket::start(tx, pair, path)?,
         // The other cluster writes here after a failover.
@@ -194,8 +263,15 @@ fn remove_volume(tx: &mut Tx<'_>, name: &VolumeName) -> Result<(), CoreError> {
     Ok(())
 }
 
-fn put_identity(tx: &mut Tx<'_>, kind: IdentityKind, name: &str, new: om::SharedIdentity) -> Result<(), CoreError> {
-    let old = identity::get(tx.view, kind, name)?;
+/// `changed` is the row, if this command has already changed it.
+fn put_identity(
+    tx: &mut Tx<'_>,
+    kind: IdentityKind,
+    name: &str,
+    changed: Option<IdentityRow>,
+    new: om::SharedIdentity,
+) -> Result<(), CoreError> {
+    let old = changed.map_or_else(|| identity::get(tx.view, kind, name), Ok)?;
     policy::recount_attachments(tx, &old.policies, &new.policies)?;
     let mut row = IdentityRow { policies: new.policies, is_restricted: new.is_restricted, ..old.clone() };
     if kind == IdentityKind::User {

@@ -27,6 +27,7 @@ use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::Feature;
 use crate::tables::cluster_pair::ClusterRow;
+use crate::tables::marks::TIMELINE;
 
 /// The cluster that sends a step.
 #[derive(Clone, Debug)]
@@ -43,6 +44,8 @@ pub struct Received {
     pub(crate) encrypted_secret: Bytes,
     /// The replication of a new bucket, and the number of OMs.
     pub(crate) placement: (Replication, u32),
+    /// Whether the owner of a volume or bucket is an admin here, so that a namesake would gain nothing.
+    pub(crate) is_admins: bool,
 }
 
 /// A command of the pair of clusters.
@@ -58,8 +61,8 @@ pub enum ClusterCommand {
     Receive(Sender, Box<om::ClusterReport>),
     /// In the primary, records that the replica has a definition, and starts to replicate a new bucket.
     Confirm(om::DefinitionHash),
-    /// In the primary, stores the end of a pass that began in this epoch, with the ID of the replica.
-    Finish(u64, String, Box<om::ClusterReport>),
+    /// In the primary, stores the end of a pass that began in this epoch, with the replica's reply to that.
+    Finish(u64, Box<(om::ClusterReport, om::ClusterReply)>),
 }
 
 pub(crate) fn require(view: &dyn Read) -> Result<ClusterRow, CoreError> {
@@ -88,16 +91,29 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: ClusterCommand) -> Result<Op, CoreEr
             let pair = roles::admit(tx.view, &sender)?;
             let accepts_any = pair.accepts_any && !report.was_forced;
             ClusterRow { partner_mark: report.mark, accepts_any, report: *report, ..pair }.put(&mut tx.batch);
+            // The position that the primary stores next must cover all that it has sent.
+            TIMELINE.advance(tx.view, tx.stamp, &mut tx.batch)?;
         }
         ClusterCommand::Confirm(agreed) => follow::confirm(tx, &require(tx.view)?, &agreed)?,
-        ClusterCommand::Finish(epoch, partner, report) => {
+        ClusterCommand::Finish(epoch, end) => {
             let pair = require(tx.view)?;
+            let (report, om::ClusterReply { cluster, own_mark, .. }) = *end;
             if pair.role.has_rules && pair.role.epoch == epoch {
-                ClusterRow { partner, report: *report, ..pair }.put(&mut tx.batch);
+                ClusterRow { partner: cluster, partner_mark: own_mark, report, ..pair }.put(&mut tx.batch);
             }
         }
     }
     Ok(empty_response())
+}
+
+/// Refuses a new secret for a user whose keys follow the other cluster, whose revocations would not reach it.
+pub(in crate::core) fn require_own_keys(view: &dyn Read, user: &str) -> Result<(), CoreError> {
+    match ClusterRow::get(view)?.filter(|pair| pair.role.is_read_only()) {
+        Some(pair) if follow::is_shared_user(view, user)? => {
+            Err(refusal(format!("the keys of user `{user}` follow the cluster `{}`; create them there", pair.remote)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Has the next pass start at once, because this command has changed a definition.

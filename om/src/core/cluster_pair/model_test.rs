@@ -108,18 +108,21 @@ impl Cluster {
         let pair = require(&self.core.store).unwrap();
         let sender = Sender { cluster: self.name.into(), epoch: pair.role.epoch };
         let own = ["site-pair".to_owned()];
-        let mut hashes = definition::list(&self.core.store, &pair, replica.name, &own).unwrap().hashes;
+        let definition::Listing { mut hashes, replaced, .. } =
+            definition::list(&self.core.store, &pair, replica.name, &own).unwrap();
         let listed = hashes.iter().map(|(name, hash)| om::DefinitionHash { name: name.clone(), hash: *hash }).collect();
         let page = om::DefinitionPage { after: String::new(), hashes: listed, is_last: true };
         let differing = follow::compare(&replica.core.store, &page).unwrap();
-        let mut refused = Vec::new();
-        for name in follow::in_order(differing.into_iter().collect(), &hashes) {
-            let definition = definition::with_needs(&self.core.store, name.clone()).unwrap();
-            let received = Received { definition, encrypted_secret: "secret".into(), placement: (Replication::ONE, 1) };
+        let mut send = |definition| {
+            let placement = (Replication::ONE, 1);
+            let received = Received { definition, encrypted_secret: "secret".into(), placement, is_admins: false };
             let command = Command::Cluster(ClusterCommand::Follow(sender.clone(), Box::new(received)));
-            if replica.run(command.clone()).and_then(|()| replica.run(command)).is_err() {
-                refused.push(name);
-            }
+            replica.run(command.clone()).and_then(|()| replica.run(command))
+        };
+        let mut refused = follow::in_order(differing.into_iter().chain(replaced).collect(), &hashes);
+        refused.retain(|name| send(definition::with_needs(&self.core.store, name.clone()).unwrap()).is_err());
+        for name in follow::outdated_keys(&self.core.store, &refused).unwrap() {
+            send(om::Definition { name, ..Default::default() }).unwrap();
         }
         for (name, _) in follow::agreed(&self.core.store, "", None).unwrap() {
             hashes.entry(name).or_insert(0);
@@ -214,10 +217,66 @@ fn a_revocation_holds_on_whichever_site_it_was_made() {
     east.share(&mut west);
     let revoke = |user: &str| Command::RevokeSecret { user: user.into(), access_key: String::new() };
     west.run(revoke("ann")).unwrap();
-    west.set_secret("bob");
+    west.run(Command::SetKeyExpiry {
+        user: "bob".into(),
+        access_key: "bob".into(),
+        expires_ms: u64::from(u32::MAX) << 10,
+    })
+    .unwrap();
     east.run(revoke("bob")).unwrap();
     assert_eq!(east.share(&mut west), ["access key ann"]);
     assert_eq!(west.observe(), [""; 0]);
+}
+
+#[test]
+fn a_deleted_user_keeps_no_key_of_the_replicas_own() {
+    let (mut east, mut west) = clusters(1);
+    let extra = |key: &str| Command::CreateAccessKey {
+        user: "ann".into(),
+        access_key: key.into(),
+        new_secret: "s".into(),
+        expires_ms: 0,
+    };
+    east.set_secret("ann");
+    east.share(&mut west);
+    assert_eq!(west.run(extra("K0")), Err(ErrorCode::PreconditionFailed));
+    // The old primary has not learned of the failover yet.
+    west.change(Change::Promote(Promote::default())).unwrap();
+    east.run(extra("K1")).unwrap();
+    east.change(Change::Demote(Demote::default())).unwrap();
+    west.run(Command::ChangeUser { user: "ann".into(), change: UserChange::Delete { is_federated: false } }).unwrap();
+    assert_eq!(west.share(&mut east), [""; 0]);
+    assert_eq!(east.observe(), [""; 0]);
+}
+
+#[test]
+fn a_conflict_keeps_no_replaced_secret_and_no_suspended_user_valid() {
+    let (mut east, mut west) = clusters(1);
+    ["ann", "bob"].into_iter().for_each(|user| east.set_secret(user));
+    east.share(&mut west);
+    west.attach("carl", "read", "wide");
+    ["ann", "bob"].into_iter().for_each(|user| east.attach(user, "read", "narrow"));
+    east.set_secret("ann");
+    east.run(Command::ChangeUser { user: "bob".into(), change: UserChange::Suspend }).unwrap();
+    for _ in 0..2 {
+        assert!(east.share(&mut west).contains(&"user bob".to_owned()));
+        assert_eq!(west.observe(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_namesake_gets_no_bucket_and_no_policy_of_a_group() {
+    let (mut east, mut west) = clusters(1);
+    let group = |change| Command::ChangeIdentity { kind: IdentityKind::Group, name: "dev".into(), change };
+    west.set_secret("ann");
+    west.run(group(IdentityChange::AddUser("ann".into()))).unwrap();
+    east.run(Command::PutPolicy { name: "read".into(), document: Some("a".into()) }).unwrap();
+    east.run(group(IdentityChange::Attach("read".into()))).unwrap();
+    let create = bucket(address(&("vol".into(), "one".into())), "ann", Layout::ObjectStore);
+    east.run(Command::CreateBucket(CreateBucket { lock: Some(Default::default()), ..create })).unwrap();
+    let before = west.observe();
+    assert_eq!(east.share(&mut west), ["group dev", "volume vol", "bucket /vol/one"]);
+    assert_eq!(west.observe(), before);
 }
 
 #[test]

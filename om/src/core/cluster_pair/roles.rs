@@ -6,7 +6,7 @@ use ozone_proto::om::v1::change_site::{Change, Pair};
 use ozone_proto::om::v1::{self as om};
 use ozone_proto::site::PAIR_USER;
 
-use super::{Sender, definition, refusal, require};
+use super::{Sender, definition, follow, refusal, require};
 use crate::core::CoreError;
 use crate::core::identity::{credentials, policy};
 use crate::core::site::remotes;
@@ -27,7 +27,15 @@ fn pair(tx: &mut Tx<'_>, Pair { remote, is_replica, excluded, interval_ms }: Pai
     policy::put_identity(tx, IdentityKind::User, PAIR_USER, &IdentityRow { is_restricted: true, ..user });
     let role = om::SiteRole { is_replica, has_rules: !is_replica, epoch: (!is_replica).into(), ..Default::default() };
     let new = ClusterRow { remote, role, since_ms: tx.stamp.now_ms, ..ClusterRow::default() };
-    Ok(ClusterRow { excluded, interval_ms, ..old.unwrap_or(new) })
+    let row = ClusterRow { excluded, interval_ms, ..old.unwrap_or(new) };
+    // After a switch, the other cluster would take the exclusion for a deletion.
+    if row.role.is_read_only() {
+        let paths = follow::agreed(tx.view, "", None)?.into_iter().filter_map(|it| definition::path_of(&it.0, None));
+        if let Some(path) = paths.into_iter().find(|path| row.excludes(path)) {
+            return Err(refusal(format!("{path} follows the primary; first exclude it there")));
+        }
+    }
+    Ok(row)
 }
 
 pub(super) fn change(tx: &mut Tx<'_>, change: Change) -> Result<(), CoreError> {
@@ -124,6 +132,7 @@ pub(crate) fn status(row: ClusterRow, now_ms: u64) -> om::BucketSite {
         error: error.unwrap_or_default(),
         keys,
         can_switch: true,
+        partner: Some(om::SitePartner { cluster: row.partner, ..Default::default() }),
         progress: Some(om::SiteProgress { complete_ms, is_final, ..Default::default() }),
         is_destination,
         ..Default::default()

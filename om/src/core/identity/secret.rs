@@ -5,8 +5,8 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::stored_secret::NewSecret;
 use super::{key_times, policy, tenant};
-use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, cluster_pair};
 use crate::tables::encode;
 use crate::tables::identity::{self as rows, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
@@ -22,13 +22,14 @@ pub(super) fn key_not_found(user: &str, access_key: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no access key `{}`", access_key.escape_debug()))
 }
 
-fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, expires_ms: u64) -> Op {
+fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, expires_ms: u64) -> Result<Op, CoreError> {
+    cluster_pair::require_own_keys(tx.view, user)?;
     let user = if user == access_key { String::new() } else { user.to_owned() };
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
     let row =
         SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user, expires_ms, ..SecretRow::default() };
     tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
-    Op::Secret(describe(access_key, row, true))
+    Ok(Op::Secret(describe(access_key, row, true)))
 }
 
 /// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
@@ -44,7 +45,7 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecr
         }
         None if create => {
             tenant::require_assigned(tx.view, user)?;
-            Ok(put(tx, user, user, new_secret, 0))
+            put(tx, user, user, new_secret, 0)
         }
         None => Err(secret_not_found(user).into()),
     }
@@ -53,7 +54,7 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecr
 /// Sets a user's secret, replacing any existing one. The key keeps its expiry.
 pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<Op, CoreError> {
     let expires_ms = secret::get(tx.view, user)?.map_or(0, |row| row.expires_ms);
-    Ok(put(tx, user, user, secret_key, expires_ms))
+    put(tx, user, user, secret_key, expires_ms)
 }
 
 /// Sets a secret that the caller chose for the access key that equals the user's name.
@@ -84,7 +85,7 @@ pub(crate) fn create_access_key(
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     policy::add_name(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "additional access keys per user")?;
     policy::put_identity(tx, IdentityKind::User, user, &row);
-    Ok(put(tx, access_key, user, secret_key, expires_ms))
+    put(tx, access_key, user, secret_key, expires_ms)
 }
 
 /// Revokes one of a user's access keys, or all of them if `access_key` is empty.

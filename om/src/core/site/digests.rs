@@ -134,16 +134,16 @@ pub(crate) fn objects(
     keys: Vec<Bytes>,
 ) -> Result<Vec<om::SiteObject>, CoreError> {
     let mut objects = Vec::new();
-    let mut add = |key: &Bytes, copy: Bytes, version: String, row: &KeyRow| {
-        let (key, length, modified_ms) = (key.clone(), row.object_length(), row.modified_ms);
-        objects.extend((length != 0).then_some(om::SiteObject { key, version, copy, length, modified_ms }));
+    let mut add = |key: &Bytes, version: String, row: &KeyRow| {
+        let (length, modified_ms) = (row.object_length(), row.modified_ms);
+        let object = om::SiteObject { key: key.clone(), version, copy: key.clone(), length, modified_ms };
+        objects.extend((length != 0).then_some(object));
     };
     let base = rounds::find_snapshot(view, site.id, &site.state.mirror.base)?;
     for key in keys.iter().filter(|key| !key.is_empty()) {
         if let Some(base) = &base {
-            let copy = [format!(".snapshot/{}/", site.state.mirror.base).as_bytes(), key].concat().into();
             if let Some(entry) = path::find(view, &site.bucket, key, Some(base.sequence))? {
-                add(key, copy, String::new(), &entry.row);
+                add(key, String::new(), &entry.row);
             }
             continue;
         }
@@ -151,7 +151,7 @@ pub(crate) fn objects(
         while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
             let row = version.into_row();
             if !row.is_hidden() {
-                add(key, key.clone(), VersionId::of(&row).to_string(), &row);
+                add(key, VersionId::of(&row).to_string(), &row);
             }
         }
     }

@@ -86,6 +86,8 @@ pub enum SiteCommand {
     Part(BucketId, u64, Box<CommitPart>),
     /// Takes one step towards the end of an attempt.
     Finish(BucketId, u64),
+    /// Stores the number of blocks that fsck has found lost.
+    NoteLoss(u64),
     /// Gives a key, or one of its versions, new blocks in place of lost ones.
     Restore(Box<RewriteKey>, Option<VersionId>),
 }
@@ -224,6 +226,11 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
         C::Place(id, attempt, wanted, data) => placement::step(tx, &Site::get(view, id)?, attempt, &wanted, data),
         C::Upload(id, attempt, upload) => uploads::begin(tx, &Site::get(view, id)?, attempt, *upload),
         C::Part(id, attempt, part) => uploads::add_part(tx, &Site::get(view, id)?, attempt, *part),
+        C::NoteLoss(blocks) => {
+            tx.require(Feature::SitePairs, "storing the number of lost blocks")?;
+            tables::fsck::put_lost_blocks(&mut tx.batch, blocks);
+            Ok(())
+        }
         C::Restore(blocks, version) => rewrite::restore(tx, *blocks, version.as_ref()),
         C::Finish(id, attempt) => update(Site::get(view, id)?, &|tx, site| rounds::finish(tx, site, attempt)),
     }?;

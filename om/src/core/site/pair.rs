@@ -51,6 +51,24 @@ pub(super) const fn time_if_stored(tx: &Tx<'_>) -> u64 {
     if tx.has(Feature::SitePairs) { tx.stamp.now_ms } else { 0 }
 }
 
+/// Returns how many rollbacks the OM has accepted, unless the layout version has no field for it.
+pub(super) fn recovery_if_stored(tx: &Tx<'_>) -> Result<Option<u64>, CoreError> {
+    Ok(tx.has(Feature::SitePairs).then_some(TIMELINE.head(tx.view)?.recovery))
+}
+
+/// Refuses a source without a pair that was restored since its rules were set. Its destination keeps no record that
+/// would show whether it is newer.
+pub(crate) fn require_unrestored(view: &dyn Read, site: &Site) -> Result<(), CoreError> {
+    let recovery = TIMELINE.head(view)?.recovery;
+    if site.state.rules_recovery.is_some_and(|known| known != recovery) {
+        return Err(refusal(
+            "this site was restored, and the destination may have newer data; get that with `ozone s3 import`, and \
+             then set the rule again",
+        ));
+    }
+    Ok(())
+}
+
 /// Returns whether this OM has lost nothing up to `mark`. Unlike for the SCM, an accepted rollback is still a loss.
 pub(crate) fn has_history(view: &dyn Read, mark: Option<LogMark>) -> Result<bool, CoreError> {
     let mark = Mark::from(mark);

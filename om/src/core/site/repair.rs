@@ -38,14 +38,19 @@ pub(crate) fn page(
     is_lost: &dyn Fn(BlockId) -> bool,
 ) -> Result<om::LostPage, CoreError> {
     let affected = keys::page(view, Some(site.id), cursor, &|block| is_lost(block).then_some(BlockState::Lost))?;
-    let (base, mut objects) = (format!(".snapshot/{}/", site.state.mirror.base), Vec::new());
+    let base = copy_key(site, b"");
+    let mut objects = Vec::new();
     for om::AffectedKey { key, version, upload, current, snapshots, length, .. } in affected.keys {
         // Uploads are not replicated, and the rows of snapshots never change.
         if !upload.is_empty() || !current && !snapshots.is_empty() {
             continue;
         }
         let copy = match site.is_mirror() {
-            true => snapshots.into_iter().find(|path| path.starts_with(base.as_bytes())).unwrap_or_default(),
+            true => snapshots
+                .iter()
+                .find(|path| path.starts_with(&base))
+                .map(|path| path.slice(base.len()..))
+                .unwrap_or_default(),
             false => key.clone(),
         };
         let modified_ms = match find(view, site, key.clone(), &version) {
@@ -66,9 +71,16 @@ pub(crate) fn find(view: &NamespaceView<'_>, site: &Site, key: Bytes, id: &str) 
     read::describe_key(view, &key, &read::find_key(view, &site.address, &key, selector)?, true)
 }
 
+/// Returns the key of `SiteObject::copy` on this site.
+pub(crate) fn copy_key(site: &Site, copy: &[u8]) -> Bytes {
+    let base = if site.is_mirror() { format!(".snapshot/{}/", site.state.mirror.base) } else { String::new() };
+    [base.as_bytes(), copy].concat().into()
+}
+
 /// Returns this site's copy of an object that the other site has lost.
 pub(crate) fn find_copy(view: &NamespaceView<'_>, site: &Site, lost: &om::SiteObject) -> Result<KeyDetails, CoreError> {
-    let copy = find(view, site, lost.copy.clone(), &lost.version)?;
+    // A later round may have replaced the snapshot that the name refers to.
+    let copy = find(view, site, copy_key(site, &lost.copy), &lost.version)?;
     // The other site encrypts the data with the object's own keys again, so it must be no other data.
     if (copy.info.length, copy.info.modified_ms) != (lost.length, lost.modified_ms) {
         return Err(Error::new(ErrorCode::KeyChanged, "the sites have different data under this name").into());
