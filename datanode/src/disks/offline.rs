@@ -13,7 +13,6 @@ use super::list::{DiskList, Intent};
 use super::location;
 use crate::identity::Identity;
 pub use crate::types::Owner;
-use crate::volume::MountGuard;
 pub use crate::volume::identity::MANAGER_DIRECTORY;
 use crate::volume::identity::{self, Contents};
 pub use crate::volume::index_dir::lock_file;
@@ -161,7 +160,7 @@ pub fn manager_store_bytes(path: &Path, env: &Env) -> io::Result<u64> {
     Ok(measure("om")?.unwrap_or(0) + measure("scm")?.unwrap_or(0))
 }
 
-/// Returns an environment that refuses to create, rename or remove files once the volume `id` is no longer at `path`.
+/// Returns an environment that refuses to open, rename or remove files once the volume `id` is no longer at `path`.
 pub fn guarded(path: &Path, id: DiskVolumeId, env: &Env) -> Env {
-    Env { disk: Arc::new(MountGuard { disk: env.disk.clone(), path: path.to_owned(), id }), ..env.clone() }
+    Env { disk: Arc::new(identity::guard(env.disk.clone(), path, id)), ..env.clone() }
 }

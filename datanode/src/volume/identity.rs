@@ -9,8 +9,9 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use ozone_common::env::{Disk, Env};
+use ozone_common::env::{Disk, Env, MountGuard};
 use ozone_common::id::DiskVolumeId;
 use ozone_common::{Error, ErrorCode};
 
@@ -114,15 +115,10 @@ pub(crate) fn create(disk: &dyn Disk, path: &Path, owner: &Owner, id: DiskVolume
     disk.write_atomic(&path.join(FILE), text.as_bytes())
 }
 
-/// Checks that the volume `id` is still at `path`. A file that is corrupt or has a bad sector does not show that the
-/// volume is gone.
-pub(super) fn check_present(disk: &dyn Disk, path: &Path, id: DiskVolumeId) -> io::Result<()> {
-    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
-    let is_gone = match disk.read(&path.join(FILE)) {
-        Ok(bytes) => parse(&bytes).is_some_and(|(_, found)| found != id),
-        Err(error) => matches!(error.kind(), NotFound | NotADirectory | PermissionDenied),
-    };
-    if is_gone { Err(io::Error::other("the disk was unmounted or swapped")) } else { Ok(()) }
+/// Returns the disk of the volume `id`, which must stay at `path`. A corrupt file does not show that the volume is
+/// gone.
+pub(crate) fn guard(disk: Arc<dyn Disk>, path: &Path, id: DiskVolumeId) -> MountGuard {
+    MountGuard::new(disk, path.join(FILE), move |bytes| parse(bytes).is_some_and(|(_, found)| found != id))
 }
 
 /// Reads and validates the identity of the volume at `path`. Creates an identity if the directory is missing or empty,

@@ -19,7 +19,6 @@ pub(crate) mod index_dir;
 mod io_tracker;
 pub(crate) mod manager_space;
 mod media;
-mod mount_guard;
 pub(crate) mod pressure;
 mod removed;
 pub(crate) mod runs;
@@ -29,7 +28,6 @@ pub(crate) mod write_queue;
 pub(crate) use file_cache::FileCache;
 pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
-pub(crate) use mount_guard::MountGuard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -153,7 +151,7 @@ impl DiskVolume {
         open_index: &OpenIndex,
     ) -> Result<Self, OpenError> {
         let id = identity::load_or_create(env, &config.path, owner, &config.admission)?;
-        let disk: Arc<dyn Disk> = Arc::new(MountGuard { disk: env.disk.clone(), path: config.path.clone(), id });
+        let disk: Arc<dyn Disk> = Arc::new(identity::guard(env.disk.clone(), &config.path, id));
         let open_error = |error: &dyn std::fmt::Display| {
             let text = format!("failed to open disk volume `{}`: {error}", config.path.display());
             OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text))
@@ -282,7 +280,7 @@ impl DiskVolume {
     /// # Errors
     /// `VolumeFailed` if the disk was unmounted or swapped.
     pub(crate) fn check_present(&self) -> Result<(), Error> {
-        identity::check_present(&*self.disk, &self.path, self.id).map_err(|error| {
+        identity::guard(self.disk.clone(), &self.path, self.id).check().map_err(|error| {
             self.io_tracker.interrupt();
             self.error(error)
         })

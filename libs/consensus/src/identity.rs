@@ -10,8 +10,9 @@
 //! ```
 
 use std::path::Path;
+use std::sync::Arc;
 
-use ozone_common::env::Env;
+use ozone_common::env::{Env, MountGuard};
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::{Error, Result};
 
@@ -138,6 +139,13 @@ pub fn save(env: &Env, dir: &Path, role: &str, cluster: ClusterId, identity: &Id
     env.disk.write_atomic(&dir.join(role), text.as_bytes()).map_err(|e| dir_error(&e))
 }
 
+/// Returns an environment whose disk refuses to change `dir` once that no longer belongs to `member`.
+pub(crate) fn guarded(env: &Env, dir: &Path, role: String, member: ClientId) -> Env {
+    let path = dir.join(&role);
+    let is_foreign = move |bytes: &[u8]| parse(&role, bytes).is_some_and(|(_, found)| found.member != member);
+    Env { disk: Arc::new(MountGuard::new(env.disk.clone(), path, is_foreign)), ..env.clone() }
+}
+
 /// Returns the first line of the file, which contains the role and the format version.
 fn header(role: &str) -> String {
     format!("ozone-{} 1\n", role.to_ascii_lowercase())
@@ -158,8 +166,6 @@ fn parse(role: &str, bytes: &[u8]) -> Option<(ClusterId, Identity)> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;

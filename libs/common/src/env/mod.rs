@@ -13,6 +13,7 @@ mod idle_clock;
 mod manual_clock;
 #[cfg(feature = "test-util")]
 pub mod mem_disk;
+mod mount_guard;
 mod rng;
 #[cfg(feature = "test-util")]
 mod seeded_rng;
@@ -25,6 +26,7 @@ pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space, is_unreadable};
 pub use idle_clock::step_clock_when_idle;
 #[cfg(feature = "test-util")]
 pub use manual_clock::ManualClock;
+pub use mount_guard::MountGuard;
 pub use rng::{Rng, SystemRng};
 #[cfg(feature = "test-util")]
 pub use seeded_rng::SeededRng;

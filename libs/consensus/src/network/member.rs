@@ -355,10 +355,11 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
     async fn open(&self, identity: &Identity) -> Result<Result<(Group<E>, LocalMember, Arc<AddressBook>), StopReason>> {
         let generation = Some(self.with_dir(|env, dir, _, _| generation::load(env, dir)).await?);
         let local = LocalMember { generation, ..self.local_member(identity.member) };
-        let address_book = Arc::new(AddressBook::open(self.env.disk.clone(), &self.config.dir)?);
+        let env = identity::guarded(&self.env, &self.config.dir, self.config.label(), identity.member);
+        let address_book = Arc::new(AddressBook::open(env.disk.clone(), &self.config.dir)?);
         let transport = Arc::new(GrpcTransport::new(local.clone(), address_book.clone(), self.config.members.clone()));
         let group = self.config.group_config(self.credentials.cluster, identity);
-        let (env, store, executor) = (self.env.clone(), self.store.clone(), self.executor.clone());
+        let (store, executor) = (self.store.clone(), self.executor.clone());
         let (on_hint, stopped) = (self.on_hint.clone(), self.stopped.clone());
         let open = move || Ok(Group::open(group, &env, store, transport, executor, move |hint| on_hint(hint), stopped));
         Ok(run_blocking(open).await?.map(|group| (group, local, address_book)))
