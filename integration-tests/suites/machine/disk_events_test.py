@@ -116,8 +116,13 @@ class Server:
         status = self.status()
         if status.get("level") == ("WARNING" if self.vacant() else "OK"):
             codes = [problem["code"] for problem in status["problems"]]
-            return [code for code in codes if code.startswith(("CONTAINERS", "BACKUP"))] or "as expected"
+            is_expected = not any(code.startswith(("CONTAINERS", "BACKUP")) for code in codes)
+            return "as expected" if is_expected else (codes, self.worst_containers())
         return status.get("problems", status)
+
+    def worst_containers(self):
+        worst = json.loads(self.host.attempt("admin container report --json").stdout or "{}").get("worst", [])[:3]
+        return [(it, self.host.attempt(f"admin container info {it['containerID']}").stdout) for it in worst]
 
     def check(self):
         """Waits until the server has repaired itself, and reports exactly the vacant slots."""

@@ -186,7 +186,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Returns the healthy members that have to merge the other replicas.
+    /// Returns the datanodes that have to merge the other replicas.
     pub fn merge_targets(self) -> Vec<DatanodeId> {
         if matches!(self.container.replication.redundancy, Redundancy::EcPacked(_)) {
             return Vec::new();
@@ -197,10 +197,24 @@ impl<'a> Comparison<'a> {
         }
         // If full replicas differ although they report the current token, one has missed a delete since its merge.
         let (token, merge_all) = (self.token(), differ && self.container.replication.scheme().is_none());
-        self.healthy_members()
-            .filter(|member| merge_all || member.merge_token != token)
-            .map(|member| member.node)
-            .collect()
+        let members = self.healthy_members().filter(|member| merge_all || member.merge_token != token);
+        let members: Vec<_> = members.map(|member| member.node).collect();
+        if members.is_empty() { self.outdated_shards().map(|shard| shard.node).collect() } else { members }
+    }
+
+    /// Returns the shards of former members that have to catch up. While a member is absent, a shard is covered only if
+    /// it equals the members, and its datanode may be the only one that can take the absent member's shard.
+    fn outdated_shards(self) -> impl Iterator<Item = &'a ReplicaSummary> {
+        let has_shards = self.container.replication.scheme().is_some();
+        let is_readable = self.healthy_members().count() >= self.container.replication.readable_from();
+        self.uncovered().filter(move |shard| {
+            let lacks_deletes = || self.healthy_members().any(|member| member.deleted > shard.deleted);
+            has_shards
+                && is_readable
+                && shard.is_healthy()
+                && !self.container.has_member(shard.node)
+                && (shard.merge_token != self.token() || lacks_deletes())
+        })
     }
 
     /// Removes from a plan every step that would delete or replace an uncovered replica.

@@ -211,6 +211,27 @@ fn a_merge_does_not_cover_a_shard_while_a_member_is_absent() {
 }
 
 #[test]
+fn a_former_members_shard_catches_up_while_a_member_is_absent_and_is_covered_unless_it_has_more() {
+    let container = container("rs-3-2-1024k", 5, None);
+    for (blocks, is_covered) in [(0b011, true), (0b111, false)] {
+        let member =
+            |n: u8| (node(n), Replica { blocks: 0b01, deleted: 0b10, position: n.into(), ..Replica::default() });
+        let former = (node(9), Replica { blocks, position: 1, ..Replica::default() });
+        let mut replicas: Replicas = (1..=4).map(member).chain([former]).collect();
+        for expected in [(1..=4).map(node).collect(), vec![node(9)], Vec::new()] {
+            let observed = observe(&replicas);
+            let comparison = Comparison { container: &container, replicas: &observed };
+            assert_eq!(comparison.merge_targets(), expected);
+            assert_eq!(comparison.is_covered(node(9)), is_covered && expected.is_empty());
+            for target in expected {
+                let merged = replicas.get_mut(&target).unwrap();
+                (merged.blocks, merged.deleted, merged.merge_token) = (merged.blocks & !0b10, 0b10, comparison.token());
+            }
+        }
+    }
+}
+
+#[test]
 fn decommissions_corrupt_member_when_no_replica_is_healthy() {
     let container = container("THREE", 5, None);
     let corrupt = Replica { blocks: 1, position: 1, is_corrupt: true, ..Replica::default() };
