@@ -26,6 +26,7 @@ use crate::core::{CoreError, StrictLevel};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket::{self, BucketRow};
+use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::{decode, usage};
 
 /// LIMIT: buckets that have series because of their bytes, and again because of their keys.
@@ -141,20 +142,25 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
     Ok(())
 }
 
-/// Reports each bucket of site replication. A scraper that may not see names gets its ID, so that the alerts still work.
+/// Reports each bucket of site replication, and the pair of clusters as `/`. A scraper that may not see names gets a
+/// bucket's ID, so that the alerts still work.
 fn report_sites<L: Log>(om: &Om<L>, scraper: Scraper) -> Result<(), CoreError> {
     let (view, describe) = (om.log.view(), om.site_describer());
+    let mut all = Vec::from_iter(ClusterRow::get(&view)?.map(|row| ("/".to_owned(), om.describe_cluster(row))));
     for site in Site::all(&view)? {
-        let status = describe(&view, &site)?;
         let bucket =
             if shows_names(&view, &om.config, scraper)? { site.address.to_string() } else { site.id.to_string() };
+        all.push((bucket, describe(&view, &site)?));
+    }
+    for (bucket, status) in all {
+        let role = status.role.unwrap_or_default();
         let flag = |is_set: bool| f64::from(u8::from(is_set));
         // Any user can pair an ordinary bucket, so only its source raises alerts.
-        let lag_ms = if status.is_destination && !site.role.is_replica { 0 } else { status.lag_ms };
+        let lag_ms = if status.is_destination && !role.is_replica { 0 } else { status.lag_ms };
         gauge!("ozone_om_site_lag_seconds", "bucket" => bucket.clone()).set(lag_ms as f64 / 1000.0);
         gauge!("ozone_om_site_interval_seconds", "bucket" => bucket.clone()).set(status.interval_ms as f64 / 1000.0);
         gauge!("ozone_om_site_failing", "bucket" => bucket.clone()).set(flag(!status.error.is_empty()));
-        gauge!("ozone_om_site_fenced", "bucket" => bucket.clone()).set(flag(site.role.is_fenced()));
+        gauge!("ozone_om_site_fenced", "bucket" => bucket.clone()).set(flag(role.is_fenced()));
         for (state, keys) in
             [("pending", status.pending_keys), ("failed", status.failed_keys), ("kept", status.kept_keys)]
         {

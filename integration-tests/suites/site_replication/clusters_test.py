@@ -1,4 +1,4 @@
-"""Two secure clusters are paired and switched with the manual's commands, and applications change only their address."""
+"""Two secure clusters are paired and switched with the manual's commands. Applications change only their address."""
 
 import json
 import re
@@ -171,6 +171,7 @@ def test_what_cannot_follow_is_named_and_nothing_local_is_replaced(sites):
     wait_for("the names are reported", lambda: set(sites.unshared()), expected=set(expected))
     assert all(cause in sites.unshared()[name] for name, cause in expected.items())
     assert "SITE_FAILING" in west.attempt("admin status --json").stdout
+    assert west.metric("om", "ozone_om_site_failing") == 1
 
     sites.follow("Pair two clusters")
     wait_for("the secret is sent", lambda: "has its own" in sites.unshared()["access key alice"])

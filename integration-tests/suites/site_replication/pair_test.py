@@ -147,7 +147,8 @@ def repair(primary, damaged):
     primary.site("status --wait")
     before = primary.view()
     damaged.lose_blocks()
-    wait_for("no copy is complete", lambda: damaged is primary or not any(it["completeAt"] for it in primary.site("status")))
+    if damaged is not primary:
+        wait_for("no copy is complete", lambda: not any(it["completeAt"] for it in primary.site("status")))
     for volume in primary.clients:
         primary.site(f"resync /{volume}/data")
     wait_for("the repair ends", primary.differences, expected={})
@@ -164,7 +165,7 @@ def fail_over_after_restore(primary, replica):
     primary.site("status --wait")
     before = primary.view()
     primary.restore()
-    wait_for("the restore is reported", lambda: all("was restored" in str(it["error"]) for it in primary.site("status")))
+    wait_for("that is reported", lambda: all("was restored" in str(it["error"]) for it in primary.site("status")))
     replica.site(f"promote --all --replicate-to {primary.name}")
     wait_for("the site is fenced", lambda: {it["role"] for it in primary.site("status")}, expected={"fenced"})
     assert_failed(primary.attempt("status --wait"), "fenced")

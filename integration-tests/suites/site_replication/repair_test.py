@@ -30,7 +30,8 @@ def view(side):
     for entry in client.list_objects_v2(Bucket="tree")["Contents"]:
         where = {"Bucket": "tree", "Key": entry["Key"]}
         whole, first = client.get_object(**where), client.head_object(**where, PartNumber=1)
-        found[entry["Key"]] = (hash(whole["Body"].read()), whole["ETag"], first["ContentLength"], first.get("PartsCount"))
+        parts = (first["ContentLength"], first.get("PartsCount"))
+        found[entry["Key"]] = (hash(whole["Body"].read()), whole["ETag"], parts)
     return found
 
 

@@ -57,7 +57,7 @@ def test_the_writers_own_deny_applies_in_every_volume_and_her_allow_only_in_hers
         client.put_object(Bucket="data", Key="private/k", Body=b"x")
         versions[volume] = client.put_object(Bucket="data", Key="k", Body=b"x")["VersionId"]
     pair_all(east, west)
-    attach(west, "mover", statement("Deny", "GetObject", "private/*"), statement("Allow", "DeleteObjectVersion"))
+    attach(west, "mover", statement("Deny", "GetObject*", "private/*"), statement("Allow", "DeleteObjectVersion"))
     for volume in ("s3v", "acme"):
         writer = as_site(west, "mover", volume)
         wait_for(f"the Deny applies in {volume}", lambda writer=writer: is_refused(reader(writer, "private/k")))

@@ -285,11 +285,13 @@ impl<L: Log> Om<L> {
 
     /// Returns the status of the pair of clusters, if there is one. It lists its keys only for the first page.
     pub(super) async fn cluster_status(&self, lists_keys: bool) -> Result<Option<om::BucketSite>, Error> {
-        let Some(row) = self.read_blocking(|view| Ok(ClusterRow::get(view)?)).await? else { return Ok(None) };
+        let status = self.read_blocking(|view| Ok(ClusterRow::get(view)?)).await?.map(|row| self.describe_cluster(row));
+        Ok(status.map(|status| if lists_keys { status } else { om::BucketSite { keys: Vec::new(), ..status } }))
+    }
+
+    /// Describes the pair, with what only the leader knows.
+    pub(crate) fn describe_cluster(&self, row: ClusterRow) -> om::BucketSite {
         let (role, mut status) = (row.role, roles::status(row, self.now_ms()));
-        if !lists_keys {
-            status.keys.clear();
-        }
         match &self.sites().last_pass {
             _ if !role.sends() => {}
             // After a restart, either cluster may have been restored. Only a check can tell.
@@ -298,6 +300,6 @@ impl<L: Log> Om<L> {
             Some(Err(error)) if status.is_behind || !role.is_replica => status.error.clone_from(error),
             Some(_) => {}
         }
-        Ok(Some(status))
+        status
     }
 }

@@ -120,7 +120,12 @@ pub(super) fn samples() -> Vec<Op> {
         Op::GetSiteStatus(om::GetSiteStatus { bucket: address(), keys_after: Some("k".into()) }),
         Op::CheckAccessLog(om::CheckAccessLog { author: Some(om::Author::default()), ..Default::default() }),
         Op::ReportAccessLog(om::ReportAccessLog { cause: "full".into(), ..Default::default() }),
-        Op::VerifySite(om::VerifySite { lists_objects: true, bucket: address(), after: "k".into(), ..Default::default() }),
+        Op::VerifySite(om::VerifySite {
+            lists_objects: true,
+            bucket: address(),
+            after: "k".into(),
+            ..Default::default()
+        }),
         Op::LeaseSites(om::LeaseSites {}),
         Op::PullSiteWork(om::PullSiteWork { bucket_id: 2, limit: 8, ..Default::default() }),
         Op::ReadMirror(om::ReadMirror { bucket_id: 2, round: None, cursor: "k".into() }),

@@ -172,7 +172,8 @@ impl<B: Backend> Gateway<B> {
         if self.may_be_source(request, &bucket) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
     }
 
-    /// Checks that no policy denies a replica's writer to read `key`, whose copy she needs for a repair or a comparison.
+    /// Checks that no policy denies a replica's writer to read `key`, whose copy she needs for a repair or a
+    /// comparison.
     ///
     /// # Errors
     /// `AccessDenied` if one does.
