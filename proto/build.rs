@@ -76,6 +76,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".ozone.om.v1.OmRequest.op.apply_mirror")
         .boxed(".ozone.om.v1.VerifySite.own")
         .boxed(".ozone.om.v1.SiteVerified.found")
+        .boxed(".ozone.om.v1.MirrorReply.access")
         .boxed(".ozone.om.v1.MirrorReply.upload")
         .boxed(".ozone.om.v1.MirrorReply.cluster")
         .boxed(".ozone.om.v1.MirrorReply.found")

@@ -180,7 +180,7 @@ async fn cluster_pair(connection: &Connection) -> Result<Option<om::BucketSite>>
 /// Returns the remote of the paired cluster, unless `site` has nothing to do with that or has a rule for another.
 fn paired_remote<'a>(pair: &'a om::BucketSite, site: &om::BucketSite) -> Option<&'a String> {
     let cluster = pair.partner.as_ref().map(|partner| &partner.cluster);
-    let is_shared = !site.is_leftover && site.partner.as_ref().is_none_or(|partner| Some(&partner.cluster) == cluster);
+    let is_shared = site.partner.as_ref().is_none_or(|partner| Some(&partner.cluster) == cluster);
     (is_shared && (site.remote.is_empty() || site.remote == pair.remote)).then_some(&pair.remote)
 }
 
@@ -230,7 +230,8 @@ impl Command {
                     replicate_to.as_ref().or_else(paired).filter(|_| !is_cluster(site))
                 };
                 let choose = async |site: &om::BucketSite| {
-                    if is_cluster(site) {
+                    // A replica's owner does not matter, and its policy may hide that from admins too.
+                    if is_cluster(site) || site.role.is_some_and(|role| role.is_read_only()) {
                         return Ok(switch::for_promotion(site, ""));
                     }
                     let info = om::InfoBucket { address: site.bucket.clone() };

@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use clap::Args;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::ErrorCode;
 use ozone_common::telemetry::print_stderr;
 use ozone_console::status::{SiteStatus, count, duration};
 use serde_json::json;
@@ -73,10 +74,14 @@ async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, o
 
 /// Returns the status of these buckets, or of all if none is given.
 pub async fn fetch(connection: &Connection, buckets: &[om::BucketAddress]) -> Result<Vec<om::BucketSite>> {
-    let mut sites = Vec::new();
+    let (mut sites, has_cluster) = (Vec::new(), buckets.iter().any(om::BucketAddress::is_cluster));
     for bucket in buckets.iter().cloned().map(Some).chain(buckets.is_empty().then_some(None)) {
         let request = om::GetSiteStatus { bucket, keys_after: None };
-        sites.extend(connection.client.get_site_status(&connection.context(), request).await?.buckets);
+        match connection.client.get_site_status(&connection.context(), request).await {
+            // A demoted cluster has followed its deletion.
+            Err(error) if error.code == ErrorCode::BucketNotFound && has_cluster => {}
+            status => sites.extend(status?.buckets),
+        }
     }
     Ok(sites)
 }

@@ -42,7 +42,6 @@ pub struct Chosen {
 pub fn for_promotion(site: &om::BucketSite, owner: &str) -> Choice {
     let role = site.role.unwrap_or_default();
     match &site.partner {
-        _ if site.is_leftover => Choice::Skip,
         _ if role.is_replica => Choice::Take,
         _ if role.is_fenced() => Choice::LeaveOut("it is fenced, and lacks the other site's changes; demote it first"),
         Some(source) if role.receives() && source.owner == owner => Choice::Take,

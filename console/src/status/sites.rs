@@ -21,8 +21,7 @@ pub struct SiteStatus {
     /// `primary`, `replica`, `fenced`, or `destination` for a copy that also takes ordinary writes.
     #[schema(value_type = String)]
     pub role: &'static str,
-    /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`. A replica
-    /// is a `leftover` if the paired cluster has deleted its bucket.
+    /// `failing`, `scanning`, `behind` or `current` if the bucket sends, and otherwise `receiving` or `idle`.
     #[schema(value_type = String)]
     pub state: &'static str,
     /// The remote and its bucket, if the bucket has a rule.
@@ -74,7 +73,6 @@ impl From<&om::BucketSite> for SiteStatus {
             (site.is_scanning, "scanning"),
             (site.is_behind, "behind"),
             (site.is_receiving, "receiving"),
-            (site.is_leftover, "leftover"),
             (role.sends(), "current"),
         ];
         let kept = |it: &om::KeptSnapshot| KeptSnapshot { name: it.name.clone(), base: present(&it.base) };

@@ -19,6 +19,7 @@ from suites.s3_import.histories import listing, observe
 from suites.site_replication.pair_test import Side
 
 PAGE = "site-replication.md"
+BOB = {"AWS": "bob"}
 ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
 EXPIRY = {"Rules": [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 30}}]}
 
@@ -193,11 +194,20 @@ def erase(client, bucket):
     client.delete_bucket(Bucket=bucket)
 
 
-def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_else_its_data(sites):
+def keys_in(client, bucket):
+    return [it["Key"] for it in listing(client, bucket)[0]]
+
+
+def bucket_names(client):
+    return [it["Name"] for it in client.list_buckets()["Buckets"]]
+
+
+def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_its_data(sites):
     east, west = sites.east, sites.west
     alice, bob = east.access_key("alice"), east.access_key("bob")
     for bucket in ("again", "taken", "gone", "stopped", "excluded"):
         create(east.s3(alice), bucket)
+        east.s3(alice).put_bucket_policy(Bucket=bucket, Policy=policy("Allow", "s3:*", f"{bucket}/*", Principal=BOB))
         east.s3(alice).put_object(Bucket=bucket, Key="old", Body=b"alice")
     sites.follow("Pair two clusters")
     east.json("site status --wait")
@@ -209,20 +219,95 @@ def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_else_its_data(
             east.s3(keys).put_object(Bucket=bucket, Key="new", Body=b"x")
     east.run("site stop stopped")
     west.start()
-    expected = {"bucket /s3v/taken", "bucket /s3v/stopped"}
-    wait_for("the buckets are reported", lambda: set(sites.unshared()), expected=expected)
-    assert is_refused(west.s3(bob).get_object, Bucket="taken", Key="old")
-    assert west.json("site status gone")[0]["state"] == "leftover"
-
-    west.run("site demote taken --force")
+    wait_for("the bucket is reported", lambda: set(sites.unshared()), expected={"bucket /s3v/stopped"})
     east.run("site replicate stopped west")
     pair = f"site pair west https://{west.address}:9879 --remote-ca-file {west.directory}/s3.pem"
     east.run(f"{pair} --pair-secret-file {sites.directory}/pair.secret --exclude /s3v/excluded")
     assert "/s3v/excluded" not in [it["bucket"] for it in east.json("site status --wait")]
+    assert keys_in(west.s3(alice), "again") == keys_in(west.s3(bob), "taken") == ["new"]
+    assert bucket_names(west.s3(alice)) == ["again", "stopped"]
+
+    leftovers = [it["name"] for it in west.json("sh bucket list /site-leftovers")]
+    assert [name.split("-")[1] for name in leftovers] == ["again", "excluded", "gone", "taken"]
+    west.run(f"sh bucket link /site-leftovers/{leftovers[2]} /s3v/link")
+    assert all(is_refused(west.s3(keys).get_object, Bucket="link", Key="old") for keys in (alice, bob))
+    assert west.run("sh key cat /s3v/link/old") == "alice"
+    west.run("sh bucket delete /s3v/link")
     sites.follow("Run a drill")
-    assert [it["Key"] for it in observe(west.s3(alice), "again")] == ["new"]
-    assert "gone" not in [it["Name"] for it in east.s3(alice).list_buckets()["Buckets"]]
+    assert bucket_names(east.s3(alice)) == ["again", "excluded", "stopped"]
     east.s3(alice).put_object(Bucket="excluded", Key="new", Body=b"x")
+    west.run("admin fsck")
+
+
+def test_the_owners_and_acls_of_versions_follow_and_no_policy_stops_that(sites):
+    east, west = sites.east, sites.west
+    alice, bob = east.access_key("alice"), east.access_key("bob")
+    owner = east.s3(alice)
+    for bucket in ("shared", "closed"):
+        create(owner, bucket)
+        owner.put_object(Bucket=bucket, Key="private", Body=b"x")
+    others = {"Principal": "*", "Condition": {"StringNotEquals": {"aws:username": "alice"}}}
+    owner.put_bucket_policy(Bucket="closed", Policy=policy("Deny", "s3:*", "closed*", **others))
+    east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
+    for key in ("inherited", "revoked"):
+        owner.put_object(Bucket="shared", Key=key, Body=b"x")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    east.run("sh key removeacl /s3v/shared/revoked -a user:bob:r")
+    east.json("site status --wait")
+    assert {it["differentKeys"] for it in east.json("site verify --all --content")} == {0}
+    for change in (lambda it: it.create_bucket(Bucket="new"), lambda it: it.delete_bucket_policy(Bucket="closed")):
+        with pytest.raises(ClientError, match="follows `east`"):
+            change(west.s3(alice))
+    sites.follow("Run a drill")
+    for server in (east, west):
+        keys = ("private", "inherited", "revoked")
+        assert [key for key in keys if not is_refused(server.s3(bob).get_object, Bucket="shared", Key=key)] == [keys[1]]
+    assert keys_in(west.s3(alice), "closed") == ["private"]
+
+
+def test_a_restored_primary_loses_the_deleted_buckets_and_reports_the_unsent_ones(sites):
+    east, west = sites.east, sites.west
+    client = east.s3(alice := east.access_key("alice"))
+    for bucket in ("again", "gone"):
+        create(client, bucket)
+        client.put_object(Bucket=bucket, Key="old", Body=b"x")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    Side(east, "east").back_up()
+    for bucket in ("again", "gone"):
+        erase(client, bucket)
+    create(client, "again")
+    client.put_object(Bucket="again", Key="new", Body=b"x")
+    east.json("site status --wait")
+    Side(east, "east").restore()
+    create(client, "unsent")
+    west.run("site promote --all")
+    wait_for("east is fenced", lambda: east.json("site status /")[0]["role"], expected="fenced")
+    east.run("site demote --all")
+    west.json("site status --wait")
+    assert bucket_names(client) == ["again", "unsent"] and keys_in(client, "again") == ["new"]
+    assert sites.unshared().keys() == {"bucket /s3v/unsent"}
+    sites.follow("Switch back")
+    assert bucket_names(west.s3(alice)) == ["again", "unsent"] and keys_in(west.s3(alice), "again") == ["new"]
+
+
+def test_a_site_that_is_built_again_gets_everything_back(sites):
+    client = sites.east.s3(alice := sites.east.access_key("alice"))
+    create(client, "versions")
+    sites.east.run("sh bucket create /s3v/tree --layout FSO --user alice")
+    for bucket in ("versions", "tree"):
+        client.put_object(Bucket=bucket, Key="k", Body=b"x")
+    sites.follow("Pair two clusters")
+    sites.east.json("site status --wait")
+    sites.east.stop("server")
+    sites.west.run("site promote --all")
+    sites.east.install()
+    sites.start(sites.east)
+    sites.follow("Replace a lost site")
+    sites.follow("Switch back")
+    for bucket in ("versions", "tree"):
+        assert sites.east.s3(alice).get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
 def test_a_restored_replica_undoes_no_revocation_when_it_is_promoted(sites):

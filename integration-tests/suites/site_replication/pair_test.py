@@ -235,7 +235,7 @@ def minio_program():
 
 
 @pytest.mark.usefixtures("minio_program")
-def test_a_restored_source_undoes_nothing_in_another_store_and_is_verified_by_the_import(servers, minio):
+def test_a_restored_source_undoes_nothing_in_another_store_whose_gaps_verify_finds(servers, minio):
     (east := Side(*servers(1), "east")).start()
     client, where = east.clients["s3v"], {"Bucket": "data", "Key": "k"}
     minio.s3.create_bucket(Bucket="data", ObjectLockEnabledForBucket=True)
@@ -249,20 +249,28 @@ def test_a_restored_source_undoes_nothing_in_another_store_and_is_verified_by_th
     client.put_object_legal_hold(**where, LegalHold={"Status": "ON"})
     client.put_object(Bucket="data", Key="newer", Body=b"y")
     east.site("status --wait")
-    assert_failed(east.attempt("verify data"), "import --verify")
-    own.pull(minio, "data", "--verify", "--skip-settings")
+    assert east.site("verify data")[0]["equalKeys"] == 2
+    assert_failed(east.attempt("verify data --content"), "cannot be compared")
     east.restore()
     east.site("resync data")
     wait_for("the restore is reported", lambda: "was restored" in str(east.status()["error"]))
-    assert "data/newer" in own.pull(minio, "data", "--verify", "--skip-settings", code=5)["lines"]
     own.pull(minio, "data", "--skip-settings")
     east.site("replicate data other")
     east.site("status --wait")
     assert minio.s3.get_object_legal_hold(**where)["LegalHold"]["Status"] == "ON"
     assert len(listing(minio.s3, "data")[0]) == 2
-    client.put_object(Bucket="data", Key="last", Body=b"z")
+
+    for key in ("a", "a/b", "folder/", "deleted", "missing", *["current", "versions"] * 2):
+        client.put_object(Bucket="data", Key=key)
+    client.delete_object(Bucket="data", Key="deleted")
     east.site("status --wait")
-    own.pull(minio, "data", "--verify", "--skip-settings")
+    assert east.site("verify data")[0]["equalKeys"] == 9
+    for key, age in [("missing", 0), ("current", 0), ("versions", 1)]:
+        copy = minio.s3.list_object_versions(Bucket="data", Prefix=key)["Versions"][age]
+        minio.s3.delete_object(Bucket="data", Key=key, VersionId=copy["VersionId"])
+    (found,) = json.loads(east.attempt("verify data --json").stdout)
+    assert [it["kind"] for it in found["differences"] if it["key"] == it["kind"]] == ["current", "missing", "versions"]
+    assert found["differentKeys"] == 3
 
 
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):

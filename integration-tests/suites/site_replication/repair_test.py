@@ -88,3 +88,20 @@ def test_a_primary_without_its_blocks_deletes_no_copy_and_is_repaired(paired):
     assert west.clients["s3v"].get_object(**erased)["Body"].read() == gone
     resync(east)
     assert view(east) == before
+
+
+@pytest.mark.parametrize("side", ["primary", "replica"])
+def test_a_corrupt_block_is_repaired(sides, side):
+    (east, _), damaged, data = sides, sides[side == "replica"], Random(SEED).randbytes(300_000)
+    east.clients["s3v"].put_object(Bucket="data", Key="k", Body=data)
+    pair_test.pair_all(*sides)
+    damaged.server.stop("server")
+    segments = [it for it in damaged.server.directory.glob("**/containers/*/*") if data[1000:1016] in it.read_bytes()]
+    assert len(segments) == 1
+    segments[0].write_bytes(segments[0].read_bytes().replace(data[1000:1016], bytes(16)))
+    damaged.boot()
+    assert list(east.differences()) == ["/s3v/data/k"]
+    wait_for("it is reported", lambda: "CONTAINERS_UNHEALTHY" in damaged.server.attempt("admin status --json").stdout)
+    east.site("resync data")
+    wait_for("the repair ends", east.differences, expected={})
+    assert damaged.clients["s3v"].get_object(Bucket="data", Key="k")["Body"].read() == data

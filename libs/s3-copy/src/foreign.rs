@@ -21,26 +21,26 @@ pub(crate) fn label(version: &Version) -> String {
 
 /// What the label of a copy says.
 #[derive(Clone, Copy, Default)]
-struct Origin {
+pub(crate) struct Origin {
     /// The index of the original, if the source still has it.
-    index: Option<usize>,
+    pub index: Option<usize>,
     modified_ms: Option<u64>,
     /// See [`Version::lacks_label`].
     lacks_label: bool,
 }
 
 /// Finds the originals of the copies of one key.
-struct Originals {
+pub(crate) struct Originals {
     indexes: HashMap<String, usize>,
 }
 
 impl Originals {
-    fn new(versions: &[Version]) -> Self {
+    pub fn new(versions: &[Version]) -> Self {
         Self { indexes: versions.iter().map(label).zip(0..).collect() }
     }
 
     /// Returns the origin of a version in `bucket`. Its index is below `end`.
-    async fn find(&self, bucket: &Bucket, key: &[u8], copy: &Version, end: usize) -> Result<Origin> {
+    pub async fn find(&self, bucket: &Bucket, key: &[u8], copy: &Version, end: usize) -> Result<Origin> {
         // A version that was imported from this store has its ID and time there.
         let mut found = Some(label(copy)).filter(|own| self.indexes.contains_key(own));
         if found.is_none() && !copy.is_marker {
@@ -134,21 +134,21 @@ impl Copier {
         }
         Ok(())
     }
+}
 
-    /// Returns the latest version of a key that the target does not list. MinIO stores `a/b` beside `a`, but omits it
-    /// from listings.
-    pub async fn unlisted_latest(&self, key: &[u8]) -> Result<Option<Version>> {
-        if !self.is_foreign() || !key.contains(&b'/') {
-            return Ok(None);
-        }
-        Ok(self.target.object(Method::HEAD, key).find_latest().await?.map(|head| Version {
-            id: text(&head, "x-amz-version-id").unwrap_or(NULL).to_owned(),
-            etag: text(&head, "etag").unwrap_or_default().trim_matches('"').to_owned(),
-            is_marker: text(&head, "x-amz-delete-marker") == Some("true"),
-            size: Metadata(head).number("content-length").unwrap_or(0),
-            ..Version::default()
-        }))
+/// Returns the latest version of a key that another store does not list. MinIO stores `a/b` beside `a`, but omits it
+/// from listings.
+pub(crate) async fn unlisted_latest(bucket: &Bucket, key: &[u8]) -> Result<Option<Version>> {
+    if !key.contains(&b'/') {
+        return Ok(None);
     }
+    Ok(bucket.object(Method::HEAD, key).find_latest().await?.map(|head| Version {
+        id: text(&head, "x-amz-version-id").unwrap_or(NULL).to_owned(),
+        etag: text(&head, "etag").unwrap_or_default().trim_matches('"').to_owned(),
+        is_marker: text(&head, "x-amz-delete-marker") == Some("true"),
+        size: Metadata(head).number("content-length").unwrap_or(0),
+        ..Version::default()
+    }))
 }
 
 /// Returns whether the store seems to have dropped the label of `version` twice. Each later change of the key would

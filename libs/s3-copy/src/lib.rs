@@ -29,6 +29,7 @@ mod report;
 mod settings;
 mod store;
 mod transfer;
+mod verify;
 
 pub use access::{Access, Credentials, Renew};
 pub use error::Error;
@@ -39,3 +40,4 @@ pub use remote::Remote;
 pub use replicate::Kept;
 pub use report::{Finding, Outcome, Report};
 pub use store::{Handler, Store};
+pub use verify::{Gap, Original};

@@ -7,7 +7,7 @@ use ozone_proto::om::v1 as om;
 
 use crate::copier::{Copier, Destination, Item, REPLANS_MAX};
 use crate::error::{Error, Result};
-use crate::foreign::loses_label;
+use crate::foreign::{loses_label, unlisted_latest};
 use crate::import::{Mode, Options};
 use crate::listing::{Kind, Listing, VERSIONS_MAX, Version};
 use crate::plan::{Conflict, Step, plan};
@@ -159,7 +159,8 @@ impl Replication<'_> {
             let changed = source[..oldest].iter().filter(|version| is_sent(version)).count();
             source.retain(is_sent);
             if target.is_empty()
-                && let Some(latest) = copier.unlisted_latest(key).await?
+                && copier.is_foreign()
+                && let Some(latest) = unlisted_latest(&copier.target, key).await?
             {
                 target.push(latest);
                 copier.identify(key, &source, &mut target, source.len()).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::om::v1::SettingKind;
+use ozone_proto::om::v1::{self as om, SettingKind};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +55,7 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
         om.sites().buckets.clear();
         return Ok(Step::After(2 * POLL_MS));
     }
-    om.count_lost_containers().await;
+    om.watch_lost_containers().await;
     om.store_loss().await?;
     let now_ms = om.now_ms();
     let read = om.read_blocking(move |view| {
@@ -114,7 +114,9 @@ async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {
             let now_ms = om.now_ms();
             let read = om.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
-                let scan = queue::next_digests(&site, now_ms).map(|read| site.remote(view).map(|it| (read, it)));
+                let has_access = cluster_pair::is_shared(view, &site.address)?;
+                let read = queue::next_digests(&site, now_ms).map(|read| om::ReadDigests { has_access, ..read });
+                let scan = read.map(|read| site.remote(view).map(|it| (read, it)));
                 Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, scan.transpose()?, site))
             });
             let (can_advance, scan, site) = read.await?;

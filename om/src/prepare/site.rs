@@ -154,3 +154,19 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
     };
     Ok(Wanted { path: entry.path, base_path: entry.base_path, row: Some(row), is_encrypted })
 }
+
+/// Validates the owners and ACLs that another site has sent.
+pub fn check_access(versions: &[om::VersionAccess]) -> Result<(), Error> {
+    if versions.len() > crate::core::site::access::LISTED_MAX {
+        return Err(Error::invalid("the page has too many versions"));
+    }
+    for version in versions {
+        if version.acl.len() > ozone_common::acl::ACL_LENGTH_MAX {
+            return Err(Error::invalid("the ACL of a version has too many entries"));
+        } else if !version.owner.is_empty() {
+            crate::check_external_name(version.owner.clone(), "owner")?;
+        }
+        super::convert::check_s3_acl(version.s3_acl.as_ref())?;
+    }
+    Ok(())
+}

@@ -54,8 +54,8 @@ impl<L: Log> Pass<'_, L> {
     }
 
     /// Returns the names in which the replica differs from `hashes`.
-    async fn compare(&self, hashes: &BTreeMap<String, u64>) -> Result<BTreeSet<String>, Error> {
-        let mut rest = hashes.clone().into_iter().map(|(name, hash)| om::DefinitionHash { name, hash }).peekable();
+    async fn compare(&self, hashes: Vec<om::DefinitionHash>) -> Result<BTreeSet<String>, Error> {
+        let mut rest = hashes.into_iter().peekable();
         let (mut after, mut differing) = (String::new(), BTreeSet::new());
         loop {
             let hashes: Vec<_> = rest.by_ref().take(HASHES_MAX).collect();
@@ -148,8 +148,9 @@ impl<L: Log> Pass<'_, L> {
         news.retain(|name, _| !self.unshared.contains_key(name) && !unsent.contains(name));
         let om = self.om;
         let confirm = |(name, hash): (String, u64)| async move {
-            let outcome =
-                om.propose_cluster(ClusterCommand::Confirm(om::DefinitionHash { name: name.clone(), hash })).await;
+            let outcome = om
+                .propose_cluster(ClusterCommand::Confirm(om::DefinitionHash { name: name.clone(), hash, bucket: None }))
+                .await;
             outcome.err().map(|error| (name, error.message))
         };
         let failures: Vec<_> = stream::iter(news).map(confirm).buffer_unordered(COMMANDS_MAX).boxed().collect().await;
@@ -205,10 +206,10 @@ impl<L: Log> Om<L> {
             };
             Ok((definition::list(view, &pair, &found.cluster, &own_users)?, report))
         });
-        let (Listing { hashes, left_out, replaced }, mut report) = read.await?;
+        let (listing, mut report) = read.await?;
+        let mut differing = pass.compare(listing.to_wire()).await?;
+        let Listing { hashes, left_out, .. } = listing;
         pass.unshared = left_out;
-        let mut differing = pass.compare(&hashes).await?;
-        differing.extend(replaced);
         // A bucket that is left out has not been deleted.
         differing.retain(|name| !pass.unshared.contains_key(name));
         let unsent = pass.send(differing, &hashes).await?;
@@ -235,8 +236,8 @@ impl<L: Log> Om<L> {
             Some(Value::Key(_)) => self.secrets.encrypt(super::secret::check_secret(secret)?.as_bytes())?,
             _ => Bytes::new(),
         };
-        // A new bucket needs a second command.
-        let commands = 1 + usize::from(matches!(definition.value, Some(Value::Bucket(_))));
+        // It takes one command each to set an earlier bucket aside, to create the new one and to define it.
+        let commands = if matches!(definition.value, Some(Value::Bucket(_))) { 3 } else { 1 };
         let placement = (self.bucket_replication("").await?, self.member_count());
         let received = Box::new(Received { definition, encrypted_secret, placement, is_admins });
         for _ in 0..commands {
@@ -276,6 +277,11 @@ impl<L: Log> Om<L> {
             }
         }
         if let Some(mut report) = report {
+            let own_users = self.own_users();
+            let read = self.read_blocking(move |view| follow::unsent(view, &cluster_pair::require(view)?, &own_users));
+            report.unsent = read.await?;
+            report.unsent_count = report.unsent.len() as u64;
+            report.unsent.truncate(UNSHARED_MAX);
             report.unshared.truncate(UNSHARED_MAX);
             self.propose_cluster(ClusterCommand::Receive(sender, Box::new(report))).await?;
             reply.own_mark = self.read_blocking(|view| Ok(TIMELINE.head(view)?)).await?.into();

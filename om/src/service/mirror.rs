@@ -13,9 +13,9 @@ use super::{Context, Om, reply};
 use crate::core::command::{Address, InitiateUpload, SiteCommand};
 use crate::core::directories::tree::require_fso_layout;
 use crate::core::site::placement::{self, Content, Step, Wanted};
-use crate::core::site::{Site, digests, pages, pair, rounds, uploads};
+use crate::core::site::{Site, access, digests, pages, pair, rounds, uploads};
 use crate::log::Log;
-use crate::prepare::site::{check_pair_update, wanted};
+use crate::prepare::site::{check_access, check_pair_update, wanted};
 use crate::prepare::{convert, operations::Action};
 use crate::tables::Feature;
 use crate::tables::site::IncomingRow;
@@ -154,7 +154,8 @@ impl<L: Log> Om<L> {
         let (named, caller) = (address.clone(), context.caller());
         let found = self.read_blocking(move |view| Site::find(view, &named)).await;
         let moves_copy = matches!(step, Some(Request::Read(_) | Request::Hash(_) | Request::Restore(_)));
-        let is_repair = moves_copy || matches!(step, Some(Request::Lost(_)));
+        let is_repair = moves_copy || matches!(step, Some(Request::Lost(_) | Request::ListAccess(_)));
+        let is_writers = moves_copy || matches!(step, Some(Request::ListAccess(_) | Request::Access(_)));
         if context.identity.is_site_worker && is_repair {
             return found;
         }
@@ -177,7 +178,7 @@ impl<L: Log> Om<L> {
                     false => Ok(site),
                 }
             }
-            Ok(site) if caller.gateway_authorized && !site.is_mirror() && !moves_copy => Ok(site),
+            Ok(site) if caller.gateway_authorized && !site.is_mirror() && !is_writers => Ok(site),
             Err(error) if caller.admin || error.code != ErrorCode::BucketNotFound => Err(error),
             _ => {
                 let user = caller.user;
@@ -241,6 +242,11 @@ impl<L: Log> Om<L> {
             Request::Join(file) => drop(attempt.place(vec![(0, attempt.wanted(file)?)], Some(Content::Parts)).await?),
             Request::Finish(_) => self.finish_round(id, request.attempt).await?,
             Request::Cluster(_) => return Err(Error::invalid("a step of the pair of clusters names no bucket")),
+            Request::ListAccess(list) => {
+                response.access =
+                    Some(Box::new(self.read_blocking(move |view| access::list(view, &site, &list)).await?))
+            }
+            Request::Access(page) => self.set_access(site, page).await?,
             Request::Lost(list) => response.lost = Some(self.list_lost(site, list).await?),
             Request::Read(lost) => response.found = Some(self.find_copy(context, site, lost).await?),
             Request::Hash(range) => match self.find_copy(context, site, range.object.unwrap_or_default()).await {
@@ -292,6 +298,19 @@ impl<L: Log> Om<L> {
             }
         }
         Err(Error::new(ErrorCode::Unavailable, "the mirror has begun another round in the meantime"))
+    }
+
+    async fn set_access(&self, site: Site, om::AccessPage { key, versions, .. }: om::AccessPage) -> Result<(), Error> {
+        check_access(&versions)?;
+        let key = convert::key(key)?;
+        for wanted in versions {
+            let (site, name, asked) = (site.clone(), key.clone(), wanted.clone());
+            let id = site.id;
+            if self.read_blocking(move |view| access::differing(view, &site, &name, &asked)).await?.is_some() {
+                self.propose_site(SiteCommand::SetAccess(id, key.clone(), Box::new(wanted))).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends a round, including its snapshot, from which the source may read as soon as this returns.

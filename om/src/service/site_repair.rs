@@ -31,19 +31,24 @@ pub(crate) struct LostContainers {
     next_report: Duration,
 }
 
+/// A block counts as lost also if only corrupt replicas have it.
 fn is_lost(run: &Run) -> impl Fn(BlockId) -> bool + use<> {
     let findings = run.findings();
-    move |block| findings.state(block) == Some(BlockState::Lost)
+    move |block| matches!(findings.state(block), Some(BlockState::Lost | BlockState::Suspect))
 }
 
 impl<L: Log> Om<L> {
-    /// Asks the SCM for the lost containers if that is due. Without an answer, the last one stays.
-    pub(crate) async fn count_lost_containers(&self) {
+    /// Asks the SCM for the lost containers if that is due.
+    pub(crate) async fn watch_lost_containers(&self) {
         let now = self.env.clock.boot();
-        if now < self.sites().lost.next_report {
-            return;
+        if now >= self.sites().lost.next_report {
+            self.sites().lost.next_report = now + REPORT_INTERVAL;
+            self.count_lost_containers().await;
         }
-        self.sites().lost.next_report = now + REPORT_INTERVAL;
+    }
+
+    /// Without an answer, the last one stays.
+    async fn count_lost_containers(&self) {
         let request = self.scm.call(scm_request::Op::ReplicationStatus(scm::ReplicationStatus {}));
         let Ok(Ok(scm_response::Op::Replication(report))) = tokio::time::timeout(REPORT_TIMEOUT, request).await else {
             return tracing::debug!("the SCM has not reported the health of its containers");
@@ -87,6 +92,8 @@ impl<L: Log> Om<L> {
 
     /// Lists a bucket's lost objects. Starts fsck if no check has covered the loss.
     pub(super) async fn list_lost(&self, site: Site, request: om::ListLost) -> Result<om::LostPage, Error> {
+        // The admin may have seen the loss a moment ago.
+        self.count_lost_containers().await;
         if self.damage()? == 0 {
             return Ok(om::LostPage::default());
         }

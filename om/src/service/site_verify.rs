@@ -4,20 +4,29 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_s3_copy::Gap;
 
 use super::site_probe::with_timeout;
 use super::{Context, Om, reply};
 use crate::core::command::Address;
-use crate::core::site::{Site, digests, status};
-use crate::core::{CoreError, NamespaceView};
+use crate::core::site::digests::{self, Comparison, Difference};
+use crate::core::site::{Site, status};
+use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::tables::site::RemoteRow;
 
 /// LIMIT: how often and for how long a request waits until both sides of a mirror have the same round.
 const ROUND_WAITS_MAX: usize = 20;
 const ROUND_WAIT: Duration = Duration::from_millis(250);
+
+/// LIMIT: for a destination without a pair, the versions in a page, which each cost a request, and the keys in
+/// progress.
+const UNPAIRED_VERSIONS_MAX: u32 = 128;
+const UNPAIRED_KEYS_MAX: usize = 16;
 
 /// This site's side of a page.
 struct Own {
@@ -70,6 +79,33 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::SiteVerified(om::SiteVerified { hash, ..Default::default() })))
     }
 
+    /// Looks for the versions of the keys in `own` in a destination without a pair, and moves those that it lacks to
+    /// the differences.
+    async fn find_gaps(
+        &self,
+        site: &Site,
+        rules: &om::SiteRules,
+        remote: RemoteRow,
+        mut own: Comparison,
+    ) -> Result<Comparison, Error> {
+        let remote = &self.remote_client(remote)?;
+        let check = |key: Bytes| async move {
+            let (site, sent, name) = (site.clone(), rules.clone(), key.clone());
+            let originals = self.read_blocking(move |view| digests::originals(view, &site, &sent, &name)).await?;
+            Ok::<_, Error>((with_timeout(remote.find_gap(&rules.destination, &key, originals)).await?, key))
+        };
+        let mut checks = stream::iter(std::mem::take(&mut own.equal)).map(check).buffered(UNPAIRED_KEYS_MAX).boxed();
+        while let Some((gap, key)) = checks.try_next().await? {
+            match gap {
+                None => own.equal.push(key),
+                Some(Gap::Key) => drop(own.differences.insert(key, Difference::Missing)),
+                Some(Gap::Current) => drop(own.differences.insert(key, Difference::Current)),
+                Some(Gap::Older) => drop(own.differences.insert(key, Difference::Versions)),
+            }
+        }
+        Ok(own)
+    }
+
     async fn verify_page(&self, request: om::VerifySite) -> Result<Bytes, Error> {
         let (address, after, now_ms) = (convert::address(request.bucket)?, request.after, self.now_ms());
         let read = self.read_blocking(move |view| {
@@ -77,21 +113,28 @@ impl<L: Log> Om<L> {
             let snapshot = site.state.mirror.base.clone();
             let reason = if !site.role.sends() {
                 "sends nothing; run this on its primary"
-            } else if !site.is_paired_source() {
-                "is not paired, because its destination is another store or a site that has not been upgraded; \
-                 `ozone s3 import --verify` compares it with that"
+            } else if !site.is_paired_source() && (site.is_mirror() || request.lists_objects) {
+                "is not paired, because its destination is another store or a site that has not been upgraded, so its \
+                 data cannot be compared"
             } else if site.is_mirror() && snapshot.is_empty() {
                 "has not finished its first round"
             } else {
-                let read = om::ReadDigests { after, limit: digests::VERSIONS_MAX, snapshot, now_ms };
+                let limit = if site.is_paired_source() { digests::VERSIONS_MAX } else { UNPAIRED_VERSIONS_MAX };
+                let has_access = cluster_pair::is_shared(view, &site.address)?;
+                let read = om::ReadDigests { after, limit, snapshot, now_ms, has_access };
                 return Ok((read_own(view, &site, &read)?, site.rules(view)?, site.remote(view)?.0, read, site));
             };
             Err(Error::new(ErrorCode::InvalidBucketState, format!("bucket `{address}` {reason}")).into())
         });
         let (before, rules, remote, read, site) = read.await?;
         // ORDER: the partner is read between two reads of this site. A key that neither has changed must be equal.
-        let copies = self.partner_digests(&site, remote, read.clone()).await?;
-        let mut found = digests::compare(&before.page, &copies, &read.after, &rules);
+        let mut found = if site.is_paired_source() {
+            let copies = self.partner_digests(&site, remote, read.clone()).await?;
+            digests::compare(&before.page, &copies, &read.after, &rules)
+        } else {
+            let own = digests::compare(&before.page, &before.page, &read.after, &rules);
+            self.find_gaps(&site, &rules, remote, own).await?
+        };
         let count = found.differences.len();
         if count != 0 && !site.is_mirror() {
             let after = read.after.clone();

@@ -18,6 +18,7 @@ use super::site_probe::Probe;
 use super::site_repair::LostContainers;
 use super::{Context, Om, reply};
 use crate::core::buckets::job::Job;
+use crate::core::cluster_pair;
 use crate::core::command::{Command, SiteCommand};
 use crate::core::site::{Site, pages, queue, repair, rounds};
 use crate::log::Log;
@@ -138,7 +139,8 @@ impl<L: Log> Om<L> {
                 let has_round = rounds::offer(&site, now_ms).is_some();
                 if site.state.ready != 0 || has_retries || has_round || repair::is_due(&site) {
                     let job = Job::get(view, site.id, om::SettingKind::SiteRules)?;
-                    due.push((site.rules(view)?, site.remote(view)?, job, site));
+                    let sends_access = cluster_pair::is_shared(view, &site.address)?;
+                    due.push((site.rules(view)?, site.remote(view)?, job, sends_access, site));
                 }
             }
             Ok(due)
@@ -148,7 +150,7 @@ impl<L: Log> Om<L> {
         let (now, mut sites) = (self.env.clock.boot(), self.sites());
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
-        for (mut rules, (remote, revision), job, site) in due {
+        for (mut rules, (remote, revision), job, sends_access, site) in due {
             let user = match job {
                 Some(job) if !self.is_unlimited(&job)? => job.author.user,
                 _ => site.bucket.owner.clone(),
@@ -157,6 +159,7 @@ impl<L: Log> Om<L> {
             let Some(probe) = tracked.passed_probe(revision) else { continue };
             let is_foreign = probe.peer.is_none();
             let destination = probe.found.as_ref().and_then(|found| found.own.as_ref()?.bucket.clone());
+            let sends_access = sends_access && destination.is_some();
             // Another store would keep the versions of both workers.
             if leases.len() == LEASED_MAX || tracked.expires > now || is_foreign && has_earlier_leases {
                 continue;
@@ -180,6 +183,7 @@ impl<L: Log> Om<L> {
                 lease_ms: LEASE.as_millis() as u64,
                 destination,
                 repairs,
+                sends_access,
             });
         }
         Ok(reply(Op::SitesLeased(om::SitesLeased { leases, retry_after_ms: POLL_MS })))

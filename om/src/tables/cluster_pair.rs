@@ -10,6 +10,9 @@ pub const TABLE: Table = Table("cluster_pair");
 /// The key of the pair's own row.
 pub const PAIR: &[u8] = b"0";
 
+/// The volume that gets the replicas of deleted buckets. It is never shared.
+pub const LEFTOVERS: &str = "site-leftovers";
+
 /// The pair. Tags 1–10 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterRow {
@@ -64,9 +67,8 @@ impl ClusterRow {
 
     /// Returns whether a volume or bucket stays on this site.
     pub fn excludes(&self, path: &str) -> bool {
-        self.excluded
-            .iter()
-            .any(|it| path.strip_prefix(it).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
+        let contains = |it: &str| path.strip_prefix(it).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        contains(&format!("/{LEFTOVERS}")) || self.excluded.iter().any(|it| contains(it))
     }
 
     /// Writes the pair.

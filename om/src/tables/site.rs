@@ -32,7 +32,7 @@ pub struct RemoteRow {
     pub revision: u64,
 }
 
-/// The progress of a bucket's site replication. Tags 1–16 in use.
+/// The progress of a bucket's site replication. Tags 1–15 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SiteRow {
     /// Sequence number of the last command that made the work in progress obsolete.
@@ -80,9 +80,6 @@ pub struct SiteRow {
     /// How many rollbacks the OM had accepted when the rules were set. Absent for older rules than layout version 4.
     #[prost(uint64, optional, tag = "15")]
     pub rules_recovery: Option<u64>,
-    /// Whether it is a replica whose bucket the paired cluster has deleted or no longer shares.
-    #[prost(bool, tag = "16")]
-    pub is_leftover: bool,
 }
 
 /// What either bucket of a pair knows about the other. Tags 1–7 in use.

@@ -16,6 +16,7 @@
 use futures::future::OptionFuture;
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::site::PAIR_USER;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
@@ -147,13 +148,17 @@ impl<B: Backend> Gateway<B> {
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         let mut evaluator = evaluator(request, bucket, action);
         let is_writers = request.extras.is_site_writer && super::replica::is_writers(request, action);
+        // The policy of a paired cluster's replica is the primary's own, which does not stop replication there either.
+        let is_replica = bucket.and_then(|bucket| bucket.site).is_some_and(|role| role.is_replica);
+        let is_copied = is_replica && &**request.identity.user() == PAIR_USER;
         // A policy for the clients of both sites must not stop replication, unless it denies replication itself.
-        if is_writers && bucket.is_some_and(|bucket| super::replica::may_skip_policy(request, bucket, action)) {
+        let is_for_clients = |bucket: &Bucket| {
             let replicated = Query { key: Some(key.or(query.prefix).unwrap_or_default()), ..query };
-            if !matches!(evaluator.decide(Action::ReplicateObject, replicated, &context), Verdict::Denied(_)) {
-                evaluator.scope.bucket =
-                    evaluator.scope.bucket.map(|rules| ozone_iam::Bucket { policy: None, ..rules });
-            }
+            super::replica::may_skip_policy(request, bucket, action)
+                && !matches!(evaluator.decide(Action::ReplicateObject, replicated, &context), Verdict::Denied(_))
+        };
+        if is_writers && (is_copied || bucket.is_some_and(is_for_clients)) {
+            evaluator.scope.bucket = evaluator.scope.bucket.map(|rules| ozone_iam::Bucket { policy: None, ..rules });
         }
         match evaluator.decide(action, query, &context) {
             Verdict::Undecided | Verdict::Unmatched if is_writers => Verdict::Allowed,

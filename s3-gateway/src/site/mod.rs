@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
-use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::om::v1::{self as om, apply_mirror::Step};
 use ozone_common::{Error, ErrorCode};
 use ozone_s3_copy::{Kept, Remote, Store};
 use tokio::sync::Semaphore;
@@ -143,14 +143,39 @@ impl Job {
         }
     }
 
+    /// Gives the copies of a key the owners and ACLs of their originals, if those follow.
+    async fn send_access(&self, work: &om::SiteKey) -> Result<(), Error> {
+        let request = |bucket: &Option<_>, step| om::ApplyMirror {
+            bucket: bucket.clone(),
+            step: Some(step),
+            ..Default::default()
+        };
+        let mut next = self.lease.sends_access.then_some(0);
+        while let Some(after) = next {
+            let list =
+                request(&self.lease.bucket, Step::ListAccess(om::ListAccess { work: Some(work.clone()), after }));
+            let page = self.gateway.client.apply_mirror(&self.reader_context(), list).await?.access.unwrap_or_default();
+            next = Some(page.next).filter(|next| *next != 0);
+            if !page.versions.is_empty() {
+                let set = request(&self.lease.destination, Step::Access(*page));
+                self.link.remote.mirror(&set).await.map_err(|error| failure(&error))?;
+            }
+        }
+        Ok(())
+    }
+
     async fn send_key(self: Arc<Self>, source: Arc<Store>, key: om::SiteKey) -> om::SiteResult {
         // The semaphore is never closed.
         let _permit = self.link.keys.acquire().await;
-        let (error, kept) = match Box::pin(self.link.remote.replicate(&source, &self.lease, &key)).await {
+        let send = async {
+            let kept = self.link.remote.replicate(&source, &self.lease, &key).await.map_err(|it| failure(&it))?;
+            self.send_access(&key).await.map(|()| kept)
+        };
+        let (error, kept) = match Box::pin(send).await {
             Ok(kept) => {
                 (kept.first().map(|(_, reason)| Error::new(ErrorCode::PreconditionFailed, reason.clone())), kept)
             }
-            Err(error) => (Some(failure(&error)), Kept::new()),
+            Err(error) => (Some(error), Kept::new()),
         };
         let kept_versions = kept.into_iter().take(KEPT_MAX).map(|(id, _)| id).collect();
         om::SiteResult { key: Some(key), error: error.map(Into::into), kept_versions, ..Default::default() }

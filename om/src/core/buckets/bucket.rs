@@ -8,14 +8,13 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::admin_quota::QuotaRights;
 use super::{controls, job, quota, volume};
-use crate::core::cluster_pair::definition::Kind;
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
-use crate::core::{CoreError, ShardMap};
+use crate::core::{CoreError, ShardMap, cluster_pair};
 use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
 use crate::tables::key::AttributesRow;
 use crate::tables::meta::{self, GlobalCounter};
@@ -191,6 +190,31 @@ fn check_supports_posix(tx: &Tx<'_>, row: &BucketRow, address: &Address) -> Resu
     tx.require(Feature::PosixPermissions, format_args!("enforcing POSIX permissions in `{address}`"))
 }
 
+/// Stores a bucket's `row` under a free name in another volume, which is created without an owner if it is missing.
+///
+/// ORDER: this is the command's last change of the bucket, because the view still has its old name.
+pub(in crate::core) fn rename(tx: &mut Tx<'_>, row: &BucketRow, from: &Address, to: &Address) -> Result<(), CoreError> {
+    if bucket::get(tx.view, to.volume.as_str(), to.bucket.as_str())?.is_some() {
+        return Err(Error::new(ErrorCode::BucketAlreadyExists, format!("bucket `{to}` already exists")).into());
+    }
+    let name = bucket::key(to.volume.as_str(), to.bucket.as_str());
+    tx.batch.delete(bucket::TABLE, bucket::key(from.volume.as_str(), from.bucket.as_str()));
+    tx.batch.put(bucket::TABLE, name.clone(), encode(row));
+    tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
+    let bytes = quota::bucket_used_bytes(row, &tables::usage::get(tx.view, BucketId(row.id), DirectoryId::ROOT)?);
+    for (name, change) in
+        [(&from.volume, u64::saturating_sub as fn(u64, u64) -> u64), (&to.volume, u64::saturating_add)]
+    {
+        let old = tables::volume::get(tx.view, name.as_str())?.unwrap_or_else(|| volume::new_row(tx, name, ""));
+        volume::put(tx, name, &VolumeRow { bucket_count: change(old.bucket_count, 1), ..old });
+        if let Some(mut usage) = tables::volume::usage(tx.view, name.as_str())? {
+            usage.used = change(usage.used, bytes);
+            tx.batch.put(tables::volume::USAGE, tables::volume::key(name.as_str()), encode(&usage));
+        }
+    }
+    Ok(())
+}
+
 /// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
@@ -227,7 +251,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     }
     if row.settings_revision != 0 {
         // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
-        let is_shared = tables::cluster_pair::shared(tx.view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some();
+        let is_shared = cluster_pair::is_shared(tx.view, address)?;
         for kind in job::KINDS {
             if kind != SettingKind::SiteRules || !is_shared {
                 job::check_change(tx.view, &tx.caller, id, kind)?;

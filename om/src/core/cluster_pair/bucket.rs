@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_kvstore::Read;
+use ozone_common::name::{BucketName, VolumeName};
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 use ozone_proto::site::PAIR_USER;
 
@@ -18,9 +18,9 @@ use crate::core::site::{Site, roles};
 use crate::core::transaction::Tx;
 use crate::tables::acl::{self, PrefixRow};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
-use crate::tables::cluster_pair::{ClusterRow, SharedRow, shared};
-use crate::tables::encode;
+use crate::tables::cluster_pair::{ClusterRow, LEFTOVERS, SharedRow, shared};
 use crate::tables::key::Pair;
+use crate::tables::{encode, volume};
 
 const fn layout(new: &om::SharedBucket) -> Layout {
     if new.has_directories { Layout::FileSystemOptimized } else { Layout::ObjectStore }
@@ -54,23 +54,38 @@ fn create(tx: &mut Tx<'_>, received: &Received, address: Address, new: &om::Shar
     Ok(())
 }
 
-/// Makes `source` the partner of a replica, if it has replaced a bucket of the same owner. Its first scan or round then
-/// hides what that had. Any other owner must not get the data.
-fn adopt(site: &mut Site, source: om::SitePartner) -> Result<(), CoreError> {
-    let is_mirror = site.is_mirror();
-    let Some(pair) = site.state.pair.as_mut().filter(|pair| !pair.partner.is_same(&source) && !pair.accepts_any) else {
-        return Ok(());
-    };
-    let (old, owner, path) = (&pair.partner, &site.bucket.owner, source.path());
-    if (&old.cluster, old.path(), owner) != (&source.cluster, path.clone(), &source.owner) {
-        return Err(refusal(format!(
-            "the replica has the data of another bucket, which belongs to `{owner}`; remove it there, or give it to \
-             this one with `ozone site demote {path} --force`"
-        )));
+/// Returns the replica's partner, if that is not the sender's bucket `source` and no admin has let it take another.
+pub(super) fn other_partner(site: &Site, source: Option<om::BucketIdentity>) -> Option<&om::SitePartner> {
+    let partner = &site.state.pair.as_ref().filter(|pair| !pair.accepts_any)?.partner;
+    source.filter(|it| (it.id, it.created_ms) != (partner.bucket_id, partner.created_ms)).map(|_| partner)
+}
+
+/// Moves a replica into the volume that only admins can reach. A later owner of its name, or of its owner's or its
+/// tenant's, must not get its data, and its policies must not outlive the bucket.
+fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), CoreError> {
+    let volume = VolumeName::new(LEFTOVERS)?;
+    if volume::get(tx.view, LEFTOVERS)?.is_some_and(|row| !row.owner.is_empty()) {
+        return Err(refusal(format!("the replica needs the name `/{LEFTOVERS}`, which a user's volume has")));
     }
-    pair.partner = source;
-    site.state.mirror.accepts_any = is_mirror;
-    Ok(())
+    let (id, from) = (site.id, site.address.clone());
+    for found in setting::all(tx.view, id)? {
+        setting::put(tx, &from, &tx.caller.clone(), found.kind(), None)?;
+    }
+    roles::leave(tx, &mut site);
+    let row = site.bucket.clone();
+    site.save(tx)?;
+    delete_prefixes(tx, &row);
+    let row = tx.latest_bucket(id)?.unwrap_or(row);
+    let row = BucketRow { owner: String::new(), acl: Vec::new(), prefix_acl_count: 0, posix_permissions: false, ..row };
+    let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
+    let bucket = BucketName::new(&format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
+    bucket::rename(tx, &row, &from, &Address { volume, bucket })
+}
+
+fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
+    if row.prefix_acl_count != 0 {
+        tx.batch.delete_range(acl::TABLE, acl::key(BucketId(row.id), b""), acl::key(BucketId(row.id + 1), b""));
+    }
 }
 
 pub(super) fn put(
@@ -86,7 +101,14 @@ pub(super) fn put(
     let Some(old) = definition::bucket_row(tx.view, path)? else { return create(tx, received, address, new) };
     let (id, mut site) = (BucketId(old.id), Site::get(tx.view, BucketId(old.id))?);
     let is_new = known == Some(SharedRow { hash: 0, bucket_id: old.id });
-    if old.layout() != layout(new) || crate::core::buckets::link::target(&old)? != link(new)? {
+    if let Some(partner) = other_partner(&site, received.definition.source).filter(|_| site.role.is_replica) {
+        if (&partner.cluster, &*partner.path()) != (&pair.partner, path) {
+            let text = format!("the replica has the copy of another bucket; `ozone site demote {path} --force` there");
+            return Err(refusal(text + " gives that to this one"));
+        }
+        record(tx, name, None);
+        return set_aside(tx, site);
+    } else if old.layout() != layout(new) || crate::core::buckets::link::target(&old)? != link(new)? {
         return Err(refusal("the replica has one with another layout or another link; delete that"));
     } else if old.link.is_none() && !is_new && !site.role.is_replica {
         // Its own clients' objects would be mixed with the copies.
@@ -94,14 +116,6 @@ pub(super) fn put(
     } else if old.lock.is_some() && new.lock.is_none() {
         return Err(refusal("only the replica has object lock, which cannot be turned off"));
     }
-    let source = om::SitePartner {
-        cluster: pair.partner.clone(),
-        bucket: Some(address.to_wire()),
-        bucket_id: received.definition.bucket_id,
-        created_ms: received.definition.bucket_created_ms,
-        owner: new.owner.clone(),
-    };
-    adopt(&mut site, source)?;
     let quota = new.quota.unwrap_or_default();
     let is_versioned = old.link.is_none() && !new.has_directories;
     tx.put_bucket(&BucketRow {
@@ -122,9 +136,7 @@ pub(super) fn put(
         tags: new.tags.iter().map(|tag| Pair { name: tag.name.clone(), value: tag.value.clone() }).collect(),
         ..old.clone()
     })?;
-    if old.prefix_acl_count != 0 {
-        tx.batch.delete_range(acl::TABLE, acl::key(id, b""), acl::key(BucketId(old.id + 1), b""));
-    }
+    delete_prefixes(tx, &old);
     for prefix in &new.prefixes {
         let row = PrefixRow { owner: prefix.owner.clone(), acl: parse_acl(&prefix.acl)? };
         tx.batch.put(acl::TABLE, acl::key(id, &prefix.prefix), encode(&row));
@@ -138,7 +150,6 @@ pub(super) fn put(
         PAIR_USER.clone_into(&mut site.state.mirror.writer);
     }
     site.role.is_replica = true;
-    site.state.is_leftover = false;
     site.save(tx)
 }
 
@@ -157,25 +168,21 @@ fn put_settings(tx: &mut Tx<'_>, site: &Site, new: &om::SharedBucket) -> Result<
     Ok(())
 }
 
-/// Deletes a link, or a replica that holds nothing. Any other replica stays for an admin, as a *leftover*.
+/// Deletes a link, or a replica that holds nothing. Any other replica is set aside.
 pub(super) fn remove(tx: &mut Tx<'_>, path: &str) -> Result<(), CoreError> {
-    let Some(row) = definition::bucket_row(tx.view, path)? else { return Ok(()) };
+    let known = shared(tx.view, &Kind::Bucket.name(path))?.unwrap_or_default();
+    let Some(row) = definition::bucket_row(tx.view, path)?.filter(|row| row.id == known.bucket_id) else {
+        return Ok(());
+    };
     let usage = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
     let is_empty = usage.keys + usage.directories + usage.uploads + usage.versions + row.last_snapshot == 0;
-    let is_replica = row.site.is_some_and(|role| role.is_replica);
-    if is_empty && (row.link.is_some() || is_replica) {
-        bucket::delete(tx, &definition::address(path)?)?;
-    } else if is_replica {
-        let mut site = Site::get(tx.view, BucketId(row.id))?;
-        site.state.is_leftover = true;
-        site.save(tx)?;
+    if row.link.is_none() && known.hash != 0 && !row.site.is_some_and(|role| role.is_replica) {
+        Err(refusal(format!("it is not a replica; `ozone site demote {path}` there makes it one")))
+    } else if is_empty {
+        bucket::delete(tx, &definition::address(path)?).map(drop)
+    } else {
+        set_aside(tx, Site::get(tx.view, BucketId(row.id))?)
     }
-    Ok(())
-}
-
-pub(super) fn is_leftover(view: &dyn Read, path: &str) -> Result<bool, CoreError> {
-    let Some(row) = definition::bucket_row(view, path)? else { return Ok(false) };
-    Ok(Site::get(view, BucketId(row.id))?.state.is_leftover)
 }
 
 /// Removes the pair's rule from a bucket of the primary that has been excluded.

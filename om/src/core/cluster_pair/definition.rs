@@ -1,12 +1,12 @@
 //! Reads the definitions that a cluster shares, in the form in which both clusters hash them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use ozone_common::Error;
 use ozone_common::acl::{Entry, Subject};
 use ozone_common::id::BucketId;
-use ozone_common::name::{BucketName, VolumeName};
+use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
 use ozone_kvstore::{Read, Table};
 use ozone_proto::om::v1::{self as om, SettingKind, definition::Value, shared_bucket};
 use ozone_proto::site::PAIR_USER;
@@ -200,18 +200,21 @@ fn references(view: &dyn Read, name: &str, value: &Value) -> Result<Vec<String>,
     Ok(names)
 }
 
+const fn identity_of(row: &BucketRow) -> om::BucketIdentity {
+    om::BucketIdentity { id: row.id, created_ms: row.created_ms }
+}
+
 /// Returns the definition of a name as it is sent, without a secret.
 pub(crate) fn with_needs(view: &dyn Read, name: String) -> Result<om::Definition, CoreError> {
     let value = read(view, &name)?;
     let names = value.as_ref().map(|value| references(view, &name, value)).transpose()?.unwrap_or_default();
-    let need = |name: String| Ok(om::DefinitionHash { hash: read_hash(view, &name)?, name });
+    let need = |name: String| Ok(om::DefinitionHash { hash: read_hash(view, &name)?, name, bucket: None });
     let needs = names.into_iter().map(need).collect::<Result<_, CoreError>>()?;
-    let bucket = match Kind::split(&name)? {
-        (Kind::Bucket, path) => bucket_row(view, path)?,
+    let source = match Kind::split(&name)? {
+        (Kind::Bucket, path) => bucket_row(view, path)?.map(|row| identity_of(&row)),
         _ => None,
     };
-    let (bucket_id, bucket_created_ms) = bucket.map_or((0, 0), |row| (row.id, row.created_ms));
-    Ok(om::Definition { name, value, needs, secret: String::new(), bucket_id, bucket_created_ms })
+    Ok(om::Definition { name, value, needs, secret: String::new(), source })
 }
 
 /// Returns the user whom a definition describes or admits.
@@ -244,8 +247,13 @@ pub(super) fn path_of(name: &str, value: Option<&Value>) -> Option<String> {
 /// Returns why the objects of a bucket cannot be replicated to the cluster `partner`, if they cannot.
 fn bucket_obstacle(site: &Site, rules: &om::SiteRules, is_known: bool, pair: (&str, &str)) -> Option<&'static str> {
     let (remote, partner) = pair;
+    let path = site.address.to_wire().path();
+    // The rule stays valid if the other cluster is built again.
+    let named = rules.destination_address();
+    let volume = if named.volume.is_empty() { S3_VOLUME } else { &named.volume };
+    let has_own_rule = site.role.has_rules && rules.remote() == remote && format!("/{volume}/{}", named.bucket) == path;
     let is_paired = match &site.state.pair {
-        Some(pair) => pair.partner.cluster == partner && pair.partner.path() == site.address.to_wire().path(),
+        Some(pair) => has_own_rule || pair.partner.cluster == partner && pair.partner.path() == path,
         None => !site.role.has_rules || rules.remote() == remote,
     };
     if !is_paired {
@@ -265,8 +273,19 @@ pub(crate) struct Listing {
     pub hashes: BTreeMap<String, u64>,
     /// The buckets that cannot follow, each with the reason.
     pub left_out: BTreeMap<String, String>,
-    /// The buckets that have taken the name of a shared one.
-    pub replaced: BTreeSet<String>,
+    buckets: BTreeMap<String, om::BucketIdentity>,
+}
+
+impl Listing {
+    /// Returns the hashes as the replica compares them.
+    pub fn to_wire(&self) -> Vec<om::DefinitionHash> {
+        let entry = |(name, hash): (&String, &u64)| om::DefinitionHash {
+            name: name.clone(),
+            hash: *hash,
+            bucket: self.buckets.get(name).copied(),
+        };
+        self.hashes.iter().map(entry).collect()
+    }
 }
 
 /// Lists the definitions for the cluster `partner`. The users in `own_users` and their keys stay on this site.
@@ -277,8 +296,6 @@ pub(crate) fn list(
     own_users: &[String],
 ) -> Result<Listing, CoreError> {
     let mut listing = Listing::default();
-    // The number of leftovers in each volume.
-    let mut leftovers = BTreeMap::<String, u64>::new();
     for (kind, _, table, prefix) in KINDS {
         for row in view.scan_prefix(table, prefix, Bound::Unbounded)? {
             let own = String::from_utf8_lossy(&row?.0[prefix.len()..]).into_owned();
@@ -291,27 +308,14 @@ pub(crate) fn list(
             }
             if matches!(&value, Value::Bucket(bucket) if bucket.link.is_none()) {
                 let site = Site::find(view, &address(&own)?)?;
-                let is_known = shared(view, &name)?.map(|row| row.bucket_id == site.bucket.id);
-                let rules = site.rules(view)?;
-                if site.state.is_leftover {
-                    *leftovers.entry(site.address.volume.to_string()).or_default() += 1;
-                    continue;
-                } else if let Some(reason) =
-                    bucket_obstacle(&site, &rules, is_known == Some(true), (&pair.remote, partner))
-                {
+                let is_known = shared(view, &name)?.is_some_and(|row| row.bucket_id == site.bucket.id);
+                if let Some(reason) = bucket_obstacle(&site, &site.rules(view)?, is_known, (&pair.remote, partner)) {
                     listing.left_out.insert(name, format!("{reason}; `--exclude` accepts that"));
                     continue;
                 }
-                listing.replaced.extend((is_known == Some(false)).then(|| name.clone()));
+                listing.buckets.insert(name.clone(), identity_of(&site.bucket));
             }
             listing.hashes.insert(name, hash(Some(&value)));
-        }
-    }
-    // The other cluster has deleted a volume that remains only for its leftovers.
-    for (own, count) in leftovers {
-        let name = Kind::Volume.name(&own);
-        if shared(view, &name)?.is_none() && volume::get(view, &own)?.is_some_and(|row| row.bucket_count == count) {
-            listing.hashes.remove(&name);
         }
     }
     Ok(listing)

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use ozone_common::Error;
 use ozone_common::acl::{Entry, Right, Scope, Subject};
+use ozone_common::id::BucketId;
 use ozone_common::name::VolumeName;
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, definition::Value};
@@ -15,6 +16,7 @@ use super::{Received, bucket, refusal};
 use crate::core::CoreError;
 use crate::core::buckets::{quota, volume as volumes};
 use crate::core::identity::{credentials, policy, tenant};
+use crate::core::site::Site;
 use crate::core::transaction::Tx;
 use crate::tables::acl::AclRow;
 use crate::tables::cluster_pair::{self, ClusterRow, SharedRow, shared};
@@ -39,14 +41,31 @@ pub(crate) fn agreed(view: &dyn Read, after: &str, last: Option<&str>) -> Result
 pub(crate) fn compare(view: &dyn Read, page: &om::DefinitionPage) -> Result<Vec<String>, CoreError> {
     let last = page.hashes.last().filter(|_| !page.is_last).map(|last| &*last.name);
     let mut differing: BTreeSet<_> = agreed(view, &page.after, last)?.into_iter().map(|(name, _)| name).collect();
-    for om::DefinitionHash { name, hash } in &page.hashes {
-        let is_agreed = shared(view, name)?.is_some_and(|row| row.hash == *hash);
+    for om::DefinitionHash { name, hash, bucket: source } in &page.hashes {
+        let known = shared(view, name)?.filter(|row| row.hash == *hash);
+        let mut is_agreed = known.is_some();
+        if let Some(known) = known.filter(|_| source.is_some()) {
+            is_agreed = definition::bucket_id(view, name)? == known.bucket_id
+                && bucket::other_partner(&Site::get(view, BucketId(known.bucket_id))?, *source).is_none();
+        }
         match is_agreed && definition::read_hash(view, name)? == *hash {
             true => differing.remove(name),
             false => differing.insert(name.clone()),
         };
     }
     Ok(differing.into_iter().collect())
+}
+
+/// Returns the names that a former primary has never sent.
+pub(crate) fn unsent(view: &dyn Read, pair: &ClusterRow, own_users: &[String]) -> Result<Vec<String>, CoreError> {
+    let mut names = Vec::new();
+    if pair.role.epoch != 0 {
+        let listing = definition::list(view, pair, &pair.partner, own_users)?;
+        for name in listing.hashes.into_keys().chain(listing.left_out.into_keys()) {
+            names.extend(shared(view, &name)?.is_none().then_some(name));
+        }
+    }
+    Ok(names)
 }
 
 /// Orders the names to send. Keys are revoked before their users lose restrictions, each definition follows those that
@@ -85,7 +104,7 @@ pub(super) fn is_shared_user(view: &dyn Read, user: &str) -> Result<bool, CoreEr
 }
 
 /// Returns whether a user has access keys, and nothing of her came from the other cluster.
-fn is_own_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
+pub(super) fn is_own_user(view: &dyn Read, user: &str) -> Result<bool, CoreError> {
     Ok(!is_shared_user(view, user)? && !keys_of(view, user)?.is_empty())
 }
 
@@ -128,13 +147,12 @@ fn namesake(
 /// Fails if taking a definition would replace or join something of this cluster's own.
 fn check_not_own(view: &dyn Read, received: &Received, own_hash: u64) -> Result<(), CoreError> {
     let new = &received.definition;
-    let (kind, own) = Kind::split(&new.name)?;
+    let kind = Kind::split(&new.name)?.0;
     let reason = match shared(view, &new.name)? {
         // A revocation always applies.
         Some(_) if new.value.is_none() && kind == Kind::Key => None,
         Some(SharedRow { hash, bucket_id }) if hash == own_hash || hash == 0 && bucket_id != 0 => None,
         Some(_) => Some("it was changed on the replica".to_owned()),
-        None if kind == Kind::Bucket && bucket::is_leftover(view, own)? => None,
         None if own_hash != 0 => Some("the replica has its own, which differs".to_owned()),
         None => namesake(view, received)?,
     };
@@ -167,7 +185,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> 
         if !pair.accepts_any {
             check_not_own(tx.view, received, own_hash)?;
         }
-        for om::DefinitionHash { name, hash } in &new.needs {
+        for om::DefinitionHash { name, hash, .. } in &new.needs {
             if definition::read_hash(tx.view, name)? != *hash {
                 return Err(refusal(format!("it needs {}, which differs", definition::describe(name))));
             }
@@ -216,7 +234,7 @@ pub(super) fn confirm(tx: &mut Tx<'_>, pair: &ClusterRow, agreed: &om::Definitio
     Ok(())
 }
 
-pub(super) fn parse_acl(entries: &[String]) -> Result<Vec<AclRow>, Error> {
+pub(crate) fn parse_acl(entries: &[String]) -> Result<Vec<AclRow>, Error> {
     entries.iter().map(|text| Ok(AclRow::from(&text.parse::<Entry>()?))).collect()
 }
 

@@ -23,10 +23,12 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use self::definition::Kind;
 use crate::core::CoreError;
+use crate::core::command::Address;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::Feature;
-use crate::tables::cluster_pair::ClusterRow;
+use crate::tables::cluster_pair::{ClusterRow, shared};
 use crate::tables::marks::TIMELINE;
 
 /// The cluster that sends a step.
@@ -116,9 +118,29 @@ pub(in crate::core) fn require_own_keys(view: &dyn Read, user: &str) -> Result<(
     }
 }
 
-/// Has the next pass start at once, because this command has changed a definition.
-pub(in crate::core) fn note_change(tx: &mut Tx<'_>) -> Result<(), CoreError> {
+/// Returns whether both clusters have the bucket.
+pub(crate) fn is_shared(view: &dyn Read, address: &Address) -> Result<bool, CoreError> {
+    Ok(shared(view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some())
+}
+
+/// Refuses a user's change of a bucket's definition in a replica. It would not reach the primary, and would keep the
+/// primary's changes from following.
+fn check_local_change(tx: &Tx<'_>, pair: &ClusterRow, address: &Address) -> Result<(), CoreError> {
+    if !pair.role.is_read_only() || tx.caller.admin || pair.excludes(&address.to_wire().path()) {
+        return Ok(());
+    }
+    let is_in_shared_volume = shared(tx.view, &Kind::Volume.name(address.volume.as_str()))?.is_some();
+    if is_shared(tx.view, address)? || is_in_shared_volume && !follow::is_own_user(tx.view, &tx.caller.user)? {
+        let text = format!("this cluster follows `{}`, so create and change the bucket `{address}` there", pair.remote);
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
+    Ok(())
+}
+
+/// Has the next pass start at once, because this command has changed a definition, which may be that of a `bucket`.
+pub(in crate::core) fn note_change(tx: &mut Tx<'_>, bucket: Option<Address>) -> Result<(), CoreError> {
     if let Some(pair) = ClusterRow::get(tx.view)?.filter(|_| !tx.batch.is_empty()) {
+        bucket.map_or(Ok(()), |address| check_local_change(tx, &pair, &address))?;
         ClusterRow { changed: tx.stamp.sequence, ..pair }.put(&mut tx.batch);
     }
     Ok(())

@@ -108,18 +108,17 @@ impl Cluster {
         let pair = require(&self.core.store).unwrap();
         let sender = Sender { cluster: self.name.into(), epoch: pair.role.epoch };
         let own = ["site-pair".to_owned()];
-        let definition::Listing { mut hashes, replaced, .. } =
-            definition::list(&self.core.store, &pair, replica.name, &own).unwrap();
-        let listed = hashes.iter().map(|(name, hash)| om::DefinitionHash { name: name.clone(), hash: *hash }).collect();
-        let page = om::DefinitionPage { after: String::new(), hashes: listed, is_last: true };
+        let listing = definition::list(&self.core.store, &pair, replica.name, &own).unwrap();
+        let page = om::DefinitionPage { after: String::new(), hashes: listing.to_wire(), is_last: true };
+        let mut hashes = listing.hashes;
         let differing = follow::compare(&replica.core.store, &page).unwrap();
         let mut send = |definition| {
             let placement = (Replication::ONE, 1);
             let received = Received { definition, encrypted_secret: "secret".into(), placement, is_admins: false };
             let command = Command::Cluster(ClusterCommand::Follow(sender.clone(), Box::new(received)));
-            replica.run(command.clone()).and_then(|()| replica.run(command))
+            (0..3).try_for_each(|_| replica.run(command.clone()))
         };
-        let mut refused = follow::in_order(differing.into_iter().chain(replaced).collect(), &hashes);
+        let mut refused = follow::in_order(differing.into_iter().collect(), &hashes);
         refused.retain(|name| send(definition::with_needs(&self.core.store, name.clone()).unwrap()).is_err());
         for name in follow::outdated_keys(&self.core.store, &refused).unwrap() {
             send(om::Definition { name, ..Default::default() }).unwrap();
@@ -128,7 +127,8 @@ impl Cluster {
             hashes.entry(name).or_insert(0);
         }
         for (name, hash) in hashes.into_iter().filter(|(name, _)| !refused.contains(name)) {
-            self.run(Command::Cluster(ClusterCommand::Confirm(om::DefinitionHash { name, hash }))).unwrap();
+            self.run(Command::Cluster(ClusterCommand::Confirm(om::DefinitionHash { name, hash, bucket: None })))
+                .unwrap();
         }
         let was_forced = require(&replica.core.store).unwrap().accepts_any;
         let report = om::ClusterReport { complete_ms: self.core.now_ms, was_forced, ..Default::default() };

@@ -115,8 +115,12 @@ pub(crate) fn status(row: ClusterRow, now_ms: u64) -> om::BucketSite {
         reason: reason.clone(),
         versions: Vec::new(),
     };
-    let keys: Vec<_> = row.report.unshared.iter().map(key).collect();
+    let mut keys: Vec<_> = row.report.unshared.iter().map(key).collect();
     let error = keys.first().map(|first| format!("{}: {}", String::from_utf8_lossy(&first.key), first.reason));
+    keys.extend(row.report.unsent.iter().map(|name| om::UnsentKey {
+        state: "kept".to_owned(),
+        ..key(&om::Unshared { name: name.clone(), reason: "it follows once this site is the primary again".to_owned() })
+    }));
     let is_destination = !row.role.has_rules;
     om::BucketSite {
         bucket: Some(Default::default()),
@@ -129,6 +133,7 @@ pub(crate) fn status(row: ClusterRow, now_ms: u64) -> om::BucketSite {
         },
         remote: row.remote,
         failed_keys: unshared_count,
+        kept_keys: row.report.unsent_count,
         error: error.unwrap_or_default(),
         keys,
         can_switch: true,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ozone_common::{Error, ErrorCode};
 
-use super::{Command, NewSecret, Policies, TokenChange};
+use super::{AclTarget, Address, Command, NewSecret, Policies, TokenChange};
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -136,10 +136,24 @@ impl Command {
         )
     }
 
+    /// Returns the bucket that the command creates, deletes or configures.
+    pub(crate) const fn defined_bucket(&self) -> Option<&Address> {
+        match self {
+            Self::CreateBucket(create) => Some(&create.address),
+            Self::UpdateBucket { address, .. }
+            | Self::DeleteBucket { address }
+            | Self::PutSetting { address, .. }
+            | Self::ChangeAcl { object: AclTarget::Bucket(address) | AclTarget::Prefix(address, _), .. } => {
+                Some(address)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns whether the command can change something that a paired cluster follows.
     pub(crate) const fn changes_definition(&self) -> bool {
         match self {
-            Self::Token(_) | Self::ChangeAcl { object: super::AclTarget::Key(..), .. } => false,
+            Self::Token(_) | Self::ChangeAcl { object: AclTarget::Key(..), .. } => false,
             Self::CreateVolume { .. }
             | Self::UpdateVolume { .. }
             | Self::DeleteVolume { .. }

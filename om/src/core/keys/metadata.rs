@@ -1,6 +1,7 @@
 //! Updates of a key's tags, S3 ACL and object lock. They belong to one version and change without creating a new one.
 
 use ozone_common::id::BucketId;
+use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -35,23 +36,27 @@ fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChang
     Ok(KeyRow { meta: meta.unless_empty(), has_default_retention, ..row.clone() })
 }
 
-/// Replaces the tags or S3 ACL of a key or version, or updates its object lock.
-pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
-    let SetMeta { address, key, version, if_generation, change } = set;
-    let conditions = Conditions { if_generation: *if_generation, ..Conditions::default() };
-    let bucket = tx.bucket(address)?;
+/// Replaces the row of a key or version by what `change` makes of it, and returns that.
+pub(in crate::core) fn update(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    key: &KeyName,
+    version: Option<&VersionId>,
+    conditions: &Conditions,
+    change: impl FnOnce(&Tx<'_>, &KeyRow) -> Result<KeyRow, CoreError>,
+) -> Result<KeyRow, CoreError> {
     let id = BucketId(bucket.id);
-    let row = match find_object(tx.view, &bucket, key.as_bytes(), None)? {
-        Some(entry) if version.as_ref().is_none_or(|version| *version == VersionId::of(&entry.row)) => {
+    match find_object(tx.view, bucket, key.as_bytes(), None)? {
+        Some(entry) if version.is_none_or(|version| *version == VersionId::of(&entry.row)) => {
             conditions.check(key, Some(&entry.row))?;
             let row = tx.supersede(id, &entry.location.name, &entry.row)?;
-            let row = updated_row(tx, &bucket, &row, change)?;
+            let row = change(tx, &row)?;
             tx.put_row(id, &entry.location.name, &row)?;
-            row
+            Ok(row)
         }
         _ => {
             let Some(version) = version else { return Err(key_not_found(key).into()) };
-            let found = version::find(tx.view, &bucket, key.as_bytes(), version)?;
+            let found = version::find(tx.view, bucket, key.as_bytes(), version)?;
             let Some(found) = found.filter(|found| !found.is_marker()) else {
                 let text = format!("version `{version}` of key `{key}` does not exist or is a delete marker");
                 return Err(Error::new(ErrorCode::VersionNotFound, text).into());
@@ -59,12 +64,20 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
             let removed = found.removed;
             let row = found.into_row();
             conditions.check(key, Some(&row))?;
-            let row = updated_row(tx, &bucket, &row, change)?;
+            let row = change(tx, &row)?;
             let version_row = VersionRow { row: Some(row.clone()), removed };
             tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.generation), encode(&version_row));
-            row
+            Ok(row)
         }
-    };
+    }
+}
+
+/// Replaces the tags or S3 ACL of a key or version, or updates its object lock.
+pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
+    let SetMeta { address, key, version, if_generation, change } = set;
+    let conditions = Conditions { if_generation: *if_generation, ..Conditions::default() };
+    let bucket = tx.bucket(address)?;
+    let row = update(tx, &bucket, key, version.as_ref(), &conditions, |tx, row| updated_row(tx, &bucket, row, change))?;
     Ok(Op::KeyCommitted(om::KeyCommitted {
         generation: row.generation,
         modified_ms: row.modified_ms,

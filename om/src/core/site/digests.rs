@@ -8,9 +8,11 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_proto::om::v1 as om;
+use ozone_s3_copy::Original;
+use prost::Message;
 use ring::digest::{Context, SHA256};
 
-use super::{Site, pages, rounds};
+use super::{Site, access, pages, rounds};
 use crate::core::directories::path;
 use crate::core::versions::version::Versions;
 use crate::core::{CoreError, NamespaceView};
@@ -54,7 +56,7 @@ struct History {
 
 impl History {
     /// The ETag is left out, because the copy of one that is no MD5 has another.
-    fn add(&mut self, row: &KeyRow, is_marker: bool, now_ms: u64) {
+    fn add(&mut self, row: &KeyRow, is_marker: bool, request: &om::ReadDigests) {
         let id = VersionId::of(row).to_string();
         self.versions.bytes(id).number(row.modified_ms).number(row.object_length()).number(is_marker.into());
         self.current.get_or_insert_with(|| self.versions.value());
@@ -65,9 +67,12 @@ impl History {
             self.metadata.bytes(name).bytes(value);
         }
         let lock = row.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
-        let is_retained = lock.until_ms > now_ms && !row.has_default_retention;
+        let is_retained = lock.until_ms > request.now_ms && !row.has_default_retention;
         let (mode, until_ms) = if is_retained { (lock.mode, lock.until_ms) } else { (0, 0) };
         self.metadata.number(mode.into()).number(until_ms).number((lock.legal_hold == Some(true)).into());
+        if request.has_access && !is_marker {
+            self.metadata.bytes(access::of(row).encode_to_vec());
+        }
     }
 
     fn finish(self) -> Option<om::KeyDigest> {
@@ -104,7 +109,7 @@ pub(crate) fn read(
         let new = || History { key: name, current: None, versions: Hash::new(), metadata: Hash::new() };
         let (history, is_marker) = (open.get_or_insert_with(new), version.is_marker());
         if !(version.is_hidden() || is_marker && skips_markers) {
-            history.add(&version.into_row(), is_marker, request.now_ms);
+            history.add(&version.into_row(), is_marker, request);
         }
     }
     page.keys.extend(open.and_then(History::finish));
@@ -156,6 +161,25 @@ pub(crate) fn objects(
         }
     }
     Ok(objects)
+}
+
+/// Returns the versions of a key that `rules` send, oldest first.
+pub(crate) fn originals(
+    view: &NamespaceView<'_>,
+    site: &Site,
+    rules: &om::SiteRules,
+    key: &Bytes,
+) -> Result<Vec<Original>, CoreError> {
+    let skips_markers = rules.rule_for(key).is_some_and(|rule| rule.skips_markers);
+    let (mut versions, mut found) = (Versions::from(view, &site.bucket, key, Bound::Included(key))?, Vec::new());
+    while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
+        let (is_marker, row) = (version.is_marker(), version.into_row());
+        if !(row.is_hidden() || is_marker && skips_markers) {
+            found.push(Original { id: VersionId::of(&row).to_string(), modified_ms: row.modified_ms, is_marker });
+        }
+    }
+    found.reverse();
+    Ok(found)
 }
 
 /// How a key's copy differs from it.

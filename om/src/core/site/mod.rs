@@ -6,12 +6,14 @@
 //!   pair               what both buckets know of each other, and up to when the destination is complete
 //!   digests            the comparison of their keys
 //!   queue              the keys that a versioned bucket has yet to send
+//!   access             the owners and ACLs of their versions
 //!   rounds             the snapshots from which a bucket with directories is mirrored
 //!   pages, placement   a round's entries as the source reads them, and as the mirror applies them
 //!   uploads            the files that a mirror receives in parts
 //!   repair             the objects that have lost their data, which the other site still has
 //! ```
 
+pub(crate) mod access;
 pub(crate) mod digests;
 #[cfg(test)]
 mod mirror_test;
@@ -35,6 +37,7 @@ pub(crate) mod uploads;
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
+use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
@@ -86,6 +89,8 @@ pub enum SiteCommand {
     Part(BucketId, u64, Box<CommitPart>),
     /// Takes one step towards the end of an attempt.
     Finish(BucketId, u64),
+    /// Gives a copy the owner and the ACLs of its original.
+    SetAccess(BucketId, KeyName, Box<om::VersionAccess>),
     /// Stores the number of blocks that fsck has found lost.
     NoteLoss(u64),
     /// Gives a key, or one of its versions, new blocks in place of lost ones.
@@ -226,6 +231,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
         C::Place(id, attempt, wanted, data) => placement::step(tx, &Site::get(view, id)?, attempt, &wanted, data),
         C::Upload(id, attempt, upload) => uploads::begin(tx, &Site::get(view, id)?, attempt, *upload),
         C::Part(id, attempt, part) => uploads::add_part(tx, &Site::get(view, id)?, attempt, *part),
+        C::SetAccess(id, key, wanted) => access::set(tx, &Site::get(view, id)?, &key, *wanted),
         C::NoteLoss(blocks) => {
             tx.require(Feature::SitePairs, "storing the number of lost blocks")?;
             tables::fsck::put_lost_blocks(&mut tx.batch, blocks);

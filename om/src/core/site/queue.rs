@@ -196,7 +196,7 @@ pub(super) const fn can_scan(Site { role, state, .. }: &Site) -> bool {
 /// Returns the request for the destination's side of the next step of a scan.
 pub(crate) fn next_digests(site: &Site, now_ms: u64) -> Option<om::ReadDigests> {
     let after = site.state.scan_cursor.clone().filter(|_| can_scan(site) && site.is_paired_source())?;
-    Some(om::ReadDigests { after, limit: SCAN_STEP as u32, snapshot: String::new(), now_ms })
+    Some(om::ReadDigests { after, limit: SCAN_STEP as u32, now_ms, ..Default::default() })
 }
 
 /// Queues those of the next keys that differ in `copies`, or all of them if the destination has no digests.
@@ -255,10 +255,17 @@ pub(crate) fn offer(
             if keys.len() >= limit {
                 break;
             } else if !running.iter().any(|name| entry.get(work::QUEUED_SUBJECT..) == Some(name)) {
-                let (key, WorkRow { generation, sequence, erased_ms, hides_surplus, .. }) = row_of(view, id, &entry)?;
-                let oldest = oldest_from(view, id, &key, generation)?.map(|row| VersionId::of(&row).to_string());
-                let oldest_version = oldest.unwrap_or_default();
-                keys.push(om::SiteKey { key, oldest_version, sequence, leased_ms: now_ms, erased_ms, hides_surplus });
+                let (key, row) = row_of(view, id, &entry)?;
+                let oldest = oldest_from(view, id, &key, row.generation)?.map(|row| VersionId::of(&row).to_string());
+                keys.push(om::SiteKey {
+                    key,
+                    oldest_version: oldest.unwrap_or_default(),
+                    sequence: row.sequence,
+                    leased_ms: now_ms,
+                    erased_ms: row.erased_ms,
+                    hides_surplus: row.hides_surplus,
+                    has_changed_versions: row.old_version_changed != 0,
+                });
             }
         }
     }

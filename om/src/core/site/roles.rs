@@ -170,6 +170,12 @@ fn stop(tx: &mut Tx<'_>, site: &mut Site) {
     }
 }
 
+/// Ends all replication of a bucket.
+pub(in crate::core) fn leave(tx: &mut Tx<'_>, site: &mut Site) {
+    queue::clear(tx, site);
+    (site.role, site.state) = Default::default();
+}
+
 pub(super) fn require_history(site: &Site) -> Result<(), CoreError> {
     if !site.is_mirror() && site.bucket.versioning() != Versioning::Enabled {
         return site.refuse("needs versioning for site replication; enable it first");
@@ -311,7 +317,6 @@ fn promote(tx: &mut Tx<'_>, site: &mut Site, Promote { rules, force }: &Promote)
         setting::put(tx, &site.address, &tx.caller.clone(), SettingKind::SiteRules, Some(encode(rules)))?;
         (site.role.has_rules, site.state.peer_created_ms) = (true, identity.unwrap_or_default().1);
     }
-    site.state.is_leftover = false;
     // The time orders two promotions if neither site has heard of the other's.
     site.role.epoch = site.role.epoch.max(site.role.peer_epoch).saturating_add(1).max(tx.stamp.now_ms);
     if site.role.has_rules {

@@ -72,7 +72,6 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
         kept_snapshots: mirror.kept.clone(),
         mirrored_ms: mirror.base_ms,
         can_switch: site.role.is_read_only() || site.role.epoch != 0 || state.pair.is_some(),
-        is_leftover: state.is_leftover,
         is_receiving: mirror.incoming.is_some(),
         partner: state.pair.as_ref().map(|pair| pair.partner.clone()),
         progress: state.pair.as_ref().map(|pair| pair.progress.clone()),
@@ -81,7 +80,7 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
     if let Some(PairRow { is_source: false, progress, since_ms, .. }) = &state.pair {
         let complete_ms = if progress.complete_ms == 0 { *since_ms } else { progress.complete_ms };
         (status.is_destination, status.interval_ms) = (true, progress.interval_ms);
-        status.lag_ms = if state.is_leftover { 0 } else { now_ms.saturating_sub(complete_ms) };
+        status.lag_ms = now_ms.saturating_sub(complete_ms);
     }
     if !site.role.sends() {
         status.kept_keys += state.ready + state.failed;

@@ -24,11 +24,12 @@ use crate::core::identity::acl;
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
+use crate::core::site::access;
 use crate::core::site::queue::Erased;
 use crate::core::snapshots::history::Removal;
 use crate::core::statistics::count::Sign;
-use crate::core::transaction::{Tx, find_bucket};
-use crate::core::{CoreError, NamespaceView, StrictLevel};
+use crate::core::transaction::{Tx, bucket_address, find_bucket};
+use crate::core::{CoreError, NamespaceView, StrictLevel, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::version::{self, VersionId, VersionRow};
@@ -110,6 +111,13 @@ impl Tx<'_> {
                 row.owner.clone_from(&old.owner);
             }
             row.acl.clone_from(&old.acl);
+        }
+        // Its original may have other permissions than a new key, and they follow later.
+        if row.is_replica
+            && let Some(address) = bucket_address(self.view, BucketId(bucket.id))?
+            && cluster_pair::is_shared(self.view, &address)?
+        {
+            row = access::with(row, om::VersionAccess::default())?;
         }
         storage::inherit(bucket, location, &mut row);
         let row = self.with_enforced_owner(bucket, row)?;

@@ -17,7 +17,14 @@ pub(super) const fn changes_no_data(request: &om::ApplyMirror) -> bool {
         Some(Step::Cluster(step)) => step.definitions.is_empty(),
         step => matches!(
             step,
-            None | Some(Step::Describe(_) | Step::Update(_) | Step::Digests(_) | Step::Lost(_) | Step::Hash(_))
+            None | Some(
+                Step::Describe(_)
+                    | Step::Update(_)
+                    | Step::Digests(_)
+                    | Step::Lost(_)
+                    | Step::Hash(_)
+                    | Step::ListAccess(_)
+            )
         ),
     }
 }

@@ -1,0 +1,100 @@
+//! The owners and ACLs of versions, which follow in the buckets of paired clusters, because only those have the same
+//! users. A copy is created without any, and gets them in a step of its own.
+
+use std::ops::Bound;
+
+use ozone_common::acl::Entry;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1 as om;
+
+use super::Site;
+use crate::core::cluster_pair::follow::parse_acl;
+use crate::core::command::Conditions;
+use crate::core::keys::metadata;
+use crate::core::transaction::Tx;
+use crate::core::versions::version::{self, Versions};
+use crate::core::{CoreError, NamespaceView, cluster_pair};
+use crate::tables::key::{KeyRow, MetaRow};
+use crate::tables::version::VersionId;
+
+/// LIMIT: the versions that a page lists, so that it fits into one step, and those that it examines.
+pub(crate) const LISTED_MAX: usize = 16;
+const EXAMINED_MAX: usize = 1000;
+
+/// Returns the owner and the ACLs of a version, without its ID and time.
+pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
+    om::VersionAccess {
+        owner: row.owner.clone(),
+        acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
+        s3_acl: row.meta.as_ref().and_then(|meta| meta.s3_acl.clone()),
+        owned_by_bucket_owner: row.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner),
+        ..Default::default()
+    }
+}
+
+/// Reverses [`of`].
+pub(in crate::core) fn with(row: KeyRow, access: om::VersionAccess) -> Result<KeyRow, CoreError> {
+    let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, .. } = access;
+    let meta = MetaRow { s3_acl, owned_by_bucket_owner, ..row.meta.clone().unwrap_or_default() };
+    Ok(KeyRow { owner, acl: parse_acl(&acl)?, meta: meta.unless_empty(), ..row })
+}
+
+fn identified(row: &KeyRow) -> om::VersionAccess {
+    om::VersionAccess { version: VersionId::of(row).to_string(), modified_ms: row.modified_ms, ..of(row) }
+}
+
+/// Returns a page of the versions that a worker has sent, newest first.
+pub(crate) fn list(
+    view: &NamespaceView<'_>,
+    site: &Site,
+    request: &om::ListAccess,
+) -> Result<om::AccessPage, CoreError> {
+    let om::SiteKey { key, oldest_version, has_changed_versions, .. } = request.work.clone().unwrap_or_default();
+    let mut versions = match request.after {
+        0 => Versions::from(view, &site.bucket, &key, Bound::Included(&key))?,
+        after => Versions::after(view, &site.bucket, &key, &key, after)?,
+    };
+    let (mut page, mut examined) = (om::AccessPage { key: key.clone(), ..Default::default() }, 0);
+    while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| *name == key) {
+        let is_sent = !version.is_marker() && !version.is_hidden();
+        let row = version.into_row();
+        if is_sent && (has_changed_versions || of(&row) != om::VersionAccess::default()) {
+            page.versions.push(identified(&row));
+        }
+        examined += 1;
+        if VersionId::of(&row).to_string() == oldest_version {
+            break;
+        } else if page.versions.len() == LISTED_MAX || examined == EXAMINED_MAX {
+            page.next = row.generation;
+            break;
+        }
+    }
+    Ok(page)
+}
+
+/// Returns the ID of the copy that `wanted` describes, if that exists and differs.
+pub(crate) fn differing(
+    view: &NamespaceView<'_>,
+    site: &Site,
+    key: &KeyName,
+    wanted: &om::VersionAccess,
+) -> Result<Option<VersionId>, CoreError> {
+    if !site.role.is_replica || site.is_mirror() || !cluster_pair::is_shared(view, &site.address)? {
+        let text = format!("bucket `{}` does not follow a paired cluster", site.address);
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
+    let id = VersionId::parse(&wanted.version).ok_or_else(|| Error::invalid("invalid version ID"))?;
+    let found = match version::find(view, &site.bucket, key.as_bytes(), &id) {
+        // The bucket has no version with an ID of this form.
+        Err(CoreError::Rejected(_)) => None,
+        found => found?.filter(|found| !found.is_marker()).map(|found| identified(&found.into_row())),
+    };
+    Ok(found.filter(|found| found.modified_ms == wanted.modified_ms && found != wanted).map(|_| id))
+}
+
+pub(super) fn set(tx: &mut Tx<'_>, site: &Site, key: &KeyName, wanted: om::VersionAccess) -> Result<(), CoreError> {
+    let Some(id) = differing(tx.view, site, key, &wanted)? else { return Ok(()) };
+    let change = |_: &Tx<'_>, row: &KeyRow| with(row.clone(), wanted);
+    metadata::update(tx, &site.bucket, key, Some(&id), &Conditions::default(), change).map(drop)
+}
