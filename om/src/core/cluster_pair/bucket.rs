@@ -78,7 +78,7 @@ fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), CoreError> {
     let row = tx.latest_bucket(id)?.unwrap_or(row);
     let row = BucketRow { owner: String::new(), acl: Vec::new(), prefix_acl_count: 0, posix_permissions: false, ..row };
     let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
-    let bucket = BucketName::new(&format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
+    let bucket = BucketName::new(format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
     bucket::rename(tx, &row, &from, &Address { volume, bucket })
 }
 
