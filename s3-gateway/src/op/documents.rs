@@ -200,7 +200,7 @@ fn parse_as_xml<T>(
 
 /// Appends the element `name`, or one for each item of a list. The JSON parser has limited the depth.
 fn write_element(name: &str, value: &Value, xml: &mut String) -> Result<()> {
-    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+    if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(Error::invalid(format!("unknown field `{}`", name.escape_debug())));
     }
     let is_list = LISTS.contains(&name);
@@ -244,6 +244,19 @@ mod tests {
         let cors = parse_cors(&format!("[{rule}]")).unwrap();
         assert_eq!((cors.rules[0].origins.len(), cors.rules[0].max_age), (2, Some(5)));
         assert_eq!(parse_cors(&format!(r#"{{"CORSConfiguration": {{"CORSRules": [{rule}]}}}}"#)).unwrap(), cors);
+    }
+
+    #[test]
+    fn a_notification_keeps_its_filter() {
+        let json = r#"{"LambdaFunctionConfigurations": [{"LambdaFunctionArn": "arn:a", "Events": ["s3:ObjectCreated:*"],
+            "Filter": {"Key": {"FilterRules": [{"Name": "suffix", "Value": ".jpg"}]}}}]}"#;
+        let xml = "<NotificationConfiguration><CloudFunctionConfiguration><Id>unnamed-rule-1</Id>\
+            <CloudFunction>arn:a</CloudFunction><Event>s3:ObjectCreated:*</Event><Filter><S3Key>\
+            <FilterRule><Name>suffix</Name><Value>.jpg</Value></FilterRule></S3Key></Filter>\
+            </CloudFunctionConfiguration></NotificationConfiguration>";
+        let expected = notification::parse_configuration(xml.as_bytes(), &SystemRng).unwrap();
+        assert_eq!(expected.rules[0].suffix, ".jpg");
+        assert_eq!(parse_notification(json).unwrap(), Some(expected));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::apply::Target;
 use crate::apply::acls::{Acl, blocks_public_acls};
 use crate::apply::buckets::versioning_name;
 use crate::apply::documents::decode;
-use crate::apply::file::{FILE_SYSTEM_OPTIMIZED, parse_bucket_policy};
+use crate::apply::file::{FILE_SYSTEM_OPTIMIZED, normalize, parse_bucket_policy};
 use crate::apply::s3_access::{BlockEntry, format_grant, ownership_name};
 use crate::apply::sites::Rules;
 use crate::apply::tenants::Role;
@@ -142,7 +142,7 @@ impl Exporter<'_> {
     ) -> Result<Value> {
         Ok(match kind {
             SettingKind::Policy => {
-                let text = String::from_utf8_lossy(stored);
+                let text = normalize(&String::from_utf8_lossy(stored));
                 let is_blocked = block.is_none_or(|block| block.block_public_policy && !block.removed);
                 if parse_bucket_policy(&text, bucket)?.is_public() && is_blocked {
                     return Err(Error::invalid(BLOCKED));

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{Exporter, if_set, list_all};
 use crate::apply::Target;
+use crate::apply::file::normalize;
 
 const RESTRICTED: &str = "a restriction without a policy cannot be declared; attach a policy";
 const UNREADABLE: &str = "which the OM does not reveal";
@@ -23,7 +24,7 @@ impl Exporter<'_> {
         };
         for om::Policy { name, document, .. } in list_all(|it: &om::Policy| it.name.clone(), page).await? {
             match ozone_om::check_policy(&document) {
-                Ok(()) => self.declare("policies", &name, json!({ "document": document })),
+                Ok(()) => self.declare("policies", &name, json!({ "document": normalize(&document) })),
                 Err(error) => self.omit(format_args!("policy {name}"), error.message),
             }
         }
