@@ -34,20 +34,6 @@ pub(crate) struct Probe {
     pub has_wrong_secret: bool,
 }
 
-/// Returns why a bucket in O3 cannot be the destination of `site`.
-fn role_obstacle(site: &Site, peer: om::SitePeer) -> Option<&'static str> {
-    let role = peer.role.unwrap_or_default();
-    if (peer.bucket_id, peer.created_ms) == (site.bucket.id, site.bucket.created_ms) {
-        Some("it is this bucket itself, which would be a loop")
-    } else if role.is_replica || role.receives() && !site.is_mirror() {
-        None
-    } else if role.sends() {
-        Some("it is a primary with a rule of its own, which could form a loop; run `ozone site demote` there")
-    } else {
-        Some("it is not a replica; run `ozone site demote` there")
-    }
-}
-
 fn cannot_replicate(rules: &om::SiteRules, reason: &str) -> String {
     format!("cannot replicate to `{}` at remote `{}`: {reason}", rules.destination, rules.remote())
 }
@@ -138,8 +124,8 @@ impl<L: Log> Om<L> {
         };
         let (peer, found, reason) = match Box::pin(check).await {
             Ok((peer, found)) => {
-                let misfit = found.as_ref().and_then(|found| pair::misfit(site, found));
-                (peer, found, misfit.or(peer.and_then(|peer| role_obstacle(site, peer))).map(str::to_owned))
+                let obstacle = pair::obstacle(site, self.cluster, peer, found.as_ref());
+                (peer, found, obstacle.map(str::to_owned))
             }
             Err(error) => (None, None, Some(error.message)),
         };

@@ -144,8 +144,36 @@ pub(crate) fn describe(
     })
 }
 
+/// Returns why a bucket in O3 cannot be the destination of `site`, which is in `cluster`.
+pub(crate) fn obstacle(
+    site: &Site,
+    cluster: ClusterId,
+    peer: Option<om::SitePeer>,
+    found: Option<&om::PairState>,
+) -> Option<&'static str> {
+    if let Some(reason) = found.and_then(|found| misfit(site, found)) {
+        return Some(reason);
+    }
+    let peer = peer?;
+    let role = peer.role.unwrap_or_default();
+    // Clusters that one script sets up can give the same ID to two buckets in the same millisecond.
+    let is_itself = match found.and_then(|found| found.own.as_ref()) {
+        Some(destination) => destination.is_same(&site.as_partner(cluster)),
+        None => (peer.bucket_id, peer.created_ms) == (site.bucket.id, site.bucket.created_ms),
+    };
+    if is_itself {
+        Some("it is this bucket itself, which would be a loop")
+    } else if role.is_replica || role.receives() && !site.is_mirror() {
+        None
+    } else if role.sends() {
+        Some("it is a primary with a rule of its own, which could form a loop; run `ozone site demote` there")
+    } else {
+        Some("it is not a replica; run `ozone site demote` there")
+    }
+}
+
 /// Returns why the destination cannot store the source's data, if it cannot.
-pub(crate) fn misfit(site: &Site, found: &om::PairState) -> Option<&'static str> {
+fn misfit(site: &Site, found: &om::PairState) -> Option<&'static str> {
     match (site.is_mirror(), found.is_mirror) {
         (true, false) => Some("a mirror needs a bucket with directories"),
         (false, true) => Some("it has directories, and the source has none"),

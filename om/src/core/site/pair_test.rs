@@ -408,6 +408,17 @@ fn two_rules_share_a_destination_only_if_its_id_is_the_same() {
 }
 
 #[test]
+fn a_bucket_of_another_cluster_is_no_loop_even_with_the_same_id_and_time() {
+    let east = new_site(1);
+    let site = east.site();
+    let found = pair::describe(&east.core.store, &site, east.as_partner(), None).unwrap();
+    let obstacle = |cluster, found| pair::obstacle(&site, ClusterId::from_bytes(cluster), Some(site.as_peer()), found);
+    assert_eq!(obstacle([1; 16], Some(&found)), None);
+    assert!(obstacle([0; 16], Some(&found)).unwrap().contains("itself"));
+    assert!(obstacle([1; 16], None).unwrap().contains("itself"), "a site without pairs names no cluster");
+}
+
+#[test]
 fn a_replaced_destination_gets_nothing_until_it_is_demoted() {
     let (mut east, _) = paired(1, false);
     let mut other = new_site(7);
