@@ -4,6 +4,7 @@ import json
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
+from threading import Event
 
 import pytest
 from botocore.exceptions import ClientError
@@ -320,9 +321,13 @@ def test_a_mirror_is_verified_while_its_rounds_go_on(sides):
 
 def test_a_mirror_sends_only_the_missing_parts_of_an_interrupted_file(sides):
     (east, west), sent, data = sides, [], Random(SEED).randbytes(128 * MIB)
-    mirror = west.clients["s3v"]
+    mirror, stopped = west.clients["s3v"], Event()
 
     def watch(chunk):
+        # The file must not arrive whole before its sender has stopped, however long that takes.
+        if not stopped.is_set() and sum(sent) > 96 * MIB:
+            stopped.wait(TIMEOUT)
+            return None
         sent.append(len(chunk))
         return chunk
 
@@ -342,6 +347,7 @@ def test_a_mirror_sends_only_the_missing_parts_of_an_interrupted_file(sides):
         east.site("replicate tree west")
         wait_for("some parts have arrived", arrived)
         east.server.stop("server")
+        stopped.set()
         missing = len(data) - arrived()
         sent.clear()
         east.boot()
