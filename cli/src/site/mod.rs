@@ -267,7 +267,7 @@ impl Command {
                 outcome
             }
         };
-        status::show(output, &fetch(connection, &changed).await?)?;
+        status::show(output, &status::fetch_changed(connection, &changed).await?)?;
         Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

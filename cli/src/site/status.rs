@@ -74,19 +74,31 @@ async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, o
 
 /// Returns the status of these buckets, or of all if none is given.
 pub async fn fetch(connection: &Connection, buckets: &[om::BucketAddress]) -> Result<Vec<om::BucketSite>> {
-    let (mut sites, has_cluster) = (Vec::new(), buckets.iter().any(om::BucketAddress::is_cluster));
+    fetch_each(connection, buckets, false).await
+}
+
+/// Like [`fetch`], for buckets that a command has changed. A demoted cluster may have followed their deletion since.
+pub async fn fetch_changed(connection: &Connection, buckets: &[om::BucketAddress]) -> Result<Vec<om::BucketSite>> {
+    fetch_each(connection, buckets, buckets.iter().any(om::BucketAddress::is_cluster)).await
+}
+
+async fn fetch_each(
+    connection: &Connection,
+    buckets: &[om::BucketAddress],
+    skips_deleted: bool,
+) -> Result<Vec<om::BucketSite>> {
+    let mut sites = Vec::new();
     for bucket in buckets.iter().cloned().map(Some).chain(buckets.is_empty().then_some(None)) {
         let request = om::GetSiteStatus { bucket, keys_after: None };
         match connection.client.get_site_status(&connection.context(), request).await {
-            // A demoted cluster has followed its deletion.
-            Err(error) if error.code == ErrorCode::BucketNotFound && has_cluster => {}
+            Err(error) if error.code == ErrorCode::BucketNotFound && skips_deleted => {}
             status => sites.extend(status?.buckets),
         }
     }
     Ok(sites)
 }
 
-/// Like [`fetch`], but waits until no bucket is busy, and reports each new obstacle.
+/// Like [`fetch_changed`], but waits until no bucket is busy, and reports each new obstacle.
 pub async fn wait(
     connection: &Connection,
     buckets: &[om::BucketAddress],
@@ -94,7 +106,7 @@ pub async fn wait(
 ) -> Result<Vec<om::BucketSite>> {
     let mut reported = BTreeMap::new();
     loop {
-        let sites = fetch(connection, buckets).await?;
+        let sites = fetch_changed(connection, buckets).await?;
         if !sites.iter().any(&is_busy) {
             return Ok(sites);
         }
