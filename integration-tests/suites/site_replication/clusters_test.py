@@ -237,6 +237,7 @@ def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_its_data(sites
     assert bucket_names(east.s3(alice)) == ["again", "excluded", "stopped"]
     east.s3(alice).put_object(Bucket="excluded", Key="new", Body=b"x")
     west.run("admin fsck")
+    assert_failed(east.attempt("site promote / typo"), "typo")
 
 
 def test_the_owners_and_acls_of_versions_follow_and_no_policy_stops_that(sites):
@@ -325,3 +326,51 @@ def test_a_restored_replica_undoes_no_revocation_when_it_is_promoted(sites):
     east.run("site demote --all --no-wait")
     wait_for("the restore is reported", lambda: "was restored" in str(west.json("site status /")[0]["error"]))
     assert is_refused(east.s3(keys).list_buckets)
+
+
+def readable(client, bucket, keys):
+    return [key for key in keys if not is_refused(client.get_object, Bucket=bucket, Key=key)]
+
+
+def test_a_failover_undoes_no_revocation_that_was_still_unsent(sites):
+    east, west = sites.east, sites.west
+    alice, bob = east.access_key("alice"), east.access_key("bob")
+    create(east.s3(alice), "shared")
+    east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
+    first = {it: east.s3(alice).put_object(Bucket="shared", Key=it, Body=b"x")["VersionId"] for it in ("same", "newer")}
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    west.stop("server")
+    for key in first:
+        east.run(f"sh key removeacl /s3v/shared/{key} -a user:bob:r")
+    east.stop("server")
+    west.start()
+    west.run("site promote --all")
+    west.s3(alice).put_object(Bucket="shared", Key="newer", Body=b"y")
+    east.start()
+    east.run("site demote --all --no-wait")
+    west.json("site status --wait")
+    sites.follow("Switch back")
+    for client in (east.s3(bob), west.s3(bob)):
+        assert all(is_refused(client.get_object, Bucket="shared", Key=it, VersionId=first[it]) for it in first)
+        assert readable(client, "shared", first) == ["newer"]
+
+
+def test_the_copies_from_before_a_pair_get_the_acls_of_their_originals(sites):
+    east, west = sites.east, sites.west
+    for server in (east, west):
+        create(server.s3(), "shared")
+    east.s3().put_object(Bucket="shared", Key="private", Body=b"x")
+    for server in (east, west):
+        server.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
+    east.s3().put_object(Bucket="shared", Key="inherited", Body=b"x")
+    west.run("site demote shared --writer mover")
+    keys = {name.replace("AWS", "REMOTE"): value for name, value in west.access_key("mover").items()}
+    east.run(f"site remote set old http://{west.address}:9878", **keys)
+    east.run("site replicate shared old")
+    east.json("site status --wait")
+    bob = west.s3(east.access_key("bob"))
+    sites.follow("Pair two clusters")
+    west.run("site demote / --force")
+    east.json("site status --wait")
+    assert readable(bob, "shared", ["private", "inherited"]) == ["inherited"]

@@ -246,10 +246,10 @@ fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Co
     tx.caller.apply_policies(tx.view, tx.stamp.term, None)?;
     acl_checks.iter().try_for_each(|required| tx.check_access(required))?;
     let changes_definition = command.changes_definition();
-    let bucket = command.defined_bucket().cloned();
+    let defined = command.defined();
     let reply = run(tx, command)?;
     if changes_definition {
-        cluster_pair::note_change(tx, bucket)?;
+        cluster_pair::note_change(tx, defined)?;
     }
     Ok(reply)
 }

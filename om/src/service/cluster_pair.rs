@@ -129,8 +129,8 @@ impl<L: Log> Pass<'_, L> {
         self.send(keys, &BTreeMap::new()).await.map(drop)
     }
 
-    /// Records the names on which both clusters now agree.
-    async fn confirm(&mut self, hashes: BTreeMap<String, u64>, unsent: Vec<String>) -> Result<(), Error> {
+    /// Records the names on which both clusters now agree, which are all but the refused and the `unsent` ones.
+    async fn confirm(&mut self, hashes: BTreeMap<String, u64>, unsent: BTreeSet<String>) -> Result<(), Error> {
         let read = self.om.read_blocking(move |view| {
             let mut news = hashes;
             for (name, row) in follow::agreed(view, "", None)? {
@@ -188,7 +188,7 @@ impl<L: Log> Om<L> {
         if is_fresh && found.sequence == pair.changed && !roles::is_behind(&pair) && !found.accepts_any {
             return Ok(());
         }
-        let own_users = self.own_users();
+        let (own_users, partner) = (self.own_users(), found.cluster.clone());
         let read = self.read_blocking(move |view| {
             let pair = cluster_pair::require(view)?;
             if !found.accepts_any && !has_history(view, found.mark)? {
@@ -208,13 +208,23 @@ impl<L: Log> Om<L> {
         });
         let (listing, mut report) = read.await?;
         let mut differing = pass.compare(listing.to_wire()).await?;
-        let Listing { hashes, left_out, .. } = listing;
-        pass.unshared = left_out;
-        // A bucket that is left out has not been deleted.
-        differing.retain(|name| !pass.unshared.contains_key(name));
-        let unsent = pass.send(differing, &hashes).await?;
+        let Listing { hashes, left_out, mut held, .. } = listing;
+        if pair.partner.is_empty() {
+            // ORDER: a bucket that had a rule before the pair needs the partner to send its ACLs.
+            self.propose_cluster(ClusterCommand::NotePartner(partner)).await?;
+        }
+        differing.retain(|name| !held.contains(name));
+        let changed = pass.send(differing, &hashes).await?;
+        if !changed.is_empty() {
+            // The replica lacks even the definitions that those names had when the pass began.
+            (report.complete_ms, report.is_final) = (pair.report.complete_ms, false);
+        }
+        held.extend(changed);
         pass.withdraw_keys().await?;
-        pass.confirm(hashes, unsent).await?;
+        pass.confirm(hashes, held).await?;
+        for (name, reason) in left_out {
+            pass.unshared.entry(name).or_insert(reason);
+        }
         let unshared = pass.unshared.iter().take(UNSHARED_MAX).map(|(name, reason)| (name.clone(), reason.clone()));
         report.unshared = unshared.map(|(name, reason)| om::Unshared { name, reason }).collect();
         report.unshared_count = pass.unshared.len() as u64;

@@ -154,9 +154,9 @@ impl<L: Log> Om<L> {
         let (named, caller) = (address.clone(), context.caller());
         let found = self.read_blocking(move |view| Site::find(view, &named)).await;
         let moves_copy = matches!(step, Some(Request::Read(_) | Request::Hash(_) | Request::Restore(_)));
-        let is_repair = moves_copy || matches!(step, Some(Request::Lost(_) | Request::ListAccess(_)));
+        let is_workers = moves_copy || matches!(step, Some(Request::Lost(_) | Request::ListAccess(_)));
         let is_writers = moves_copy || matches!(step, Some(Request::ListAccess(_) | Request::Access(_)));
-        if context.identity.is_site_worker && is_repair {
+        if context.identity.is_site_worker && is_workers {
             return found;
         }
         // The writer needs no rights in the bucket, but a volume's ACL can shut out any user.
@@ -170,7 +170,7 @@ impl<L: Log> Om<L> {
         }
         match found {
             Ok(site) if caller.admin || caller.is(&site.state.mirror.writer) => {
-                match is_repair && !site.role.receives() {
+                match is_workers && !site.role.receives() {
                     // Only a replica's data is the writer's to read.
                     true => {
                         Err(Error::new(ErrorCode::InvalidBucketState, format!("bucket `{address}` is not a replica")))

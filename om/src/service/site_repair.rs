@@ -92,8 +92,10 @@ impl<L: Log> Om<L> {
 
     /// Lists a bucket's lost objects. Starts fsck if no check has covered the loss.
     pub(super) async fn list_lost(&self, site: Site, request: om::ListLost) -> Result<om::LostPage, Error> {
-        // The admin may have seen the loss a moment ago.
-        self.count_lost_containers().await;
+        if request.cursor.is_empty() {
+            // The admin may have seen the loss a moment ago.
+            self.count_lost_containers().await;
+        }
         if self.damage()? == 0 {
             return Ok(om::LostPage::default());
         }

@@ -139,7 +139,7 @@ impl<L: Log> Om<L> {
                 let has_round = rounds::offer(&site, now_ms).is_some();
                 if site.state.ready != 0 || has_retries || has_round || repair::is_due(&site) {
                     let job = Job::get(view, site.id, om::SettingKind::SiteRules)?;
-                    let sends_access = cluster_pair::is_shared(view, &site.address)?;
+                    let sends_access = cluster_pair::sends_access(view, &site)?;
                     due.push((site.rules(view)?, site.remote(view)?, job, sends_access, site));
                 }
             }

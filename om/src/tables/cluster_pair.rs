@@ -81,3 +81,8 @@ impl ClusterRow {
 pub fn shared(view: &dyn Read, name: &str) -> Result<Option<SharedRow>> {
     super::get(view, TABLE, name.as_bytes())
 }
+
+/// Returns whether a volume is that of [`LEFTOVERS`], which has no owner, rather than a user's of the same name.
+pub fn is_leftovers(view: &dyn Read, volume: &str) -> Result<bool> {
+    Ok(volume == LEFTOVERS && super::volume::get(view, volume)?.is_some_and(|row| row.owner.is_empty()))
+}

@@ -144,7 +144,7 @@ impl Job {
     }
 
     /// Gives the copies of a key the owners and ACLs of their originals, if those follow.
-    async fn send_access(&self, work: &om::SiteKey) -> Result<(), Error> {
+    async fn send_access(&self, key: &Bytes) -> Result<(), Error> {
         let request = |bucket: &Option<_>, step| om::ApplyMirror {
             bucket: bucket.clone(),
             step: Some(step),
@@ -152,8 +152,7 @@ impl Job {
         };
         let mut next = self.lease.sends_access.then_some(0);
         while let Some(after) = next {
-            let list =
-                request(&self.lease.bucket, Step::ListAccess(om::ListAccess { work: Some(work.clone()), after }));
+            let list = request(&self.lease.bucket, Step::ListAccess(om::ListAccess { key: key.clone(), after }));
             let page = self.gateway.client.apply_mirror(&self.reader_context(), list).await?.access.unwrap_or_default();
             next = Some(page.next).filter(|next| *next != 0);
             if !page.versions.is_empty() {
@@ -169,7 +168,7 @@ impl Job {
         let _permit = self.link.keys.acquire().await;
         let send = async {
             let kept = self.link.remote.replicate(&source, &self.lease, &key).await.map_err(|it| failure(&it))?;
-            self.send_access(&key).await.map(|()| kept)
+            self.send_access(&key.key).await.map(|()| kept)
         };
         let (error, kept) = match Box::pin(send).await {
             Ok(kept) => {

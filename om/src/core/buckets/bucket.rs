@@ -251,7 +251,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     }
     if row.settings_revision != 0 {
         // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
-        let is_shared = cluster_pair::is_shared(tx.view, address)?;
+        let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
         for kind in job::KINDS {
             if kind != SettingKind::SiteRules || !is_shared {
                 job::check_change(tx.view, &tx.caller, id, kind)?;

@@ -14,7 +14,8 @@ use super::{Received, refusal};
 use crate::core::CoreError;
 use crate::core::buckets::{bucket, job, setting};
 use crate::core::command::{Address, CreateBucket, InlinePolicy, Quota};
-use crate::core::site::{Site, roles};
+use crate::core::site::Site;
+use crate::core::site::roles::{self, Scan};
 use crate::core::transaction::Tx;
 use crate::tables::acl::{self, PrefixRow};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
@@ -208,6 +209,10 @@ pub(super) fn start(tx: &mut Tx<'_>, pair: &ClusterRow, path: &str) -> Result<u6
         let destination = format!("{}{path}", pair.remote);
         let rules = om::SiteRules::for_destination(&destination, &address.to_wire(), is_mirror, interval_ms);
         roles::set_rules(tx, &mut site, &address, Some(&rules), None)?;
+        site.save(tx)?;
+    } else if !is_known && row.link.is_none() && site.role.sends() && !site.is_mirror() {
+        // The copies that it has sent so far have the replica's default owner and ACLs.
+        roles::restart(tx, &mut site, Scan::Compare);
         site.save(tx)?;
     }
     Ok(row.id)

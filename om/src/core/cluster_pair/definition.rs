@@ -1,6 +1,6 @@
 //! Reads the definitions that a cluster shares, in the form in which both clusters hash them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ozone_common::Error;
@@ -244,19 +244,23 @@ pub(super) fn path_of(name: &str, value: Option<&Value>) -> Option<String> {
     }
 }
 
-/// Returns why the objects of a bucket cannot be replicated to the cluster `partner`, if they cannot.
-fn bucket_obstacle(site: &Site, rules: &om::SiteRules, is_known: bool, pair: (&str, &str)) -> Option<&'static str> {
-    let (remote, partner) = pair;
+/// Returns whether a bucket is replicated to or from no other place than its namesake in the cluster `partner`, which
+/// the pair reaches as `remote`.
+pub(super) fn stays_in_pair(site: &Site, rules: &om::SiteRules, (remote, partner): (&str, &str)) -> bool {
     let path = site.address.to_wire().path();
     // The rule stays valid if the other cluster is built again.
     let named = rules.destination_address();
     let volume = if named.volume.is_empty() { S3_VOLUME } else { &named.volume };
     let has_own_rule = site.role.has_rules && rules.remote() == remote && format!("/{volume}/{}", named.bucket) == path;
-    let is_paired = match &site.state.pair {
+    match &site.state.pair {
         Some(pair) => has_own_rule || pair.partner.cluster == partner && pair.partner.path() == path,
         None => !site.role.has_rules || rules.remote() == remote,
-    };
-    if !is_paired {
+    }
+}
+
+/// Returns why the objects of a bucket cannot be replicated to the other cluster of `pair`, if they cannot.
+fn bucket_obstacle(site: &Site, rules: &om::SiteRules, is_known: bool, pair: (&str, &str)) -> Option<&'static str> {
+    if !stays_in_pair(site, rules, pair) {
         Some("it is replicated to or from another place")
     } else if is_known && !site.role.has_rules && !site.role.is_read_only() {
         Some("it has no rule, which `ozone site replicate` sets")
@@ -273,6 +277,8 @@ pub(crate) struct Listing {
     pub hashes: BTreeMap<String, u64>,
     /// The buckets that cannot follow, each with the reason.
     pub left_out: BTreeMap<String, String>,
+    /// Those of them whose replicas stay. Any other has taken the name of a deleted bucket, whose replica must go.
+    pub held: BTreeSet<String>,
     buckets: BTreeMap<String, om::BucketIdentity>,
 }
 
@@ -308,8 +314,10 @@ pub(crate) fn list(
             }
             if matches!(&value, Value::Bucket(bucket) if bucket.link.is_none()) {
                 let site = Site::find(view, &address(&own)?)?;
-                let is_known = shared(view, &name)?.is_some_and(|row| row.bucket_id == site.bucket.id);
+                let known = shared(view, &name)?;
+                let is_known = known.is_some_and(|row| row.bucket_id == site.bucket.id);
                 if let Some(reason) = bucket_obstacle(&site, &site.rules(view)?, is_known, (&pair.remote, partner)) {
+                    listing.held.extend((is_known || known.is_none()).then(|| name.clone()));
                     listing.left_out.insert(name, format!("{reason}; `--exclude` accepts that"));
                     continue;
                 }

@@ -18,6 +18,8 @@ mod model_test;
 pub(crate) mod roles;
 
 use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::name::VolumeName;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
@@ -25,7 +27,9 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use self::definition::Kind;
 use crate::core::CoreError;
-use crate::core::command::Address;
+use crate::core::buckets::link;
+use crate::core::command::{Address, Defined};
+use crate::core::site::Site;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::Feature;
 use crate::tables::cluster_pair::{ClusterRow, shared};
@@ -57,6 +61,8 @@ pub enum ClusterCommand {
     Change(om::change_site::Change),
     /// Records the epoch of the other cluster.
     NoteEpoch(u64),
+    /// In the primary, records the ID of the other cluster during the first pass.
+    NotePartner(String),
     /// In the replica, takes one step towards a definition.
     Follow(Sender, Box<Received>),
     /// In the replica, stores the end of a pass.
@@ -84,6 +90,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: ClusterCommand) -> Result<Op, CoreEr
             pair.role.peer_epoch = pair.role.peer_epoch.max(epoch);
             pair.put(&mut tx.batch);
         }
+        ClusterCommand::NotePartner(partner) => ClusterRow { partner, ..require(tx.view)? }.put(&mut tx.batch),
         ClusterCommand::Follow(sender, received) => {
             let pair = roles::admit(tx.view, &sender)?;
             pair.put(&mut tx.batch);
@@ -118,29 +125,45 @@ pub(in crate::core) fn require_own_keys(view: &dyn Read, user: &str) -> Result<(
     }
 }
 
-/// Returns whether both clusters have the bucket.
-pub(crate) fn is_shared(view: &dyn Read, address: &Address) -> Result<bool, CoreError> {
-    Ok(shared(view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some())
+/// Returns whether both clusters have the bucket with this address and ID.
+pub(crate) fn is_shared(view: &dyn Read, address: &Address, id: BucketId) -> Result<bool, CoreError> {
+    Ok(shared(view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some_and(|row| row.bucket_id == id.get()))
 }
 
-/// Refuses a user's change of a bucket's definition in a replica. It would not reach the primary, and would keep the
-/// primary's changes from following.
-fn check_local_change(tx: &Tx<'_>, pair: &ClusterRow, address: &Address) -> Result<(), CoreError> {
-    if !pair.role.is_read_only() || tx.caller.admin || pair.excludes(&address.to_wire().path()) {
+/// Returns whether the owners and ACLs of a bucket's versions follow, because it is sent to its replica in the pair.
+pub(crate) fn sends_access(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
+    let Some(pair) = ClusterRow::get(view)? else { return Ok(false) };
+    Ok(is_shared(view, &site.address, site.id)?
+        && definition::stays_in_pair(site, &site.rules(view)?, (&pair.remote, &pair.partner)))
+}
+
+/// Refuses a user's change of a volume's or bucket's definition in a replica. It would not reach the primary, and
+/// would keep the primary's changes from following.
+fn check_local_change(tx: &Tx<'_>, pair: &ClusterRow, defined: Defined) -> Result<(), CoreError> {
+    if !pair.role.is_read_only() || tx.caller.admin {
         return Ok(());
     }
-    let is_in_shared_volume = shared(tx.view, &Kind::Volume.name(address.volume.as_str()))?.is_some();
-    if is_shared(tx.view, address)? || is_in_shared_volume && !follow::is_own_user(tx.view, &tx.caller.user)? {
-        let text = format!("this cluster follows `{}`, so create and change the bucket `{address}` there", pair.remote);
-        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
-    }
-    Ok(())
+    let is_shared_volume = |volume: &VolumeName| shared(tx.view, &Kind::Volume.name(volume.as_str()));
+    let refuse = |what: String| {
+        let text = format!("this cluster follows `{}`, so create and change the {what} there", pair.remote);
+        Err(Error::new(ErrorCode::InvalidBucketState, text).into())
+    };
+    let address = match defined {
+        Defined::Volume(volume) if is_shared_volume(&volume)?.is_some() => return refuse(format!("volume `{volume}`")),
+        Defined::Volume(_) => return Ok(()),
+        Defined::Bucket(address) => address,
+        Defined::BucketOrSource(address) => link::follow(tx.view, &address)?.0.unwrap_or(address),
+    };
+    let path = address.to_wire().path();
+    let follows = shared(tx.view, &Kind::Bucket.name(&path))?.is_some()
+        || is_shared_volume(&address.volume)?.is_some() && !follow::is_own_user(tx.view, &tx.caller.user)?;
+    if follows && !pair.excludes(&path) { refuse(format!("bucket `{address}`")) } else { Ok(()) }
 }
 
-/// Has the next pass start at once, because this command has changed a definition, which may be that of a `bucket`.
-pub(in crate::core) fn note_change(tx: &mut Tx<'_>, bucket: Option<Address>) -> Result<(), CoreError> {
+/// Has the next pass start at once, because this command has changed a definition, which may be that of `defined`.
+pub(in crate::core) fn note_change(tx: &mut Tx<'_>, defined: Option<Defined>) -> Result<(), CoreError> {
     if let Some(pair) = ClusterRow::get(tx.view)?.filter(|_| !tx.batch.is_empty()) {
-        bucket.map_or(Ok(()), |address| check_local_change(tx, &pair, &address))?;
+        defined.map_or(Ok(()), |defined| check_local_change(tx, &pair, defined))?;
         ClusterRow { changed: tx.stamp.sequence, ..pair }.put(&mut tx.batch);
     }
     Ok(())

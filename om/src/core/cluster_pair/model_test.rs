@@ -1,18 +1,25 @@
 //! Two clusters take random changes and switch their roles. A pass is made of the commands that the service proposes.
 
+use std::ops::Bound;
+
 use ozone_common::ErrorCode;
+use ozone_common::acl::Right;
 use ozone_common::name::VolumeName;
 use ozone_common::replication::Replication;
+use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 use ozone_proto::om::v1::change_site::{Change, Demote, Pair, Promote};
 
 use super::definition::{self, Kind};
 use super::{ClusterCommand, Received, Sender, follow, require};
+use crate::core::CoreError;
 use crate::core::command::*;
+use crate::core::identity::acl::reach_bucket;
 use crate::core::identity::policy;
 use crate::core::invariants;
 use crate::core::site::Site;
-use crate::core::test_support::{CoreFixture, address, bucket};
+use crate::core::test_support::{CoreFixture, address, bucket, put};
+use crate::tables::cluster_pair::LEFTOVERS;
 use crate::tables::identity;
 use crate::tables::secret;
 use crate::tables::site::RemoteRow;
@@ -118,15 +125,22 @@ impl Cluster {
             let command = Command::Cluster(ClusterCommand::Follow(sender.clone(), Box::new(received)));
             (0..3).try_for_each(|_| replica.run(command.clone()))
         };
-        let mut refused = follow::in_order(differing.into_iter().collect(), &hashes);
-        refused.retain(|name| send(definition::with_needs(&self.core.store, name.clone()).unwrap()).is_err());
+        let differing = differing.into_iter().filter(|name| !listing.held.contains(name));
+        let mut refused = follow::in_order(differing.collect(), &hashes);
+        refused.retain(|name| {
+            let found = definition::with_needs(&self.core.store, name.clone()).unwrap();
+            let removal = om::Definition { name: name.clone(), ..Default::default() };
+            send(if hashes.contains_key(name) { found } else { removal }).is_err()
+        });
         for name in follow::outdated_keys(&self.core.store, &refused).unwrap() {
             send(om::Definition { name, ..Default::default() }).unwrap();
         }
         for (name, _) in follow::agreed(&self.core.store, "", None).unwrap() {
             hashes.entry(name).or_insert(0);
         }
-        for (name, hash) in hashes.into_iter().filter(|(name, _)| !refused.contains(name)) {
+        for (name, hash) in
+            hashes.into_iter().filter(|(name, _)| !refused.contains(name) && !listing.held.contains(name))
+        {
             self.run(Command::Cluster(ClusterCommand::Confirm(om::DefinitionHash { name, hash, bucket: None })))
                 .unwrap();
         }
@@ -290,4 +304,93 @@ fn a_bucket_of_the_replicas_own_takes_no_copies() {
     west.run(Command::Site(SiteCommand::Change(place.clone(), Change::Demote(Demote::default())))).unwrap();
     assert_eq!(east.share(&mut west), [""; 0]);
     assert!(Site::find(&east.core.store, &place).unwrap().role.sends());
+}
+
+fn place(volume: &str, name: &str) -> Address {
+    address(&(volume.into(), name.into()))
+}
+
+fn versioned(place: Address) -> Command {
+    Command::CreateBucket(CreateBucket { lock: Some(Default::default()), ..bucket(place, "ann", Layout::ObjectStore) })
+}
+
+#[test]
+fn a_deleted_bucket_goes_even_if_its_successor_cannot_follow() {
+    let (mut east, mut west) = clusters(1);
+    east.run(versioned(place("vol", "one"))).unwrap();
+    east.share(&mut west);
+    east.run(Command::DeleteBucket { address: place("vol", "one") }).unwrap();
+    east.run(Command::CreateBucket(bucket(place("vol", "one"), "bob", Layout::ObjectStore))).unwrap();
+    assert_eq!(east.share(&mut west), [""; 0]);
+    assert_eq!(west.observe(), [""; 0]);
+    east.switch_to(&mut west);
+    assert_eq!(west.share(&mut east), [""; 0]);
+    assert_eq!(Site::find(&east.core.store, &place("vol", "one")).unwrap().bucket.owner, "bob");
+}
+
+#[test]
+fn acls_follow_only_to_the_replica_of_the_pair() {
+    let (mut east, mut west) = clusters(1);
+    east.run(versioned(place("vol", "one"))).unwrap();
+    east.share(&mut west);
+    let sends_access = |east: &Cluster| {
+        super::sends_access(&east.core.store, &Site::find(&east.core.store, &place("vol", "one")).unwrap()).unwrap()
+    };
+    assert!(sends_access(&east));
+    let remote = om::Remote { name: "third".into(), ..Default::default() };
+    east.run(Command::Site(SiteCommand::PutRemote(Box::new(RemoteRow { remote, ..Default::default() })))).unwrap();
+    let rules = om::SiteRules::for_destination("third", &place("vol", "one").to_wire(), false, None);
+    east.run(Command::Site(SiteCommand::SetRules(place("vol", "one"), Some(rules), None))).unwrap();
+    assert!(!sends_access(&east));
+}
+
+#[test]
+fn a_user_changes_no_shared_definition_on_the_replica() {
+    let (mut east, mut west) = clusters(1);
+    east.run(versioned(place("vol", "one"))).unwrap();
+    east.share(&mut west);
+    let link =
+        CreateBucket { source: Some(place("vol", "one")), ..bucket(place("own", "link"), "ann", Layout::ObjectStore) };
+    west.run(Command::CreateBucket(link)).unwrap();
+    let caller = Caller { user: "ann".into(), policy_allows: true, ..Caller::default() };
+    let owner = |volume: &str| Command::UpdateVolume {
+        volume: VolumeName::new(volume).unwrap(),
+        caller: caller.clone(),
+        change: VolumeChange { owner: Some("bob".into()), ..Default::default() },
+    };
+    let tags = |address| Command::UpdateBucket {
+        address,
+        caller: caller.clone(),
+        change: BucketChange { tags: Some(Vec::new()), ..Default::default() },
+    };
+    let mut run = |command| {
+        west.core.run_unapplied(CommandRequest { caller: caller.clone(), acl_checks: Vec::new(), command }).map(drop)
+    };
+    for command in [owner("vol"), tags(place("vol", "one")), tags(place("own", "link"))] {
+        assert_eq!(run(command), Err(ErrorCode::InvalidBucketState));
+    }
+    assert_eq!(run(owner("own")), Ok(()));
+}
+
+#[test]
+fn only_admins_reach_the_leftovers_even_without_acls() {
+    let (mut east, mut west) = clusters(1);
+    east.run(versioned(place("vol", "one"))).unwrap();
+    east.share(&mut west);
+    let copy = Command::CommitKey(put(place("vol", "one"), b"k", "ann", "x"));
+    let caller = Caller { admin: true, is_other_site: true, ..Caller::default() };
+    west.core.run_unapplied(CommandRequest { caller, acl_checks: Vec::new(), command: copy }).unwrap();
+    west.core.apply(0);
+    east.run(Command::DeleteBucket { address: place("vol", "one") }).unwrap();
+    assert_eq!(east.share(&mut west), [""; 0]);
+    let name = west.core.store.scan_prefix(crate::tables::bucket::TABLE, b"", Bound::Unbounded).unwrap().next();
+    let name = name.unwrap().unwrap().0;
+    let (volume, name) = crate::tables::bucket::split(&name).unwrap();
+    let aside = place(volume, name);
+    assert_eq!(aside.volume.as_str(), LEFTOVERS);
+    let caller = Caller { user: "ann".into(), ..Caller::default() };
+    for target in [AclTarget::Volume(aside.volume.clone()), AclTarget::Bucket(aside)] {
+        let reached = reach_bucket(&west.core.view(), &caller, &RequiredAccess::new(target, Right::Read), false);
+        assert!(matches!(reached, Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied));
+    }
 }

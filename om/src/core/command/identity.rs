@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ozone_common::name::VolumeName;
 use ozone_common::{Error, ErrorCode};
 
-use super::{AclTarget, Address, Command, NewSecret, Policies, TokenChange};
+use super::{AclTarget, Address, BucketChange, Command, CreateBucket, NewSecret, Policies, TokenChange};
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -120,6 +121,15 @@ impl Caller {
     }
 }
 
+/// The volume or bucket whose definition a command changes.
+pub(crate) enum Defined {
+    Volume(VolumeName),
+    /// A bucket, or a link itself.
+    Bucket(Address),
+    /// A bucket, or the source of a link.
+    BucketOrSource(Address),
+}
+
 impl Command {
     /// Returns whether the command can give out a credential, or decide who may use one.
     pub(crate) const fn manages_credentials(&self) -> bool {
@@ -136,18 +146,21 @@ impl Command {
         )
     }
 
-    /// Returns the bucket that the command creates, deletes or configures.
-    pub(crate) const fn defined_bucket(&self) -> Option<&Address> {
-        match self {
-            Self::CreateBucket(create) => Some(&create.address),
-            Self::UpdateBucket { address, .. }
-            | Self::DeleteBucket { address }
+    /// Returns the volume or bucket that the command creates, deletes or configures.
+    pub(crate) fn defined(&self) -> Option<Defined> {
+        Some(match self {
+            Self::UpdateVolume { volume, .. }
+            | Self::DeleteVolume { volume }
+            | Self::ChangeAcl { object: AclTarget::Volume(volume), .. } => Defined::Volume(volume.clone()),
+            Self::UpdateBucket { address, change: BucketChange { tags: Some(_), .. }, .. }
             | Self::PutSetting { address, .. }
-            | Self::ChangeAcl { object: AclTarget::Bucket(address) | AclTarget::Prefix(address, _), .. } => {
-                Some(address)
-            }
-            _ => None,
-        }
+            | Self::ChangeAcl { object: AclTarget::Prefix(address, _), .. } => Defined::BucketOrSource(address.clone()),
+            Self::CreateBucket(CreateBucket { address, .. })
+            | Self::UpdateBucket { address, .. }
+            | Self::DeleteBucket { address }
+            | Self::ChangeAcl { object: AclTarget::Bucket(address), .. } => Defined::Bucket(address.clone()),
+            _ => return None,
+        })
     }
 
     /// Returns whether the command can change something that a paired cluster follows.

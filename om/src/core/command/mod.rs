@@ -22,6 +22,7 @@ pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 pub use self::bucket::{Address, BucketChange, CreateBucket, InlinePolicy, Quota, VolumeChange};
 pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
+pub(crate) use self::identity::Defined;
 pub use self::identity::{Caller, IdentityChange, Member, Origin, TenantChange};
 pub use self::key::{
     CommitKey, Conditions, Data, DeleteKey, Intent, KeyAndVersion, LockChange, MetaChange, NewObject, ObjectMetadata,

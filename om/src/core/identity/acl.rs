@@ -47,6 +47,7 @@ use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::cluster_pair::is_leftovers;
 use crate::tables::key::KeyRow;
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{decode, encode};
@@ -154,6 +155,8 @@ pub(crate) struct ReachedBucket {
 /// Finds the bucket of a target. If `is_enabled`, also checks the ACLs of the volumes and links on the way. Returns
 /// `None` if nothing remains to be checked: the target is a volume or a new bucket, or its bucket does not exist.
 ///
+/// The ACL of a pair's leftovers is always checked, because their buckets have lost the policies that protected them.
+///
 /// # Errors
 /// `PermissionDenied`, which names the missing permission and its target.
 pub(crate) fn reach_bucket(
@@ -164,7 +167,7 @@ pub(crate) fn reach_bucket(
 ) -> Result<Option<ReachedBucket>, CoreError> {
     let right = required.right;
     let mut address = match &required.target {
-        AclTarget::Volume(_) if !is_enabled => return Ok(None),
+        AclTarget::Volume(name) if !is_enabled && !is_leftovers(view, name.as_str())? => return Ok(None),
         AclTarget::Volume(name) => {
             let is_allowed = match volume::get(view, name.as_str())? {
                 None => right != Right::Create,
@@ -182,7 +185,7 @@ pub(crate) fn reach_bucket(
     loop {
         let (mut owns_volume, mut is_tenant) = (false, false);
         let is_outsider = is_enabled && tenant::is_outsider(view, &caller.user, address.volume.as_str())?;
-        if is_enabled {
+        if is_enabled || is_leftovers(view, address.volume.as_str())? {
             let ignores_world = is_outsider && creates_bucket;
             let volume = match volume::get(view, address.volume.as_str())? {
                 Some(volume) => volume,

@@ -16,7 +16,8 @@ use crate::core::transaction::Tx;
 use crate::core::versions::version::{self, Versions};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::tables::key::{KeyRow, MetaRow};
-use crate::tables::version::VersionId;
+use crate::tables::site;
+use crate::tables::version::{VersionId, VersionRow};
 
 /// LIMIT: the versions that a page lists, so that it fits into one step, and those that it examines.
 pub(crate) const LISTED_MAX: usize = 16;
@@ -44,28 +45,34 @@ fn identified(row: &KeyRow) -> om::VersionAccess {
     om::VersionAccess { version: VersionId::of(row).to_string(), modified_ms: row.modified_ms, ..of(row) }
 }
 
-/// Returns a page of the versions that a worker has sent, newest first.
+/// Returns a page of the versions that a worker has sent of a queued key, newest first.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     site: &Site,
-    request: &om::ListAccess,
+    om::ListAccess { key, after }: &om::ListAccess,
 ) -> Result<om::AccessPage, CoreError> {
-    let om::SiteKey { key, oldest_version, has_changed_versions, .. } = request.work.clone().unwrap_or_default();
-    let mut versions = match request.after {
-        0 => Versions::from(view, &site.bucket, &key, Bound::Included(&key))?,
-        after => Versions::after(view, &site.bucket, &key, &key, after)?,
+    let mut page = om::AccessPage { key: key.clone(), ..Default::default() };
+    let Some(work) = site::work_on(view, site.id, key)? else { return Ok(page) };
+    // For a key that a scan has queued, the worker also copies older versions that the destination lacks.
+    let is_scanned = work.queued_ms <= site.state.scanned_ms;
+    let mut versions = match after {
+        0 => Versions::from(view, &site.bucket, key, Bound::Included(key))?,
+        after => Versions::after(view, &site.bucket, key, key, *after)?,
     };
-    let (mut page, mut examined) = (om::AccessPage { key: key.clone(), ..Default::default() }, 0);
-    while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| *name == key) {
+    let mut examined = 0;
+    while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
         let is_sent = !version.is_marker() && !version.is_hidden();
         let row = version.into_row();
-        if is_sent && (has_changed_versions || of(&row) != om::VersionAccess::default()) {
-            page.versions.push(identified(&row));
+        let is_unchanged = row.generation < work.generation;
+        if is_unchanged && !is_scanned {
+            break;
+        }
+        let may_be_revoked = work.old_version_changed != 0 && !is_unchanged;
+        if is_sent && (may_be_revoked || of(&row) != om::VersionAccess::default()) {
+            page.versions.push(om::VersionAccess { is_unchanged, ..identified(&row) });
         }
         examined += 1;
-        if VersionId::of(&row).to_string() == oldest_version {
-            break;
-        } else if page.versions.len() == LISTED_MAX || examined == EXAMINED_MAX {
+        if page.versions.len() == LISTED_MAX || examined == EXAMINED_MAX {
             page.next = row.generation;
             break;
         }
@@ -80,7 +87,7 @@ pub(crate) fn differing(
     key: &KeyName,
     wanted: &om::VersionAccess,
 ) -> Result<Option<VersionId>, CoreError> {
-    if !site.role.is_replica || site.is_mirror() || !cluster_pair::is_shared(view, &site.address)? {
+    if !site.role.is_replica || site.is_mirror() || !cluster_pair::is_shared(view, &site.address, site.id)? {
         let text = format!("bucket `{}` does not follow a paired cluster", site.address);
         return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
     }
@@ -88,9 +95,18 @@ pub(crate) fn differing(
     let found = match version::find(view, &site.bucket, key.as_bytes(), &id) {
         // The bucket has no version with an ID of this form.
         Err(CoreError::Rejected(_)) => None,
-        found => found?.filter(|found| !found.is_marker()).map(|found| identified(&found.into_row())),
+        found => found?.filter(|found| !found.is_marker()).map(VersionRow::into_row),
     };
-    Ok(found.filter(|found| found.modified_ms == wanted.modified_ms && found != wanted).map(|_| id))
+    let Some(copy) = found.filter(|copy| copy.modified_ms == wanted.modified_ms) else { return Ok(None) };
+    let differs = om::VersionAccess { is_unchanged: wanted.is_unchanged, ..identified(&copy) } != *wanted;
+    Ok((differs && (!wanted.is_unchanged || is_new(view, site, key, &copy)?)).then_some(id))
+}
+
+/// Returns whether a copy has no owner and no ACLs yet, rather than because this site has revoked them.
+fn is_new(view: &NamespaceView<'_>, site: &Site, key: &KeyName, copy: &KeyRow) -> Result<bool, CoreError> {
+    let unsent = site::work_on(view, site.id, key.as_bytes())?;
+    let is_unsent = unsent.is_some_and(|work| (work.generation..=work.sequence).contains(&copy.generation));
+    Ok(copy.is_replica && !is_unsent && of(copy) == om::VersionAccess::default())
 }
 
 pub(super) fn set(tx: &mut Tx<'_>, site: &Site, key: &KeyName, wanted: om::VersionAccess) -> Result<(), CoreError> {

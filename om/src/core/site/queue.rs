@@ -221,7 +221,13 @@ pub(super) fn scan(
     for (name, difference) in found.differences {
         let sends_markers = rules.rule_for(&name).is_some_and(|rule| !rule.skips_markers);
         let hides_surplus = site.state.scan_erases && copies.is_replica && sends_markers;
-        if hides_surplus || difference != Difference::Extra {
+        let needs_work = match difference {
+            Difference::Extra => hides_surplus,
+            // Otherwise the destination may be newer.
+            Difference::Metadata => site.state.scan_compares,
+            Difference::Missing | Difference::Current | Difference::Versions => true,
+        };
+        if needs_work {
             enqueue(tx, site.id, &mut site.state, &name, Change { generation, erased_ms: Vec::new(), hides_surplus })?;
         }
         if tx.is_full() {
@@ -264,7 +270,6 @@ pub(crate) fn offer(
                     leased_ms: now_ms,
                     erased_ms: row.erased_ms,
                     hides_surplus: row.hides_surplus,
-                    has_changed_versions: row.old_version_changed != 0,
                 });
             }
         }

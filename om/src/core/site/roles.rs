@@ -235,7 +235,7 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules, identity: Option
 }
 
 /// Starts a scan, which takes over the job of an unfinished one. A mirror starts a round.
-pub(super) fn restart(tx: &Tx<'_>, site: &mut Site, scan: Scan) {
+pub(in crate::core) fn restart(tx: &Tx<'_>, site: &mut Site, scan: Scan) {
     let (is_mirror, state) = (site.is_mirror(), &mut site.state);
     (state.revision, state.scanned_ms) = (tx.stamp.sequence, pair::time_if_stored(tx));
     if is_mirror {

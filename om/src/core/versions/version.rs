@@ -115,7 +115,7 @@ impl Tx<'_> {
         // Its original may have other permissions than a new key, and they follow later.
         if row.is_replica
             && let Some(address) = bucket_address(self.view, BucketId(bucket.id))?
-            && cluster_pair::is_shared(self.view, &address)?
+            && cluster_pair::is_shared(self.view, &address, BucketId(bucket.id))?
         {
             row = access::with(row, om::VersionAccess::default())?;
         }
