@@ -10,6 +10,8 @@ const INTERVAL_MS: u64 = 5 * 60_000;
 
 /// The user, and its access key, with which each of two paired clusters writes to the other.
 pub const PAIR_USER: &str = "site-pair";
+/// The volume that gets the deleted buckets that still have copies from another site. It is never shared.
+pub const LEFTOVERS: &str = "site-leftovers";
 
 /// LIMIT: bytes in an `ObjectRange`, so that hashing it fits into one request.
 pub const RANGE_LENGTH_MAX: u64 = 64 << 20;

@@ -35,6 +35,9 @@ pub struct PairArgs {
     /// Time between the rounds of new mirrors [default: 5min]
     #[arg(long, value_name = "TIME")]
     every: Option<TimeSpan>,
+    /// While this site is the primary, delete the copies of deleted versions instead of hiding them
+    #[arg(long)]
+    deletes: bool,
 }
 
 /// Makes or changes the pair of clusters. A request without a remote ends it.
@@ -63,7 +66,13 @@ impl PairArgs {
             ));
         }
         let interval_ms = self.every.map_or(0, |every| every.as_millis().max(1));
-        let pair = Pair { remote: remote.name.clone(), is_replica: self.replica, excluded: self.exclude, interval_ms };
+        let pair = Pair {
+            remote: remote.name.clone(),
+            is_replica: self.replica,
+            excluded: self.exclude,
+            interval_ms,
+            sends_deletes: self.deletes,
+        };
         client.put_remote(&connection.context(), om::PutRemote { remote: Some(remote), dry_run: false }).await?;
         // ORDER: the pair restricts its user before that has a key.
         change(connection, pair).await?;

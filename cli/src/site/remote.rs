@@ -44,9 +44,6 @@ pub struct LinkArgs {
     /// Bytes per second that each S3 gateway sends, such as 50MiB [default: no limit]
     #[arg(long, value_name = "SIZE")]
     bandwidth: Option<ByteSize>,
-    /// Key in the remote's KMS that encrypts all objects with SSE-KMS [default: the key of the same name]
-    #[arg(long, value_name = "NAME")]
-    kms_key: Option<String>,
     /// Reach the remote through this proxy, as http://HOST:PORT
     #[arg(long, value_name = "URL")]
     proxy: Option<String>,
@@ -57,6 +54,9 @@ pub struct LinkArgs {
 pub struct SetArgs {
     #[command(flatten)]
     link: LinkArgs,
+    /// Key in the remote's KMS that encrypts all objects with SSE-KMS [default: the key of the same name]
+    #[arg(long, value_name = "NAME")]
+    kms_key: Option<String>,
     /// AWS profile with the remote's keys [default: REMOTE_ACCESS_KEY_ID and REMOTE_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "NAME")]
     remote_profile: Option<String>,
@@ -79,7 +79,6 @@ impl LinkArgs {
             secret_key,
             ca_pem: pem.context("--remote-ca-file")?.unwrap_or_default(),
             bandwidth: self.bandwidth.unwrap_or_default().get(),
-            kms_key: self.kms_key.unwrap_or_default(),
             proxy: self.proxy.unwrap_or_default(),
             ..Default::default()
         })
@@ -91,7 +90,8 @@ impl SetArgs {
         let keys = KeySource { prefix: "REMOTE", profile: self.remote_profile, option: "--remote-profile" }.read()?;
         ensure!(keys.session_token.is_none(), Usage("a remote needs a permanent key, without a session token".into()));
         let remote = self.link.into_remote(keys.access_key, keys.secret_key)?;
-        Ok(om::Remote { allowed: self.allow, is_virtual_hosted: self.virtual_host, ..remote })
+        let kms_key = self.kms_key.unwrap_or_default();
+        Ok(om::Remote { kms_key, allowed: self.allow, is_virtual_hosted: self.virtual_host, ..remote })
     }
 }
 

@@ -1,5 +1,6 @@
 """Two secure clusters are paired and switched with the manual's commands. Applications change only their address."""
 
+import base64
 import json
 import re
 import secrets
@@ -48,8 +49,8 @@ class Sites:
         server.start()
         server.run(f"health --wait {TIMEOUT}s")
 
-    def follow(self, heading, *, scheme="https"):
-        """Runs the `ozone` commands of a section of the manual."""
+    def follow(self, heading, *, scheme="https", options=""):
+        """Runs the `ozone` commands of a section of the manual. `options` are those of `site pair`."""
         block = code_block(f"{PAGE}#{heading}").replace("pair.secret", str(self.directory / "pair.secret"))
         for name in ("east", "west"):
             server = getattr(self, name)
@@ -58,7 +59,7 @@ class Sites:
             block = block.replace(f"{name}-s3-ca.pem", str(server.directory / "s3.pem"))
         for name, commands in re.findall(r"^# on (east|west)\n((?:ozone .*\n)+)", block, flags=re.MULTILINE):
             for line in commands.splitlines():
-                done = getattr(self, name).attempt(line + " --every 1s" * line.startswith("ozone site pair"))
+                done = getattr(self, name).attempt(line + f" --every 1s {options}" * line.startswith("ozone site pair"))
                 assert done.returncode == 0 and "missing" not in done.stderr, f"{line}\n{done.stdout}{done.stderr}"
 
     def unshared(self):
@@ -374,3 +375,72 @@ def test_the_copies_from_before_a_pair_get_the_acls_of_their_originals(sites):
     west.run("site demote / --force")
     east.json("site status --wait")
     assert readable(bob, "shared", ["private", "inherited"]) == ["inherited"]
+
+
+def test_a_primarys_hidden_versions_take_no_quota_and_keep_no_bucket(sites):
+    east, west = sites.east, sites.west
+    client = east.s3(alice := east.access_key("alice"))
+    create(client, "full")
+    east.run("sh bucket setquota /s3v/full --space-quota 3MB")
+    east.run("sh volume setquota /s3v --space-quota 3MB")
+    where = {"Bucket": "full", "Key": "k"}
+    version = client.put_object(**where, Body=bytes(2 << 20))["VersionId"]
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    client.delete_object(**where, VersionId=version)
+    sites.follow("Run a drill")
+    client = west.s3(alice)
+    client.put_object(**where, Body=bytes(2 << 20))
+    with pytest.raises(ClientError, match="QuotaExceeded"):
+        client.put_object(**where, Body=bytes(2 << 20))
+    erase(client, "full")
+    west.json("site status --wait")
+    assert bucket_names(client) == bucket_names(east.s3(alice)) == []
+    assert len(west.json("sh bucket list /site-leftovers")) == 1
+    for server in (east, west):
+        server.run("admin fsck")
+        assert "site-" not in server.run("apply --export")
+
+
+def test_locks_and_deletes_follow_exactly(sites):
+    east, west = sites.east, sites.west
+    client = east.s3(alice := east.access_key("alice"))
+    client.create_bucket(Bucket="locks", ObjectLockEnabledForBucket=True)
+    client.put_object(Bucket="locks", Key="free", Body=b"x")
+    default = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 30}}}
+    client.put_object_lock_configuration(Bucket="locks", ObjectLockConfiguration=default)
+    where = {"Bucket": "locks", "Key": "locked"}
+    where["VersionId"] = client.put_object(**where, Body=b"x")["VersionId"]
+    sites.follow("Pair two clusters", options="--deletes")
+    east.json("site status --wait")
+    assert "ObjectLockMode" not in west.s3(alice).head_object(Bucket="locks", Key="free")
+    client.put_object_retention(**where, Retention={}, BypassGovernanceRetention=True)
+    east.json("site status --wait")
+    client.delete_object(**where)
+    assert not any(it["keptKeys"] for it in east.json("site status --wait"))
+    assert keys_in(west.s3(alice), "locks") == ["free"]
+
+
+def test_a_kms_key_that_the_replica_lacks_is_reported(sites):
+    east, west = sites.east, sites.west
+
+    def add_key(server):
+        server.stop("server")
+        (keys := server.directory / "kms.keys").write_text(f"reports 1 {base64.b64encode(bytes(32)).decode()}\n")
+        keys.chmod(0o600)
+        server.configure("s3", f'kms = "file:{keys}"')
+        give_files(server.directory)
+        server.start()
+        server.run(f"health --wait {TIMEOUT}s")
+
+    add_key(east)
+    create(client := east.s3(alice := east.access_key("alice")), "vault")
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "reports"}}
+    client.put_bucket_encryption(Bucket="vault", ServerSideEncryptionConfiguration={"Rules": [rule]})
+    sites.follow("Pair two clusters")
+    wait_for("the key is reported", lambda: "s3.kms" in sites.unshared().get("bucket /s3v/vault", ""))
+    assert west.json("site status /")[0]["state"] == "failing"
+    add_key(west)
+    east.json("site status --wait")
+    sites.follow("Run a drill")
+    assert west.s3(alice).put_object(Bucket="vault", Key="k", Body=b"x")["SSEKMSKeyId"] == "reports"

@@ -301,7 +301,9 @@ def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides
     east.site("resync data")
     switch(east, west)
     vault.put_object(Bucket="data", Key="added", Body=b"new")
+    vault.put_object_tagging(**where, Tagging={"TagSet": []})
     switch(west, east)
+    assert "ObjectLockMode" not in own.head_object(**where), "the vault's default retention is its own"
     assert own.get_object(Bucket="data", Key="added")["Body"].read() == b"new"
 
 

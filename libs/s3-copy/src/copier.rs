@@ -330,6 +330,9 @@ impl<'a> Item<'a> {
             let status = if original.is_held() { "ON" } else { "OFF" };
             changes.push(("legal-hold", format!("<LegalHold><Status>{status}</Status></LegalHold>")));
         }
+        if original.has_local_retention() {
+            return Ok(changes);
+        }
         // The target refuses to shorten a retention, so this comes last. It also refuses one that has ended.
         let is_in_force = |(_, until_ms): &(&str, u64)| *until_ms > self.copier.target.store.now_ms();
         let retention = original.retention()?.filter(is_in_force);

@@ -107,6 +107,11 @@ impl Metadata {
         fields.map(|(mode, until)| Ok((mode, parse_time(until)?))).transpose()
     }
 
+    /// Returns whether the retention belongs to the source's site rather than to the version.
+    pub fn has_local_retention(&self) -> bool {
+        self.0.contains_key(ozone_s3::replica::DEFAULT_RETENTION)
+    }
+
     pub fn is_held(&self) -> bool {
         text(&self.0, LEGAL_HOLD) == Some("ON")
     }
@@ -192,7 +197,8 @@ impl Metadata {
 
     /// Adds the lock to the request that creates the copy, without a retention that has ended by `since_ms`.
     pub fn lock<'a>(&self, mut request: Request<'a>, since_ms: u64) -> Result<Request<'a>> {
-        if let Some((mode, until_ms)) = self.retention()?.filter(|(_, until_ms)| *until_ms >= since_ms) {
+        let retention = self.retention()?.filter(|_| !self.has_local_retention());
+        if let Some((mode, until_ms)) = retention.filter(|(_, until_ms)| *until_ms >= since_ms) {
             request = request.header(LOCK_MODE, mode)?.header(LOCK_UNTIL, &Utc::from_ms(until_ms).to_string())?;
         }
         request.header(LEGAL_HOLD, text(&self.0, LEGAL_HOLD).unwrap_or_default())

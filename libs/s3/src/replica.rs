@@ -24,6 +24,8 @@ pub const VOLUME: &str = "x-amz-ozone-replica-volume";
 pub const ERASED: &str = "x-amz-ozone-replica-erased";
 /// The response header of HeadObject and GetObject for an import's unchanged copy.
 pub const IS_COPY: &str = "x-ozone-copy";
+/// Tells a site's own worker that a version has its retention only from this site's default, so that it is not sent.
+pub const DEFAULT_RETENTION: &str = "x-ozone-default-retention";
 /// The response header of HeadBucket that describes the bucket to its source.
 pub const PEER: &str = "x-ozone-site";
 /// The response header of HeadBucket that every release of O3 sends.

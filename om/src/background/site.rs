@@ -114,7 +114,7 @@ async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {
             let now_ms = om.now_ms();
             let read = om.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
-                let has_access = cluster_pair::sends_access(view, &site)?;
+                let has_access = cluster_pair::sends_within_pair(view, &site)?;
                 let read = queue::next_digests(&site, now_ms).map(|read| om::ReadDigests { has_access, ..read });
                 let scan = read.map(|read| site.remote(view).map(|it| (read, it)));
                 Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, scan.transpose()?, site))

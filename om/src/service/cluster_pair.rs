@@ -35,6 +35,12 @@ const UNSHARED_MAX: usize = 100;
 /// LIMIT: commands of a pass in flight.
 const COMMANDS_MAX: usize = 64;
 
+fn add_unshared(report: &mut om::ClusterReport, names: Vec<om::Unshared>) {
+    report.unshared_count = report.unshared_count.saturating_add(names.len() as u64);
+    report.unshared.extend(names);
+    report.unshared.truncate(UNSHARED_MAX);
+}
+
 /// One pass over all names.
 struct Pass<'a, L> {
     om: &'a Om<L>,
@@ -225,10 +231,10 @@ impl<L: Log> Om<L> {
         for (name, reason) in left_out {
             pass.unshared.entry(name).or_insert(reason);
         }
-        let unshared = pass.unshared.iter().take(UNSHARED_MAX).map(|(name, reason)| (name.clone(), reason.clone()));
-        report.unshared = unshared.map(|(name, reason)| om::Unshared { name, reason }).collect();
-        report.unshared_count = pass.unshared.len() as u64;
-        let reply = pass.call(om::ClusterStep { report: Some(report.clone()), ..Default::default() }).await?;
+        let unshared = std::mem::take(&mut pass.unshared).into_iter();
+        add_unshared(&mut report, unshared.map(|(name, reason)| om::Unshared { name, reason }).collect());
+        let mut reply = pass.call(om::ClusterStep { report: Some(report.clone()), ..Default::default() }).await?;
+        add_unshared(&mut report, std::mem::take(&mut reply.refused));
         self.propose_cluster(ClusterCommand::Finish(pass.epoch, Box::new((report, reply)))).await
     }
 
@@ -254,6 +260,18 @@ impl<L: Log> Om<L> {
             self.propose_cluster(ClusterCommand::Follow(sender.clone(), received.clone())).await?;
         }
         Ok(())
+    }
+
+    /// Returns a shared bucket for each KMS key that this cluster lacks. It would take no writes after a failover.
+    async fn find_missing_kms_keys(&self) -> Result<Vec<om::Unshared>, Error> {
+        let mut missing = Vec::new();
+        for (key, site) in self.read_blocking(|view| cluster_pair::bucket::kms_keys(view)).await? {
+            if let Err(error) = self.check_kms_key(&site.bucket.owner, &key).await {
+                let reason = format!("the replica cannot apply its default encryption: {}", error.message);
+                missing.push(om::Unshared { name: Kind::Bucket.name(&site.address.to_wire().path()), reason });
+            }
+        }
+        Ok(missing)
     }
 
     /// Runs a step that the primary has sent.
@@ -292,7 +310,8 @@ impl<L: Log> Om<L> {
             report.unsent = read.await?;
             report.unsent_count = report.unsent.len() as u64;
             report.unsent.truncate(UNSHARED_MAX);
-            report.unshared.truncate(UNSHARED_MAX);
+            reply.refused = self.find_missing_kms_keys().await?;
+            add_unshared(&mut report, reply.refused.clone());
             self.propose_cluster(ClusterCommand::Receive(sender, Box::new(report))).await?;
             reply.own_mark = self.read_blocking(|view| Ok(TIMELINE.head(view)?)).await?.into();
         }

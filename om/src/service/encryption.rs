@@ -85,6 +85,14 @@ impl<L: Log> Om<L> {
         }
     }
 
+    /// Checks that the KMS has a master key. Whether `user` may use it is the KMS's own matter.
+    pub(super) async fn check_kms_key(&self, user: &str, key: &str) -> Result<(), Error> {
+        match self.kms()?.generate_key(user, if key.is_empty() { DEFAULT_KEY } else { key }).await {
+            Ok(_) | Err(KmsError::Denied(_)) => Ok(()),
+            Err(error) => Err(kms_error(error)),
+        }
+    }
+
     /// Returns the encryption of a new file in a bucket, or `None` if the bucket has no default encryption.
     pub(super) async fn new_file_encryption(
         &self,

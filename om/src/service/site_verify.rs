@@ -120,7 +120,7 @@ impl<L: Log> Om<L> {
                 "has not finished its first round"
             } else {
                 let limit = if site.is_paired_source() { digests::VERSIONS_MAX } else { UNPAIRED_VERSIONS_MAX };
-                let has_access = cluster_pair::sends_access(view, &site)?;
+                let has_access = cluster_pair::sends_within_pair(view, &site)?;
                 let read = om::ReadDigests { after, limit, snapshot, now_ms, has_access };
                 return Ok((read_own(view, &site, &read)?, site.rules(view)?, site.remote(view)?.0, read, site));
             };

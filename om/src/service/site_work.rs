@@ -139,8 +139,12 @@ impl<L: Log> Om<L> {
                 let has_round = rounds::offer(&site, now_ms).is_some();
                 if site.state.ready != 0 || has_retries || has_round || repair::is_due(&site) {
                     let job = Job::get(view, site.id, om::SettingKind::SiteRules)?;
-                    let sends_access = cluster_pair::sends_access(view, &site)?;
-                    due.push((site.rules(view)?, site.remote(view)?, job, sends_access, site));
+                    let sends_access = cluster_pair::sends_within_pair(view, &site)?;
+                    let mut rules = site.rules(view)?;
+                    if sends_access && cluster_pair::require(view)?.sends_deletes {
+                        rules.rules.iter_mut().for_each(|rule| rule.sends_deletes = true);
+                    }
+                    due.push((rules, site.remote(view)?, job, sends_access, site));
                 }
             }
             Ok(due)

@@ -196,6 +196,11 @@ pub struct BucketRow {
 }
 
 impl BucketRow {
+    /// Returns whether clients cannot see the bucket's hidden versions.
+    pub fn conceals_erased(&self) -> bool {
+        self.site.is_some_and(|role| role.conceals_erased())
+    }
+
     /// Returns whether only another site may change the bucket's current keys.
     pub fn is_read_only(&self) -> bool {
         self.site.is_some_and(|role| role.is_read_only())

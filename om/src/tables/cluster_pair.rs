@@ -4,16 +4,14 @@
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 use ozone_proto::om::v1 as om;
+use ozone_proto::site::LEFTOVERS;
 
 /// The table of the pair, and of the names that both clusters share.
 pub const TABLE: Table = Table("cluster_pair");
 /// The key of the pair's own row.
 pub const PAIR: &[u8] = b"0";
 
-/// The volume that gets the replicas of deleted buckets. It is never shared.
-pub const LEFTOVERS: &str = "site-leftovers";
-
-/// The pair. Tags 1–10 in use.
+/// The pair. Tags 1–11 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterRow {
     /// The remote of the other cluster.
@@ -46,6 +44,9 @@ pub struct ClusterRow {
     /// The time between the rounds of new mirrors, or 0 for the default.
     #[prost(uint64, tag = "10")]
     pub interval_ms: u64,
+    /// Whether the copies of erased versions are deleted in all shared buckets, whatever their rules say.
+    #[prost(bool, tag = "11")]
+    pub sends_deletes: bool,
 }
 
 /// A name that both clusters have had with the same definition. Tags 1–2 in use.

@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–37 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–39 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -139,6 +139,12 @@ pub struct UsageRow {
     /// Bytes after replication that snapshots of the directory and its descendants hold.
     #[prost(uint64, tag = "37")]
     pub snapshot_bytes: u64,
+    /// Number of the [`Self::versions`] that are hidden, because another site has erased them.
+    #[prost(uint64, tag = "38")]
+    pub hidden_versions: u64,
+    /// The part of [`Self::version_bytes`] that is in those.
+    #[prost(uint64, tag = "39")]
+    pub hidden_bytes: u64,
 }
 
 impl UsageRow {
@@ -225,12 +231,20 @@ impl UsageRow {
     pub fn add_version(&mut self, row: &KeyRow) {
         self.versions += 1;
         self.version_bytes = self.version_bytes.saturating_add(row.replicated_bytes());
+        if row.is_hidden() {
+            self.hidden_versions += 1;
+            self.hidden_bytes = self.hidden_bytes.saturating_add(row.replicated_bytes());
+        }
     }
 
     /// Subtracts a noncurrent version or delete marker.
     pub fn subtract_version(&mut self, row: &KeyRow) {
         self.versions = self.versions.saturating_sub(1);
         self.version_bytes = self.version_bytes.saturating_sub(row.replicated_bytes());
+        if row.is_hidden() {
+            self.hidden_versions = self.hidden_versions.saturating_sub(1);
+            self.hidden_bytes = self.hidden_bytes.saturating_sub(row.replicated_bytes());
+        }
     }
 
     /// Returns the counter for an upload's parts, and the amount that a part of `length` bytes adds to it.

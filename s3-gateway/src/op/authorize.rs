@@ -147,10 +147,10 @@ impl<B: Backend> Gateway<B> {
         let (now_ms, region) = (self.env.clock.now_ms(), &*self.config.region);
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         let mut evaluator = evaluator(request, bucket, action);
-        let is_writers = request.extras.is_site_writer && super::replica::is_writers(request, action);
-        // The policy of a paired cluster's replica is the primary's own, which does not stop replication there either.
+        // A paired cluster defines the users and policies of its replica, and has already applied them to the original.
         let is_replica = bucket.and_then(|bucket| bucket.site).is_some_and(|role| role.is_replica);
         let is_copied = is_replica && &**request.identity.user() == PAIR_USER;
+        let is_writers = request.extras.is_site_writer && (is_copied || super::replica::is_writers(request, action));
         // A policy for the clients of both sites must not stop replication, unless it denies replication itself.
         let is_for_clients = |bucket: &Bucket| {
             let replicated = Query { key: Some(key.or(query.prefix).unwrap_or_default()), ..query };

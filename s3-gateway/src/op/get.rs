@@ -145,6 +145,9 @@ fn prepare_response(
     let is_partial = range.as_ref().is_some_and(|range| !range.is_empty());
     let mut response = Response::new(if is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
     object::put_object_headers(&mut response.headers, info, |name| request.query.bytes(name))?;
+    if info.has_default_retention && request.extras.is_site_worker {
+        response.headers.insert(ozone_s3::replica::DEFAULT_RETENTION, HeaderValue::from_static("true"));
+    }
     let is_part_request = matches!(selection, Selection::Part(_));
     if object::wants_checksum(&request.headers) {
         let whole = info.meta.as_ref().and_then(|meta| meta.checksum.as_ref());

@@ -51,8 +51,12 @@ impl Acl {
     }
 
     /// Removes the entry that the OM does not store, because the owner has all permissions anyway.
-    pub fn without_owner(mut self, owner: &str) -> Self {
-        self.0.remove(&(acl::Subject::User(owner.to_owned()), Scope::Access));
+    pub fn without_owner(self, owner: &str) -> Self {
+        self.without_user(owner)
+    }
+
+    pub fn without_user(mut self, user: &str) -> Self {
+        self.0.remove(&(acl::Subject::User(user.to_owned()), Scope::Access));
         self
     }
 

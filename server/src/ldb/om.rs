@@ -95,7 +95,9 @@ rows! {
         base base_ms outgoing incoming is_due is_full_due behind_since_ms failure failed_files writer accepts_any kept
         is_unwritten source_damage
     }
-    cluster_pair::ClusterRow { remote role partner report partner_mark changed since_ms accepts_any excluded interval_ms }
+    cluster_pair::ClusterRow {
+        remote role partner report partner_mark changed since_ms accepts_any excluded interval_ms sends_deletes
+    }
     cluster_pair::SharedRow { hash bucket_id }
     site::IncomingRow { round attempt first_attempt previous is_complete is_promoting }
     work::WorkRow {
@@ -123,7 +125,7 @@ rows! {
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
         under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib children snapshot_bytes
-        admin_quota_bytes admin_quota_names
+        admin_quota_bytes admin_quota_names hidden_versions hidden_bytes
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     pinned::Window { from through }

@@ -12,6 +12,7 @@ use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePo
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
 use crate::core::queries::read;
+use crate::core::site::{Site, leftovers};
 use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, ShardMap, cluster_pair};
@@ -215,6 +216,13 @@ pub(in crate::core) fn rename(tx: &mut Tx<'_>, row: &BucketRow, from: &Address, 
     Ok(())
 }
 
+pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
+    if row.prefix_acl_count != 0 {
+        let start = |id| tables::acl::key(BucketId(id), b"");
+        tx.batch.delete_range(tables::acl::TABLE, start(row.id), start(row.id + 1));
+    }
+}
+
 /// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
@@ -225,11 +233,13 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         return Err(Error::new(ErrorCode::ContainsSnapshot, message).into());
     }
     let usage = *tx.usage(id, DirectoryId::ROOT)?;
+    // Clients cannot list the hidden versions of a primary, so those must not keep them from deleting it.
+    let concealed = if row.conceals_erased() { usage.hidden_versions } else { 0 };
     let remaining = [
         (usage.keys, "keys"),
         (usage.directories, "directories"),
         (usage.uploads, "multipart uploads"),
-        (usage.versions, "noncurrent versions and delete markers"),
+        (usage.versions.saturating_sub(concealed), "noncurrent versions and delete markers"),
     ];
     if let Some((count, kind)) = remaining.into_iter().find(|(count, _)| *count != 0) {
         let message = format!("bucket `{address}` still has {count} {kind}");
@@ -238,24 +248,23 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     let quotas = [(row.quota_bytes, row.admin_quota_bytes), (row.quota_names, row.admin_quota_names)];
     let rights = QuotaRights::on_bucket(tx.view, &tx.caller, address.volume.as_str(), &row)?;
     rights.check_delete(format_args!("bucket `{address}`"), quotas)?;
+    if row.settings_revision != 0 {
+        // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
+        let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
+        for kind in job::KINDS.into_iter().filter(|kind| *kind != SettingKind::SiteRules || !is_shared) {
+            job::check_change(tx.view, &tx.caller, id, kind)?;
+        }
+    }
+    if concealed != 0 {
+        return leftovers::set_aside(tx, Site::get(tx.view, id)?).map(|()| empty_response());
+    }
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
     tx.delete_usage(id, DirectoryId::ROOT);
     tables::work::delete_all(tx.view, &mut tx.batch, &row)?;
-    if row.prefix_acl_count != 0 {
-        tx.batch.delete_range(
-            tables::acl::TABLE,
-            tables::acl::key(id, b""),
-            tables::acl::key(BucketId(row.id + 1), b""),
-        );
-    }
+    delete_prefixes(tx, &row);
     if row.settings_revision != 0 {
-        // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
-        let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
         for kind in job::KINDS {
-            if kind != SettingKind::SiteRules || !is_shared {
-                job::check_change(tx.view, &tx.caller, id, kind)?;
-            }
             job::record(tx, &tx.caller.as_author(), id, kind, false);
         }
         queue::dispatch_last(tx, id)?;

@@ -9,6 +9,9 @@
 //! - A volume's quotas limit the bytes after replication of all its buckets, and its number of buckets. The table
 //!   `volume_usage` tracks a volume's bytes only while the volume has a space quota.
 //!
+//! The hidden versions of a primary do not count, because its clients can neither see nor delete them. They arise only
+//! in a replica, where they count, so the quota still bounds them.
+//!
 //! A command that reduces usage is never rejected, even if the usage exceeds a quota that was lowered.
 
 use std::ops::Bound;
@@ -33,6 +36,7 @@ pub(crate) struct BucketQuota {
     replication: Replication,
     bytes: u64,
     names: u64,
+    conceals_erased: bool,
 }
 
 fn quota_exceeded(message: String) -> CoreError {
@@ -51,6 +55,15 @@ pub(crate) fn bucket_used_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
     replicated_usage(used, row.initial_replication())
 }
 
+/// Returns the part of [`bucket_used_bytes`] that does not count toward quotas.
+fn concealed_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
+    if row.conceals_erased() { used.hidden_bytes } else { 0 }
+}
+
+fn charged_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
+    bucket_used_bytes(row, used).saturating_sub(concealed_bytes(row, used))
+}
+
 impl BucketQuota {
     /// Loads the quotas of a bucket by its ID. Returns `None` if the bucket was deleted.
     pub fn load(view: &dyn Read, bucket: BucketId) -> Result<Option<Self>, CoreError> {
@@ -61,7 +74,13 @@ impl BucketQuota {
 
     pub fn new(volume: &str, row: &BucketRow) -> Self {
         let replication = row.initial_replication();
-        Self { volume: volume.to_owned(), replication, bytes: row.quota_bytes, names: row.quota_names }
+        Self {
+            volume: volume.to_owned(),
+            replication,
+            bytes: row.quota_bytes,
+            names: row.quota_names,
+            conceals_erased: row.conceals_erased(),
+        }
     }
 
     /// Returns the volume's usage after a change of the bucket's usage, without enforcing any quota. Returns `None` if
@@ -94,9 +113,10 @@ impl BucketQuota {
     ) -> Result<Option<(&str, VolumeUsageRow)>, CoreError> {
         let (old_bytes, new_bytes) =
             (replicated_usage(before, self.replication), replicated_usage(after, self.replication));
-        if self.bytes != 0 && new_bytes > old_bytes && new_bytes > self.bytes {
+        let charged = new_bytes.saturating_sub(if self.conceals_erased { after.hidden_bytes } else { 0 });
+        if self.bytes != 0 && new_bytes > old_bytes && charged > self.bytes {
             return Err(quota_exceeded(format!(
-                "the bucket would use {new_bytes} bytes after replication, which exceeds its quota of {}",
+                "the bucket would use {charged} bytes after replication, which exceeds its quota of {}",
                 self.bytes
             )));
         }
@@ -113,11 +133,15 @@ impl BucketQuota {
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
         let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
         if new_bytes > old_bytes && used > volume.quota {
-            let text = format!(
-                "volume `{}` would use {used} bytes after replication, which exceeds its quota of {}",
-                self.volume, volume.quota
-            );
-            return Err(quota_exceeded(text));
+            // The sum reads all buckets of the volume, so only a primary's writes pay for it.
+            let concealed = if self.conceals_erased { sum_buckets(view, &self.volume, concealed_bytes)? } else { 0 };
+            let charged = used.saturating_sub(concealed);
+            if charged > volume.quota {
+                return Err(quota_exceeded(format!(
+                    "volume `{}` would use {charged} bytes after replication, which exceeds its quota of {}",
+                    self.volume, volume.quota
+                )));
+            }
         }
         Ok(Some((&self.volume, VolumeUsageRow { used, ..volume })))
     }
@@ -151,7 +175,7 @@ pub(crate) fn check_directory(
 pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocation) -> Result<Option<u64>, CoreError> {
     let (id, mut left) = (BucketId(bucket.id), Vec::new());
     if bucket.quota_bytes != 0 {
-        left.push(bucket.quota_bytes.saturating_sub(bucket_used_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
+        left.push(bucket.quota_bytes.saturating_sub(charged_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
     }
     for directory in &location.ancestors {
         let used = tx.read_usage(id, directory.id)?;
@@ -162,7 +186,7 @@ pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocati
 
 /// Rejects new bucket quotas that the current usage already exceeds.
 pub(crate) fn check_new_quota(row: &BucketRow, used: &UsageRow) -> Result<(), CoreError> {
-    let (bytes, names) = (bucket_used_bytes(row, used), used.keys + used.directories);
+    let (bytes, names) = (charged_bytes(row, used), used.keys + used.directories);
     if row.quota_bytes != 0 && bytes > row.quota_bytes {
         return Err(quota_exceeded(format!(
             "the bucket already uses {bytes} bytes after replication; a quota of {} is too small",
@@ -188,11 +212,15 @@ pub(crate) fn volume_usage(view: &dyn Read, name: &str) -> Result<VolumeUsageRow
 
 /// Computes a volume's bytes after replication by summing the usage of all its buckets.
 pub(crate) fn compute_volume_bytes(view: &dyn Read, volume: &str) -> Result<u64, CoreError> {
+    sum_buckets(view, volume, bucket_used_bytes)
+}
+
+fn sum_buckets(view: &dyn Read, volume: &str, bytes: fn(&BucketRow, &UsageRow) -> u64) -> Result<u64, CoreError> {
     let mut sum = 0u64;
     for entry in view.scan_prefix(bucket::TABLE, &bucket::prefix(volume), Bound::Unbounded)? {
         let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
         let used = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
-        sum = sum.saturating_add(bucket_used_bytes(&row, &used));
+        sum = sum.saturating_add(bytes(&row, &used));
     }
     Ok(sum)
 }

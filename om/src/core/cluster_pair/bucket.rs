@@ -1,10 +1,10 @@
 //! Creates and updates the replicas of a paired cluster's buckets, and starts to replicate to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::name::{BucketName, VolumeName};
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 use ozone_proto::site::PAIR_USER;
 
@@ -15,13 +15,14 @@ use crate::core::CoreError;
 use crate::core::buckets::{bucket, job, setting};
 use crate::core::command::{Address, CreateBucket, InlinePolicy, Quota};
 use crate::core::site::Site;
+use crate::core::site::leftovers::set_aside;
 use crate::core::site::roles::{self, Scan};
 use crate::core::transaction::Tx;
 use crate::tables::acl::{self, PrefixRow};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
-use crate::tables::cluster_pair::{ClusterRow, LEFTOVERS, SharedRow, shared};
+use crate::tables::cluster_pair::{ClusterRow, SharedRow, shared};
 use crate::tables::key::Pair;
-use crate::tables::{encode, volume};
+use crate::tables::{self, encode};
 
 const fn layout(new: &om::SharedBucket) -> Layout {
     if new.has_directories { Layout::FileSystemOptimized } else { Layout::ObjectStore }
@@ -59,34 +60,6 @@ fn create(tx: &mut Tx<'_>, received: &Received, address: Address, new: &om::Shar
 pub(super) fn other_partner(site: &Site, source: Option<om::BucketIdentity>) -> Option<&om::SitePartner> {
     let partner = &site.state.pair.as_ref().filter(|pair| !pair.accepts_any)?.partner;
     source.filter(|it| (it.id, it.created_ms) != (partner.bucket_id, partner.created_ms)).map(|_| partner)
-}
-
-/// Moves a replica into the volume that only admins can reach. A later owner of its name, or of its owner's or its
-/// tenant's, must not get its data, and its policies must not outlive the bucket.
-fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), CoreError> {
-    let volume = VolumeName::new(LEFTOVERS)?;
-    if volume::get(tx.view, LEFTOVERS)?.is_some_and(|row| !row.owner.is_empty()) {
-        return Err(refusal(format!("the replica needs the name `/{LEFTOVERS}`, which a user's volume has")));
-    }
-    let (id, from) = (site.id, site.address.clone());
-    for found in setting::all(tx.view, id)? {
-        setting::put(tx, &from, &tx.caller.clone(), found.kind(), None)?;
-    }
-    roles::leave(tx, &mut site);
-    let row = site.bucket.clone();
-    site.save(tx)?;
-    delete_prefixes(tx, &row);
-    let row = tx.latest_bucket(id)?.unwrap_or(row);
-    let row = BucketRow { owner: String::new(), acl: Vec::new(), prefix_acl_count: 0, posix_permissions: false, ..row };
-    let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
-    let bucket = BucketName::new(format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
-    bucket::rename(tx, &row, &from, &Address { volume, bucket })
-}
-
-fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
-    if row.prefix_acl_count != 0 {
-        tx.batch.delete_range(acl::TABLE, acl::key(BucketId(row.id), b""), acl::key(BucketId(row.id + 1), b""));
-    }
 }
 
 pub(super) fn put(
@@ -137,7 +110,7 @@ pub(super) fn put(
         tags: new.tags.iter().map(|tag| Pair { name: tag.name.clone(), value: tag.value.clone() }).collect(),
         ..old.clone()
     })?;
-    delete_prefixes(tx, &old);
+    bucket::delete_prefixes(tx, &old);
     for prefix in &new.prefixes {
         let row = PrefixRow { owner: prefix.owner.clone(), acl: parse_acl(&prefix.acl)? };
         tx.batch.put(acl::TABLE, acl::key(id, &prefix.prefix), encode(&row));
@@ -216,4 +189,19 @@ pub(super) fn start(tx: &mut Tx<'_>, pair: &ClusterRow, path: &str) -> Result<u6
         site.save(tx)?;
     }
     Ok(row.id)
+}
+
+/// Returns the KMS keys that the default encryption of the shared buckets names, each with one of those buckets.
+pub(crate) fn kms_keys(view: &dyn Read) -> Result<BTreeMap<String, Site>, CoreError> {
+    let mut keys = BTreeMap::new();
+    for site in Site::all(view)? {
+        let row_key = tables::setting::key(site.id, SettingKind::Encryption);
+        let default: Option<om::DefaultEncryption> = tables::get(view, tables::setting::TABLE, &row_key)?;
+        if let Some(default) = default.filter(|default| default.algorithm == "aws:kms")
+            && super::is_shared(view, &site.address, site.id)?
+        {
+            keys.entry(default.key).or_insert(site);
+        }
+    }
+    Ok(keys)
 }

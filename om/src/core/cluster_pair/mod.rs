@@ -10,7 +10,7 @@
 //! Both clusters store the hash that each name had when they last agreed on it. A name that differs from that hash has
 //! been changed locally, and only an admin can have it replaced.
 
-mod bucket;
+pub(crate) mod bucket;
 pub(crate) mod definition;
 pub(crate) mod follow;
 #[cfg(test)]
@@ -130,8 +130,8 @@ pub(crate) fn is_shared(view: &dyn Read, address: &Address, id: BucketId) -> Res
     Ok(shared(view, &Kind::Bucket.name(&address.to_wire().path()))?.is_some_and(|row| row.bucket_id == id.get()))
 }
 
-/// Returns whether the owners and ACLs of a bucket's versions follow, because it is sent to its replica in the pair.
-pub(crate) fn sends_access(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
+/// Returns whether a bucket is sent to its replica in the pair, so that the owners and ACLs of its versions follow.
+pub(crate) fn sends_within_pair(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
     let Some(pair) = ClusterRow::get(view)? else { return Ok(false) };
     Ok(is_shared(view, &site.address, site.id)?
         && definition::stays_in_pair(site, &site.rules(view)?, (&pair.remote, &pair.partner)))

@@ -9,6 +9,7 @@ use ozone_common::replication::Replication;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 use ozone_proto::om::v1::change_site::{Change, Demote, Pair, Promote};
+use ozone_proto::site::LEFTOVERS;
 
 use super::definition::{self, Kind};
 use super::{ClusterCommand, Received, Sender, follow, require};
@@ -19,7 +20,6 @@ use crate::core::identity::policy;
 use crate::core::invariants;
 use crate::core::site::Site;
 use crate::core::test_support::{CoreFixture, address, bucket, put};
-use crate::tables::cluster_pair::LEFTOVERS;
 use crate::tables::identity;
 use crate::tables::secret;
 use crate::tables::site::RemoteRow;
@@ -334,7 +334,8 @@ fn acls_follow_only_to_the_replica_of_the_pair() {
     east.run(versioned(place("vol", "one"))).unwrap();
     east.share(&mut west);
     let sends_access = |east: &Cluster| {
-        super::sends_access(&east.core.store, &Site::find(&east.core.store, &place("vol", "one")).unwrap()).unwrap()
+        super::sends_within_pair(&east.core.store, &Site::find(&east.core.store, &place("vol", "one")).unwrap())
+            .unwrap()
     };
     assert!(sends_access(&east));
     let remote = om::Remote { name: "third".into(), ..Default::default() };

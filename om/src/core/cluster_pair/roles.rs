@@ -15,7 +15,8 @@ use crate::tables::cluster_pair::{self, ClusterRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::secret;
 
-fn pair(tx: &mut Tx<'_>, Pair { remote, is_replica, excluded, interval_ms }: Pair) -> Result<ClusterRow, CoreError> {
+fn pair(tx: &mut Tx<'_>, request: Pair) -> Result<ClusterRow, CoreError> {
+    let Pair { remote, is_replica, excluded, interval_ms, sends_deletes } = request;
     remotes::get(tx.view, &remote)?;
     let (old, user) = (ClusterRow::get(tx.view)?, identity::get(tx.view, IdentityKind::User, PAIR_USER)?);
     if let Some(old) = old.as_ref().filter(|old| old.remote != remote) {
@@ -27,7 +28,7 @@ fn pair(tx: &mut Tx<'_>, Pair { remote, is_replica, excluded, interval_ms }: Pai
     policy::put_identity(tx, IdentityKind::User, PAIR_USER, &IdentityRow { is_restricted: true, ..user });
     let role = om::SiteRole { is_replica, has_rules: !is_replica, epoch: (!is_replica).into(), ..Default::default() };
     let new = ClusterRow { remote, role, since_ms: tx.stamp.now_ms, ..ClusterRow::default() };
-    let row = ClusterRow { excluded, interval_ms, ..old.unwrap_or(new) };
+    let row = ClusterRow { excluded, interval_ms, sends_deletes, ..old.unwrap_or(new) };
     // After a switch, the other cluster would take the exclusion for a deletion.
     if row.role.is_read_only() {
         let paths = follow::agreed(tx.view, "", None)?.into_iter().filter_map(|it| definition::path_of(&it.0, None));

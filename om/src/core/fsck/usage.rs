@@ -31,7 +31,7 @@ pub(crate) const CORRECTIONS_MAX: usize = if cfg!(test) { 100 } else { 100_000 }
 pub struct Field(usize);
 
 /// Each counter's name, whether it includes the subdirectories, and its place in the row.
-const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 15] = [
+const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 17] = [
     ("keys", true, |row| &mut row.keys),
     ("bytes", true, |row| &mut row.bytes),
     ("replicatedBytes", true, |row| &mut row.replicated_bytes),
@@ -45,6 +45,8 @@ const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 15] = [
     ("retainedBytes", false, |row| &mut row.retained_bytes),
     ("versions", false, |row| &mut row.versions),
     ("versionBytes", false, |row| &mut row.version_bytes),
+    ("hiddenVersions", false, |row| &mut row.hidden_versions),
+    ("hiddenBytes", false, |row| &mut row.hidden_bytes),
     ("events", false, |row| &mut row.events),
     ("smallFiles", false, |row| &mut row.small_files),
 ];

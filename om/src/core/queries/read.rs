@@ -273,6 +273,7 @@ pub(crate) fn describe_range(
     } else {
         info.set_copy_status(copy_status(view, bucket, name.as_bytes(), row)?);
         info.is_copy = replica::is_imported(row);
+        info.has_default_retention = row.has_default_retention;
     }
     let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     let settings_revision = bucket.settings_revision;
@@ -322,6 +323,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         child_count: None,
         copy_status: 0,
         is_copy: false,
+        has_default_retention: false,
         present_tags: None,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),

@@ -11,10 +11,12 @@
 //!   pages, placement   a round's entries as the source reads them, and as the mirror applies them
 //!   uploads            the files that a mirror receives in parts
 //!   repair             the objects that have lost their data, which the other site still has
+//!   leftovers          the deleted buckets that still have copies
 //! ```
 
 pub(crate) mod access;
 pub(crate) mod digests;
+pub(in crate::core) mod leftovers;
 #[cfg(test)]
 mod mirror_test;
 pub(crate) mod pages;

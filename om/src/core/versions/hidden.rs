@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1 as om;
@@ -66,6 +66,9 @@ impl Tx<'_> {
         // A key finds its `null` version through its latest one, which it may now lack.
         let hidden = if old.versioned { hidden } else { self.with_own_id(hidden) };
         if removed != u64::MAX {
+            let usage = self.usage(bucket, DirectoryId::ROOT)?;
+            usage.subtract_version(&old);
+            usage.add_version(&hidden);
             self.replace_version(bucket, name, hidden, removed);
             return Ok(());
         }

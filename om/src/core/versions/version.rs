@@ -56,7 +56,7 @@ pub(crate) fn find(
     name: &[u8],
     version_id: &VersionId,
 ) -> Result<Option<VersionRow>, CoreError> {
-    let conceals = bucket.site.is_some_and(|role| role.conceals_erased());
+    let conceals = bucket.conceals_erased();
     Ok(find_stored(view, bucket, name, version_id)?.filter(|found| !(conceals && found.is_hidden())))
 }
 
@@ -113,15 +113,18 @@ impl Tx<'_> {
             row.acl.clone_from(&old.acl);
         }
         // Its original may have other permissions than a new key, and they follow later.
-        if row.is_replica
-            && let Some(address) = bucket_address(self.view, BucketId(bucket.id))?
-            && cluster_pair::is_shared(self.view, &address, BucketId(bucket.id))?
-        {
+        if self.is_from_paired_cluster(bucket, &row)? {
             row = access::with(row, om::VersionAccess::default())?;
         }
         storage::inherit(bucket, location, &mut row);
         let row = self.with_enforced_owner(bucket, row)?;
         self.put_version(bucket, location, existing, row)
+    }
+
+    fn is_from_paired_cluster(&self, bucket: &BucketRow, row: &KeyRow) -> Result<bool, CoreError> {
+        let id = BucketId(bucket.id);
+        let address = if row.is_replica { bucket_address(self.view, id)? } else { None };
+        address.map_or(Ok(false), |address| cluster_pair::is_shared(self.view, &address, id))
     }
 
     /// Stores `row`, whose owner and ACL are final, as the key's latest version.
@@ -134,6 +137,8 @@ impl Tx<'_> {
     ) -> Result<om::KeyCommitted, CoreError> {
         let row = match row.is_copy() {
             true if !row.is_replica || !self.has(Feature::SitePairs) => row,
+            // The default retention is the primary's own, so the original has it if it should.
+            true if bucket.lock.is_some() && self.is_from_paired_cluster(bucket, &row)? => row,
             true => {
                 let meta = object_lock::with_default(bucket, row.meta.clone(), self.stamp.now_ms);
                 KeyRow { has_default_retention: meta != row.meta, meta, ..row }
@@ -491,7 +496,7 @@ pub(crate) fn list(
     is_for_site: bool,
 ) -> Result<om::VersionList, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let conceals = is_for_site || bucket.site.is_some_and(|role| role.conceals_erased());
+    let conceals = is_for_site || bucket.conceals_erased();
     let mut skipped = 0;
     let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
     let limit = page_limit(request.limit);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1::{self as om, InlinePolicy, SettingKind, Versioning};
+use ozone_client::proto::site::{LEFTOVERS, PAIR_USER};
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode, Result};
@@ -53,7 +54,12 @@ impl Exporter<'_> {
     async fn volume(&mut self, name: &str, users: &[om::UserInfo]) -> Result<()> {
         let Target { client, context, .. } = self.target;
         let volume = client.info_volume(&context(), om::InfoVolume { volume: name.to_owned() }).await?;
+        if name == LEFTOVERS && volume.owner.is_empty() {
+            self.export.notes.push(format!("volume /{name} is not declared, because its buckets were deleted"));
+            return Ok(());
+        }
         let acl = Acl::read(self.target, name, "", &volume.owner).await?.without_owner(&volume.owner);
+        let acl = if self.pair.is_some() { acl.without_user(PAIR_USER) } else { acl };
         let has_new_acl = acl == if name == S3_VOLUME { Acl::of_new_s3_volume() } else { Acl::default() };
         let properties = json!({
             "owner": volume.owner,
@@ -114,8 +120,11 @@ impl Exporter<'_> {
         }
         for (kind, name) in SETTINGS {
             let Some(stored) = self.setting(info, kind).await? else { continue };
-            if kind == SettingKind::SiteRules && whole_bucket_rules(info, &decode(&stored)?, &mut properties) {
-                continue;
+            if kind == SettingKind::SiteRules {
+                let rules: om::SiteRules = decode(&stored)?;
+                if self.is_pairs_remote(rules.remote()) || whole_bucket_rules(info, &rules, &mut properties) {
+                    continue;
+                }
             }
             match self.property(kind, &stored, &address.bucket, block) {
                 Ok(value) => properties[name] = value,
@@ -167,10 +176,11 @@ impl Exporter<'_> {
 
     /// Reports the parts of a bucket's state for which the file has no property.
     async fn omit_undeclarable(&mut self, path: &str, info: &om::BucketInfo, properties: &Value) -> Result<()> {
+        let follows_pair = self.pair.as_ref().is_some_and(|pair| pair.buckets.contains(path));
         for (is_present, name) in [
             (info.durability() == Durability::Memory, "memory durability"),
             (info.inline() != InlinePolicy::Auto, "inline policy"),
-            (info.site.is_some_and(|role| role.is_read_only()), "read-only role in site replication"),
+            (info.site.is_some_and(|role| role.is_read_only()) && !follows_pair, "read-only role in site replication"),
         ] {
             if is_present {
                 self.omit(format_args!("the {name} of bucket {path}"), "it cannot be declared");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_client::proto::om::v1::{self as om, TenantRole};
+use ozone_client::proto::site::PAIR_USER;
 use ozone_common::Result;
 use ozone_common::config::ByteSize;
 use ozone_common::time::Utc;
@@ -39,7 +40,8 @@ impl Exporter<'_> {
             let page = client.list_users(&context(), om::ListUsers { start_after, ..Default::default() }).await?;
             Ok((page.users, page.truncated))
         };
-        let users = list_all(|it: &om::UserInfo| it.name.clone(), page).await?;
+        let mut users = list_all(|it: &om::UserInfo| it.name.clone(), page).await?;
+        users.retain(|user| self.pair.is_none() || user.name != PAIR_USER);
         let suspended: BTreeSet<&str> = users.iter().filter(|it| it.is_suspended).map(|it| it.name.as_str()).collect();
         for user in &users {
             let plain_name = user.name.split_once('$').filter(|_| user.role() != TenantRole::NoTenant);
@@ -103,6 +105,9 @@ impl Exporter<'_> {
 
     pub(super) async fn remotes(&mut self) -> Result<()> {
         for remote in self.target.client.list_remotes(&self.context(), om::ListRemotes {}).await?.remotes {
+            if self.is_pairs_remote(&remote.name) {
+                continue;
+            }
             // Every field is named, so that a new one cannot be forgotten here.
             let om::Remote {
                 name,

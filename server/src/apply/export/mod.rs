@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use ozone_client::CallContext;
+use ozone_client::proto::om::v1 as om;
 use ozone_common::{Error, Result};
 use serde_json::Value;
 
@@ -38,9 +39,10 @@ impl Export {
     pub async fn read(target: Target<'_>, has_secrets: bool) -> Result<Self> {
         let export = Self { notes: vec![SCOPE.to_owned()], ..Self::default() };
         let mut exporter =
-            Exporter { target, has_secrets, sections: BTreeMap::new(), variables: BTreeSet::new(), export };
+            Exporter { target, has_secrets, sections: BTreeMap::new(), variables: BTreeSet::new(), pair: None, export };
         // ORDER: only admins may list policies, whereas other users would get an incomplete list of volumes.
         exporter.policies().await?;
+        exporter.find_pair().await?;
         let users = exporter.identities().await?;
         exporter.remotes().await?;
         exporter.volumes(&users).await?;
@@ -55,12 +57,37 @@ struct Exporter<'a> {
     sections: BTreeMap<&'static str, BTreeMap<String, Value>>,
     /// The environment variables that the file reads.
     variables: BTreeSet<String>,
+    pair: Option<Pair>,
     export: Export,
+}
+
+/// The pair of clusters. `ozone site pair` creates its remote, its user, and the rules and roles of its buckets.
+struct Pair {
+    remote: String,
+    /// The paths of the buckets whose partners are in the other cluster.
+    buckets: BTreeSet<String>,
 }
 
 impl Exporter<'_> {
     fn context(&self) -> CallContext {
         (self.target.context)()
+    }
+
+    async fn find_pair(&mut self) -> Result<()> {
+        let status = self.target.client.get_site_status(&self.context(), om::GetSiteStatus::default()).await?;
+        let is_cluster = |site: &&om::BucketSite| site.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster);
+        let Some(pair) = status.buckets.iter().find(is_cluster) else { return Ok(()) };
+        let cluster = |site: &om::BucketSite| site.partner.as_ref().map(|partner| partner.cluster.clone());
+        let sites = status.buckets.iter().filter(|site| cluster(site) == cluster(pair));
+        let buckets = sites.filter_map(|site| Some(site.bucket.as_ref()?.path())).collect();
+        let remote = pair.remote.clone();
+        self.export.notes.push(format!("the pair with `{remote}` is not declared; `ozone site pair` makes it again"));
+        self.pair = Some(Pair { remote, buckets });
+        Ok(())
+    }
+
+    fn is_pairs_remote(&self, name: &str) -> bool {
+        self.pair.as_ref().is_some_and(|pair| pair.remote == name)
     }
 
     fn declare(&mut self, section: &'static str, name: &str, properties: Value) {

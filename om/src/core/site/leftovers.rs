@@ -1,0 +1,37 @@
+//! Keeps a deleted bucket that still has copies from another site, in a volume that only admins can reach.
+
+use ozone_common::name::{BucketName, VolumeName};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::site::LEFTOVERS;
+
+use super::{Site, roles};
+use crate::core::CoreError;
+use crate::core::buckets::{bucket, setting};
+use crate::core::command::{Address, Caller};
+use crate::core::transaction::Tx;
+use crate::tables::bucket::BucketRow;
+use crate::tables::volume;
+
+/// Moves a bucket into that volume. A later owner of its name, or of its owner's or its tenant's, must not get its
+/// data, and its policies must not outlive the bucket.
+pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), CoreError> {
+    let volume = VolumeName::new(LEFTOVERS)?;
+    if volume::get(tx.view, LEFTOVERS)?.is_some_and(|row| !row.owner.is_empty()) {
+        let text = format!("the bucket's remaining copies need the name `/{LEFTOVERS}`, which a user's volume has");
+        return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
+    }
+    let (id, from) = (site.id, site.address.clone());
+    let admin = Caller { admin: true, ..Caller::default() };
+    for found in setting::all(tx.view, id)? {
+        setting::put(tx, &from, &admin, found.kind(), None)?;
+    }
+    roles::leave(tx, &mut site);
+    let row = site.bucket.clone();
+    site.save(tx)?;
+    bucket::delete_prefixes(tx, &row);
+    let row = tx.latest_bucket(id)?.unwrap_or(row);
+    let row = BucketRow { owner: String::new(), acl: Vec::new(), prefix_acl_count: 0, posix_permissions: false, ..row };
+    let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
+    let bucket = BucketName::new(format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
+    bucket::rename(tx, &row, &from, &Address { volume, bucket })
+}
