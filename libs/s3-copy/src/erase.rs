@@ -121,6 +121,9 @@ impl Copier {
             }
             return Ok(kept);
         }
+        // An import replaces the `null` version, which keeps its ID.
+        let source: Vec<_> =
+            source.into_iter().filter(|it| it.id != NULL || target.iter().any(|copy| it.matches(copy))).collect();
         for version in surplus(&source, &target) {
             let (item, is_erased) = (Item { copier: self, key, version }, times.contains(&version.modified_ms));
             let hides = match is_erased && deletes {

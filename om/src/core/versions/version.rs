@@ -250,7 +250,10 @@ impl Tx<'_> {
         let enabled = foreign_id.map_or(versioning == Versioning::Enabled, |id| id != VersionId::Null);
         match existing {
             Some(old) if enabled || old.versioned => self.make_noncurrent(id, location, old, old.clone())?,
-            Some(old) => self.retire_entry(id, location, old)?,
+            Some(old) => {
+                self.note_erased(bucket, &location.name, old);
+                self.retire_entry(id, location, old)?;
+            }
             None => {}
         }
         if enabled {
@@ -271,9 +274,18 @@ impl Tx<'_> {
         // A `null` version that was hidden has another ID since.
         let is_null = |old: &VersionRow| old.row.as_ref().is_some_and(|row| !row.versioned);
         if let Some(old) = version::get(self.view, id, &location.name, null)?.filter(is_null) {
+            old.row.iter().for_each(|row| self.note_erased(bucket, &location.name, row));
             self.drop_version(id, &location.name, old)?;
         }
         Ok(row)
+    }
+
+    /// Records for site replication that a version is deleted for good, or replaced.
+    fn note_erased(&mut self, bucket: &BucketRow, name: &[u8], row: &KeyRow) {
+        if bucket.site.is_some() && !row.is_hidden() {
+            let (bucket, name) = (BucketId(bucket.id), Bytes::copy_from_slice(name));
+            self.erased.push(Erased { bucket, name, modified_ms: row.modified_ms, is_replica: row.is_replica });
+        }
     }
 
     /// Turns the current row `old` into the noncurrent version `new`. The caller replaces or deletes the key's row.
@@ -336,9 +348,8 @@ impl Tx<'_> {
                 deleted.push(Err(locked));
                 continue;
             }
-            if let Some(row) = row.filter(|row| bucket.site.is_some() && !row.is_hidden()) {
-                let name = Bytes::copy_from_slice(name);
-                self.erased.push(Erased { bucket: id, name, modified_ms: row.modified_ms, is_replica: row.is_replica });
+            if let Some(row) = row {
+                self.note_erased(bucket, name, row);
             }
             if is_latest {
                 deleted_generations.insert(generation);
