@@ -393,6 +393,7 @@ def test_a_primarys_hidden_versions_take_no_quota_and_keep_no_bucket(sites):
     client.put_object(**where, Body=bytes(2 << 20))
     with pytest.raises(ClientError, match="QuotaExceeded"):
         client.put_object(**where, Body=bytes(2 << 20))
+    west.run("sh bucket clrquota /s3v/full --space-quota")
     erase(client, "full")
     west.json("site status --wait")
     assert bucket_names(client) == bucket_names(east.s3(alice)) == []
@@ -444,3 +445,22 @@ def test_a_kms_key_that_the_replica_lacks_is_reported(sites):
     east.json("site status --wait")
     sites.follow("Run a drill")
     assert west.s3(alice).put_object(Bucket="vault", Key="k", Body=b"x")["SSEKMSKeyId"] == "reports"
+
+
+def test_a_user_empties_and_deletes_her_bucket_with_directories(sites):
+    east, west = sites.east, sites.west
+    client = east.s3(alice := east.access_key("alice"))
+    east.run("sh bucket create /s3v/inbox --layout FSO --user alice")
+    sites.follow("Pair two clusters")
+    for key in ("first", "second"):
+        client.put_object(Bucket="inbox", Key=key, Body=b"x")
+        east.json("site status --wait")
+        assert [it["Key"] for it in west.s3(alice).list_objects_v2(Bucket="inbox")["Contents"]] == [key]
+        client.delete_object(Bucket="inbox", Key=key)
+        east.json("site status --wait")
+    client.delete_bucket(Bucket="inbox")
+    east.json("site status --wait")
+    assert bucket_names(client) == bucket_names(west.s3(alice)) == []
+    for server in (east, west):
+        wait_for("nothing is left", lambda it=server: it.json("sh bucket list /site-leftovers"), expected=[])
+        server.run("admin fsck")

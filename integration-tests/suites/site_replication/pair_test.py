@@ -274,6 +274,24 @@ def test_a_restored_source_undoes_nothing_in_another_store_whose_gaps_verify_fin
     assert found["differentKeys"] == 3
 
 
+@pytest.mark.usefixtures("minio_program")
+def test_a_replica_hides_the_object_that_a_repeated_import_has_replaced(sides, minio):
+    east, west = sides
+    for side in sides:
+        side.clients["s3v"].create_bucket(Bucket="plain", ObjectLockEnabledForBucket=True)
+    west.site("demote plain --writer mover")
+    east.site("replicate plain west")
+    own = conftest.Store(f"http://{east.server.address}:9878", east.server.access_key("alice"))
+    minio.s3.create_bucket(Bucket="plain")
+    for text in (b"one", b"two"):
+        minio.s3.put_object(Bucket="plain", Key="k", Body=text)
+        own.pull(minio, "plain", "--skip-settings")
+        east.site("status --wait")
+        assert west.clients["s3v"].get_object(Bucket="plain", Key="k")["Body"].read() == text
+    assert len(listing(west.clients["s3v"], "plain")[0]) == 2
+    assert east.site("verify plain")[0]["equalKeys"] == 1
+
+
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
     east, west = sides
     own, vault = east.clients["s3v"], west.clients["s3v"]

@@ -81,7 +81,8 @@ impl Sites {
         let lost = "this site has lost data, so copies may be unreadable; run `ozone site resync` on the primary";
         let gap = probe.and_then(|probe| probe.gap.clone());
         let gap = gap.or((status.has_lost_data && status.is_destination).then(|| lost.to_owned()));
-        if let Some(progress) = status.progress.as_mut().filter(|_| gap.is_some()) {
+        let is_restored = probe.and_then(|probe| probe.found.as_ref()).is_some_and(|found| !found.has_history);
+        if let Some(progress) = status.progress.as_mut().filter(|_| gap.is_some() || is_restored) {
             (progress.complete_ms, progress.is_final) = (0, false);
         }
         // What a repair could not restore says more than the loss itself.

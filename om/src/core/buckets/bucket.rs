@@ -12,7 +12,7 @@ use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePo
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
 use crate::core::queries::read;
-use crate::core::site::{Site, leftovers};
+use crate::core::site::{Site, leftovers, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, ShardMap, cluster_pair};
@@ -227,7 +227,9 @@ pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
-    if row.last_snapshot != 0 {
+    // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
+    let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
+    if row.last_snapshot != 0 && !(is_shared && rounds::has_only_own_snapshots(tx.view, id)?) {
         let advice = if row.site.is_some() { "; those of its mirror end with `ozone site stop`" } else { "" };
         let message = format!("bucket `{address}` still has snapshots{advice}");
         return Err(Error::new(ErrorCode::ContainsSnapshot, message).into());
@@ -249,13 +251,11 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     let rights = QuotaRights::on_bucket(tx.view, &tx.caller, address.volume.as_str(), &row)?;
     rights.check_delete(format_args!("bucket `{address}`"), quotas)?;
     if row.settings_revision != 0 {
-        // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
-        let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
         for kind in job::KINDS.into_iter().filter(|kind| *kind != SettingKind::SiteRules || !is_shared) {
             job::check_change(tx.view, &tx.caller, id, kind)?;
         }
     }
-    if concealed != 0 {
+    if concealed != 0 || row.last_snapshot != 0 {
         return leftovers::set_aside(tx, Site::get(tx.view, id)?).map(|()| empty_response());
     }
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));

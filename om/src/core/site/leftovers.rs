@@ -1,7 +1,10 @@
-//! Keeps a deleted bucket that still has copies from another site, in a volume that only admins can reach.
+//! Keeps a deleted bucket that still has copies from another site or the snapshots of its rounds, in
+//! a volume that only admins can reach.
 
+use ozone_common::id::DirectoryId;
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
 use ozone_proto::site::LEFTOVERS;
 
 use super::{Site, roles};
@@ -10,7 +13,8 @@ use crate::core::buckets::{bucket, setting};
 use crate::core::command::{Address, Caller};
 use crate::core::transaction::Tx;
 use crate::tables::bucket::BucketRow;
-use crate::tables::volume;
+use crate::tables::cluster_pair::is_leftovers;
+use crate::tables::{usage, volume};
 
 /// Moves a bucket into that volume. A later owner of its name, or of its owner's or its tenant's, must not get its
 /// data, and its policies must not outlive the bucket.
@@ -34,4 +38,11 @@ pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), 
     let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
     let bucket = BucketName::new(format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
     bucket::rename(tx, &row, &from, &Address { volume, bucket })
+}
+
+/// Returns whether a bucket was set aside only for the snapshots of its rounds, which have been deleted since.
+pub(super) fn is_spent(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
+    let usage = usage::get(view, site.id, DirectoryId::ROOT)?;
+    let is_empty = usage.is_empty() && usage.uploads + usage.versions + site.bucket.last_snapshot == 0;
+    Ok(is_empty && is_leftovers(view, site.address.volume.as_str())?)
 }

@@ -44,11 +44,11 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 
-use crate::core::CoreError;
 use crate::core::command::{Address, CommitPart, InitiateUpload, RewriteKey};
 use crate::core::keys::rewrite;
 use crate::core::site::placement::{Content, Wanted};
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
+use crate::core::{CoreError, buckets};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::site::{self, RemoteRow, SiteRow};
 use crate::tables::version::VersionId;
@@ -218,10 +218,11 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: SiteCommand) -> Result<Op, CoreError
             roles::note_peer(tx, site, peer);
             Ok(())
         }),
-        C::Advance(id) => update(Site::get(view, id)?, &|tx, site| match site.is_mirror() {
-            true => rounds::advance(tx, site),
-            false => queue::scan(tx, site, None),
-        }),
+        C::Advance(id) => match Site::get(view, id)? {
+            site if leftovers::is_spent(view, &site)? => buckets::bucket::delete(tx, &site.address).map(drop),
+            site if site.is_mirror() => update(site, &rounds::advance),
+            site => update(site, &|tx, site| queue::scan(tx, site, None)),
+        },
         C::Settle(id, revision, results) => update(Site::at_revision(view, id, revision)?, &|tx, site| {
             repair::settle(site, &results);
             match site.is_mirror() {

@@ -11,12 +11,12 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
 use super::{Site, pages, pair, placement, uploads};
-use crate::core::CoreError;
 use crate::core::directories::inodes;
 use crate::core::multipart::upload;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::Tx;
 use crate::core::work::queue::with_failure;
+use crate::core::{CoreError, cluster_pair};
 use crate::tables::site::IncomingRow;
 use crate::tables::snapshot::{Scope, SnapshotRow};
 use crate::tables::upload::UploadId;
@@ -37,6 +37,11 @@ pub(super) fn find_snapshot(view: &dyn Read, id: BucketId, name: &str) -> Result
 
 pub(super) fn own_snapshots(view: &dyn Read, id: BucketId) -> Result<Vec<String>, CoreError> {
     Ok(snapshot::page(view, root(id), PREFIX, "", 0)?.0.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Returns whether the bucket has no snapshots but those of its rounds.
+pub(in crate::core) fn has_only_own_snapshots(view: &dyn Read, id: BucketId) -> Result<bool, CoreError> {
+    Ok(snapshot::page(view, root(id), "", "", 0)?.0.iter().all(|(name, _)| name.starts_with(PREFIX)))
 }
 
 fn is_empty(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
@@ -184,9 +189,11 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
     let sent = old.outgoing.as_ref().filter(|sent| sent.snapshot == round.base);
     let has_base = !round.base.is_empty() && (old.base == round.base || sent.is_some());
     let continues = old.base.is_empty() && old.incoming.is_some();
-    let erases = !is_empty(tx.view, site)? && (round.is_empty || !has_base && !continues);
+    // A pair of clusters mirrors every user's buckets, some of which are often empty, without an admin to confirm that.
+    let is_emptied = round.is_empty && !cluster_pair::is_shared(tx.view, &site.address, site.id)?;
+    let erases = !is_empty(tx.view, site)? && (is_emptied || !has_base && !continues);
     if erases && !old.accepts_any {
-        let reason = if round.is_empty { "is empty" } else { "has no snapshot in common with it" };
+        let reason = if is_emptied { "is empty" } else { "has no snapshot in common with it" };
         return site.refuse(format_args!(
             "keeps its files, because the source {reason}; `ozone site demote --force` there overrides that"
         ));
