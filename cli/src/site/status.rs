@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use clap::Args;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::site::LEFTOVERS;
 use ozone_common::ErrorCode;
 use ozone_common::telemetry::print_stderr;
 use ozone_console::status::{SiteStatus, count, duration};
@@ -40,12 +41,30 @@ impl StatusArgs {
         let is_busy = |site: &om::BucketSite| self.wait && (site.is_behind || is_failing(site));
         let sites = wait(connection, self.bucket.as_slice(), is_busy).await?;
         if self.keys { list_keys(connection, self.bucket, output).await } else { show(output, &sites) }?;
+        if !is_named {
+            report_leftovers(connection).await?;
+        }
         let is_stuck = |role: om::SiteRole| role.is_fenced() || is_named && !role.sends() && !role.receives();
         match sites.iter().find(|site| self.wait && site.role.is_some_and(is_stuck)).map(SiteStatus::from) {
             Some(site) => bail!("{} cannot become current, because it is fenced or has no rule", site.bucket),
             None => Ok(()),
         }
     }
+}
+
+async fn report_leftovers(connection: &Connection) -> Result<()> {
+    match connection.client.info_volume(&connection.context(), om::InfoVolume { volume: LEFTOVERS.to_owned() }).await {
+        Ok(volume) if volume.owner.is_empty() && volume.bucket_count != 0 => {
+            let buckets = count(volume.bucket_count, "deleted bucket");
+            print_stderr(format_args!("note: /{LEFTOVERS} keeps the data of {buckets}, until you delete that"));
+        }
+        // An operator who is no admin may not read the volume.
+        Err(error) if !matches!(error.code, ErrorCode::VolumeNotFound | ErrorCode::PermissionDenied) => {
+            return Err(error.into());
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, output: Output) -> Result<()> {

@@ -230,6 +230,7 @@ def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_its_data(sites
 
     leftovers = [it["name"] for it in west.json("sh bucket list /site-leftovers")]
     assert [name.split("-")[1] for name in leftovers] == ["again", "excluded", "gone", "taken"]
+    assert "4 deleted buckets" in west.attempt("site status").stderr
     west.run(f"sh bucket link /site-leftovers/{leftovers[2]} /s3v/link")
     assert all(is_refused(west.s3(keys).get_object, Bucket="link", Key="old") for keys in (alice, bob))
     assert west.run("sh key cat /s3v/link/old") == "alice"

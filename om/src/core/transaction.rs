@@ -68,6 +68,8 @@ pub(crate) struct Tx<'a> {
     buckets: BTreeMap<BucketId, BucketState>,
     /// The bucket rows that this command has written, which the view does not show.
     updated_buckets: BTreeMap<BucketId, BucketRow>,
+    /// The new row keys of the buckets that this command has renamed.
+    renamed_buckets: BTreeMap<BucketId, Bytes>,
     /// The lease holders that this command has read or updated.
     pub(super) holders: LeaseHolders,
     /// The per-user counters that this command has updated.
@@ -181,6 +183,7 @@ impl<'a> Tx<'a> {
             has_data: true,
             buckets: BTreeMap::new(),
             updated_buckets: BTreeMap::new(),
+            renamed_buckets: BTreeMap::new(),
             holders: LeaseHolders::new(),
             user_counts: UserCounts::new(),
             journal_entries: 0,
@@ -236,11 +239,23 @@ impl<'a> Tx<'a> {
     /// Writes a bucket's row. Finds the row key by bucket ID, because the caller may have reached the bucket by a link.
     pub fn put_bucket(&mut self, row: &BucketRow) -> Result<(), CoreError> {
         let id = BucketId(row.id);
-        let name = self.view.get(bucket::NAMES, &bucket::name_key(id))?;
+        let name = match self.renamed_buckets.get(&id) {
+            Some(name) => Some(name.clone()),
+            None => self.view.get(bucket::NAMES, &bucket::name_key(id))?,
+        };
         let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?;
         self.batch.put(bucket::TABLE, name, encode(row));
         self.updated_buckets.insert(id, row.clone());
         Ok(())
+    }
+
+    /// Moves a bucket's row to another name, under which the rest of the command writes it too.
+    pub fn move_bucket(&mut self, row: &BucketRow, from: &Address, to: &Address) -> Result<(), CoreError> {
+        let name = bucket::key(to.volume.as_str(), to.bucket.as_str());
+        self.batch.delete(bucket::TABLE, bucket::key(from.volume.as_str(), from.bucket.as_str()));
+        self.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name.clone());
+        self.renamed_buckets.insert(BucketId(row.id), name);
+        self.put_bucket(row)
     }
 
     /// Returns a bucket's row, including this command's changes, or `None` if the bucket was deleted earlier.

@@ -44,7 +44,7 @@ pub struct ClusterRow {
     /// The time between the rounds of new mirrors, or 0 for the default.
     #[prost(uint64, tag = "10")]
     pub interval_ms: u64,
-    /// Whether the copies of erased versions are deleted in all shared buckets, whatever their rules say.
+    /// Whether the copies of erased versions are deleted in all shared buckets, instead of hidden.
     #[prost(bool, tag = "11")]
     pub sends_deletes: bool,
 }

@@ -50,11 +50,7 @@ impl Acl {
         Self::try_from(entries.into_iter().skip(usize::from(!owner.is_empty())).collect::<Vec<_>>())
     }
 
-    /// Removes the entry that the OM does not store, because the owner has all permissions anyway.
-    pub fn without_owner(self, owner: &str) -> Self {
-        self.without_user(owner)
-    }
-
+    /// Removes a user's entry. The OM stores none for the owner, who has all permissions anyway.
     pub fn without_user(mut self, user: &str) -> Self {
         self.0.remove(&(acl::Subject::User(user.to_owned()), Scope::Access));
         self
@@ -95,7 +91,7 @@ impl Planner<'_> {
         if let (Some(current_owner), declared_owner) = owners {
             let owner = declared_owner.unwrap_or(current_owner);
             let current = Acl::read(self.target, volume, bucket, current_owner).await?;
-            if current.without_owner(owner) == declared.clone().without_owner(owner) {
+            if current.without_user(owner) == declared.clone().without_user(owner) {
                 return Ok(false);
             }
         }

@@ -192,28 +192,20 @@ fn check_supports_posix(tx: &Tx<'_>, row: &BucketRow, address: &Address) -> Resu
 }
 
 /// Stores a bucket's `row` under a free name in another volume, which is created without an owner if it is missing.
-///
-/// ORDER: this is the command's last change of the bucket, because the view still has its old name.
 pub(in crate::core) fn rename(tx: &mut Tx<'_>, row: &BucketRow, from: &Address, to: &Address) -> Result<(), CoreError> {
     if bucket::get(tx.view, to.volume.as_str(), to.bucket.as_str())?.is_some() {
         return Err(Error::new(ErrorCode::BucketAlreadyExists, format!("bucket `{to}` already exists")).into());
     }
-    let name = bucket::key(to.volume.as_str(), to.bucket.as_str());
-    tx.batch.delete(bucket::TABLE, bucket::key(from.volume.as_str(), from.bucket.as_str()));
-    tx.batch.put(bucket::TABLE, name.clone(), encode(row));
-    tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
-    let bytes = quota::bucket_used_bytes(row, &tables::usage::get(tx.view, BucketId(row.id), DirectoryId::ROOT)?);
-    for (name, change) in
-        [(&from.volume, u64::saturating_sub as fn(u64, u64) -> u64), (&to.volume, u64::saturating_add)]
+    let stored = find_bucket_or_link(tx.view, from)?;
+    let used = tables::usage::get(tx.view, BucketId(row.id), DirectoryId::ROOT)?;
+    for (name, row, change) in
+        [(&from.volume, &stored, u64::saturating_sub as fn(u64, u64) -> u64), (&to.volume, row, u64::saturating_add)]
     {
         let old = tables::volume::get(tx.view, name.as_str())?.unwrap_or_else(|| volume::new_row(tx, name, ""));
         volume::put(tx, name, &VolumeRow { bucket_count: change(old.bucket_count, 1), ..old });
-        if let Some(mut usage) = tables::volume::usage(tx.view, name.as_str())? {
-            usage.used = change(usage.used, bytes);
-            tx.batch.put(tables::volume::USAGE, tables::volume::key(name.as_str()), encode(&usage));
-        }
+        quota::change_volume_usage(tx, name.as_str(), |bytes| change(bytes, quota::bucket_used_bytes(row, &used)))?;
     }
-    Ok(())
+    tx.move_bucket(row, from, to)
 }
 
 pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {

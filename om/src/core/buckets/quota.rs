@@ -9,8 +9,8 @@
 //! - A volume's quotas limit the bytes after replication of all its buckets, and its number of buckets. The table
 //!   `volume_usage` tracks a volume's bytes only while the volume has a space quota.
 //!
-//! The hidden versions of a primary do not count, because its clients can neither see nor delete them. They arise only
-//! in a replica, where they count, so the quota still bounds them.
+//! The hidden versions of a paired primary do not count, because its clients can neither see nor delete them. They
+//! arise only while the bucket receives another site's changes, when they do count, so its quota still bounds them.
 //!
 //! A command that reduces usage is never rejected, even if the usage exceeds a quota that was lowered.
 
@@ -28,7 +28,7 @@ use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::usage::UsageRow;
 use crate::tables::volume::{self, VolumeUsageRow};
-use crate::tables::{decode, usage};
+use crate::tables::{decode, encode, usage};
 
 /// A bucket's quotas, with the volume name and initial replication that are needed to check them.
 pub(crate) struct BucketQuota {
@@ -45,23 +45,28 @@ fn quota_exceeded(message: String) -> CoreError {
 
 /// Returns the bytes after replication that count toward a bucket's quota: current keys, data retained by snapshots,
 /// noncurrent versions and parts of uploads in progress. `replication` is the bucket's initial replication.
-fn replicated_usage(row: &UsageRow, replication: Replication) -> u64 {
+fn replicated_usage(row: &UsageRow, replication: Replication, conceals_erased: bool) -> u64 {
     let parts = row.upload_bytes(replication);
-    row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(row.version_bytes).saturating_add(parts)
+    let versions = row.version_bytes.saturating_sub(if conceals_erased { row.hidden_bytes } else { 0 });
+    row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(versions).saturating_add(parts)
 }
 
 /// Returns [`replicated_usage`] for a bucket.
 pub(crate) fn bucket_used_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
-    replicated_usage(used, row.initial_replication())
+    replicated_usage(used, row.initial_replication(), row.conceals_erased())
 }
 
-/// Returns the part of [`bucket_used_bytes`] that does not count toward quotas.
-fn concealed_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
-    if row.conceals_erased() { used.hidden_bytes } else { 0 }
-}
-
-fn charged_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
-    bucket_used_bytes(row, used).saturating_sub(concealed_bytes(row, used))
+/// Changes the bytes that a volume uses, if they are tracked, without enforcing its quota. A second change of the same
+/// volume in one command replaces the first.
+pub(crate) fn change_volume_usage(
+    tx: &mut Tx<'_>,
+    name: &str,
+    change: impl FnOnce(u64) -> u64,
+) -> Result<(), CoreError> {
+    if let Some(usage) = volume::usage(tx.view, name)? {
+        tx.batch.put(volume::USAGE, volume::key(name), encode(&VolumeUsageRow { used: change(usage.used), ..usage }));
+    }
+    Ok(())
 }
 
 impl BucketQuota {
@@ -83,6 +88,10 @@ impl BucketQuota {
         }
     }
 
+    fn used_bytes(&self, used: &UsageRow) -> u64 {
+        replicated_usage(used, self.replication, self.conceals_erased)
+    }
+
     /// Returns the volume's usage after a change of the bucket's usage, without enforcing any quota. Returns `None` if
     /// the volume's usage is untracked or unchanged.
     pub fn updated_volume_usage(
@@ -92,8 +101,7 @@ impl BucketQuota {
         after: &UsageRow,
     ) -> Result<Option<VolumeUsageRow>, CoreError> {
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
-        let (old_bytes, new_bytes) =
-            (replicated_usage(before, self.replication), replicated_usage(after, self.replication));
+        let (old_bytes, new_bytes) = (self.used_bytes(before), self.used_bytes(after));
         let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
         Ok((used != volume.used).then_some(VolumeUsageRow { used, ..volume }))
     }
@@ -111,12 +119,10 @@ impl BucketQuota {
         before: &UsageRow,
         after: &UsageRow,
     ) -> Result<Option<(&str, VolumeUsageRow)>, CoreError> {
-        let (old_bytes, new_bytes) =
-            (replicated_usage(before, self.replication), replicated_usage(after, self.replication));
-        let charged = new_bytes.saturating_sub(if self.conceals_erased { after.hidden_bytes } else { 0 });
-        if self.bytes != 0 && new_bytes > old_bytes && charged > self.bytes {
+        let (old_bytes, new_bytes) = (self.used_bytes(before), self.used_bytes(after));
+        if self.bytes != 0 && new_bytes > old_bytes && new_bytes > self.bytes {
             return Err(quota_exceeded(format!(
-                "the bucket would use {charged} bytes after replication, which exceeds its quota of {}",
+                "the bucket would use {new_bytes} bytes after replication, which exceeds its quota of {}",
                 self.bytes
             )));
         }
@@ -133,15 +139,11 @@ impl BucketQuota {
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
         let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
         if new_bytes > old_bytes && used > volume.quota {
-            // The sum reads all buckets of the volume, so only a primary's writes pay for it.
-            let concealed = if self.conceals_erased { sum_buckets(view, &self.volume, concealed_bytes)? } else { 0 };
-            let charged = used.saturating_sub(concealed);
-            if charged > volume.quota {
-                return Err(quota_exceeded(format!(
-                    "volume `{}` would use {charged} bytes after replication, which exceeds its quota of {}",
-                    self.volume, volume.quota
-                )));
-            }
+            let text = format!(
+                "volume `{}` would use {used} bytes after replication, which exceeds its quota of {}",
+                self.volume, volume.quota
+            );
+            return Err(quota_exceeded(text));
         }
         Ok(Some((&self.volume, VolumeUsageRow { used, ..volume })))
     }
@@ -175,7 +177,7 @@ pub(crate) fn check_directory(
 pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocation) -> Result<Option<u64>, CoreError> {
     let (id, mut left) = (BucketId(bucket.id), Vec::new());
     if bucket.quota_bytes != 0 {
-        left.push(bucket.quota_bytes.saturating_sub(charged_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
+        left.push(bucket.quota_bytes.saturating_sub(bucket_used_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
     }
     for directory in &location.ancestors {
         let used = tx.read_usage(id, directory.id)?;
@@ -186,7 +188,7 @@ pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocati
 
 /// Rejects new bucket quotas that the current usage already exceeds.
 pub(crate) fn check_new_quota(row: &BucketRow, used: &UsageRow) -> Result<(), CoreError> {
-    let (bytes, names) = (charged_bytes(row, used), used.keys + used.directories);
+    let (bytes, names) = (bucket_used_bytes(row, used), used.keys + used.directories);
     if row.quota_bytes != 0 && bytes > row.quota_bytes {
         return Err(quota_exceeded(format!(
             "the bucket already uses {bytes} bytes after replication; a quota of {} is too small",
@@ -212,15 +214,11 @@ pub(crate) fn volume_usage(view: &dyn Read, name: &str) -> Result<VolumeUsageRow
 
 /// Computes a volume's bytes after replication by summing the usage of all its buckets.
 pub(crate) fn compute_volume_bytes(view: &dyn Read, volume: &str) -> Result<u64, CoreError> {
-    sum_buckets(view, volume, bucket_used_bytes)
-}
-
-fn sum_buckets(view: &dyn Read, volume: &str, bytes: fn(&BucketRow, &UsageRow) -> u64) -> Result<u64, CoreError> {
     let mut sum = 0u64;
     for entry in view.scan_prefix(bucket::TABLE, &bucket::prefix(volume), Bound::Unbounded)? {
         let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
         let used = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
-        sum = sum.saturating_add(bytes(&row, &used));
+        sum = sum.saturating_add(bucket_used_bytes(&row, &used));
     }
     Ok(sum)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_common::Error;
-use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::id::BucketId;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 use ozone_proto::site::PAIR_USER;
@@ -15,7 +15,7 @@ use crate::core::CoreError;
 use crate::core::buckets::{bucket, job, setting};
 use crate::core::command::{Address, CreateBucket, InlinePolicy, Quota};
 use crate::core::site::Site;
-use crate::core::site::leftovers::set_aside;
+use crate::core::site::leftovers::{holds_nothing, set_aside};
 use crate::core::site::roles::{self, Scan};
 use crate::core::transaction::Tx;
 use crate::tables::acl::{self, PrefixRow};
@@ -148,11 +148,9 @@ pub(super) fn remove(tx: &mut Tx<'_>, path: &str) -> Result<(), CoreError> {
     let Some(row) = definition::bucket_row(tx.view, path)?.filter(|row| row.id == known.bucket_id) else {
         return Ok(());
     };
-    let usage = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
-    let is_empty = usage.keys + usage.directories + usage.uploads + usage.versions + row.last_snapshot == 0;
     if row.link.is_none() && known.hash != 0 && !row.site.is_some_and(|role| role.is_replica) {
         Err(refusal(format!("it is not a replica; `ozone site demote {path}` there makes it one")))
-    } else if is_empty {
+    } else if holds_nothing(tx.view, &row)? {
         bucket::delete(tx, &definition::address(path)?).map(drop)
     } else {
         set_aside(tx, Site::get(tx.view, BucketId(row.id))?)

@@ -395,3 +395,18 @@ fn only_admins_reach_the_leftovers_even_without_acls() {
         assert!(matches!(reached, Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied));
     }
 }
+
+#[test]
+fn the_pairs_user_writes_only_to_shared_buckets_and_only_until_the_pair_ends() {
+    let (mut east, mut west) = clusters(1);
+    east.run(versioned(place("vol", "one"))).unwrap();
+    east.share(&mut west);
+    west.run(versioned(place("own", "two"))).unwrap();
+    west.run(Command::Site(SiteCommand::Change(place("own", "two"), Change::Demote(Demote::default())))).unwrap();
+    let writers = |west: &Cluster| -> Vec<_> {
+        Site::all(&west.core.store).unwrap().into_iter().map(|site| site.state.mirror.writer).collect()
+    };
+    assert_eq!(writers(&west), ["site-pair", ""]);
+    west.change(Change::Pair(Pair::default())).unwrap();
+    assert_eq!(writers(&west), ["", ""]);
+}

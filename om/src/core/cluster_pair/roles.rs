@@ -9,7 +9,7 @@ use ozone_proto::site::PAIR_USER;
 use super::{Sender, definition, follow, refusal, require};
 use crate::core::CoreError;
 use crate::core::identity::{credentials, policy};
-use crate::core::site::remotes;
+use crate::core::site::{Site, remotes};
 use crate::core::transaction::Tx;
 use crate::tables::cluster_pair::{self, ClusterRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
@@ -44,6 +44,11 @@ pub(super) fn change(tx: &mut Tx<'_>, change: Change) -> Result<(), CoreError> {
         Change::Pair(request) if request.remote.is_empty() => {
             require(tx.view)?;
             credentials::end_all(tx, PAIR_USER)?;
+            // The name is free again, and a later user of it must not be any replica's writer.
+            for mut site in Site::all(tx.view)?.into_iter().filter(|site| site.state.mirror.writer == PAIR_USER) {
+                site.state.mirror.writer.clear();
+                site.save(tx)?;
+            }
             tx.batch.delete_range(cluster_pair::TABLE, cluster_pair::PAIR.to_vec(), vec![u8::MAX]);
             return Ok(());
         }

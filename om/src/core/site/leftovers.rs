@@ -1,7 +1,7 @@
 //! Keeps a deleted bucket that still has copies from another site or the snapshots of its rounds, in
 //! a volume that only admins can reach.
 
-use ozone_common::id::DirectoryId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
@@ -42,7 +42,10 @@ pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), 
 
 /// Returns whether a bucket was set aside only for the snapshots of its rounds, which have been deleted since.
 pub(super) fn is_spent(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
-    let usage = usage::get(view, site.id, DirectoryId::ROOT)?;
-    let is_empty = usage.is_empty() && usage.uploads + usage.versions + site.bucket.last_snapshot == 0;
-    Ok(is_empty && is_leftovers(view, site.address.volume.as_str())?)
+    Ok(is_leftovers(view, site.address.volume.as_str())? && holds_nothing(view, &site.bucket)?)
+}
+
+pub(in crate::core) fn holds_nothing(view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+    let usage = usage::get(view, BucketId(bucket.id), DirectoryId::ROOT)?;
+    Ok(usage.is_empty() && usage.uploads == 0 && usage.versions == 0 && bucket.last_snapshot == 0)
 }

@@ -38,12 +38,13 @@ pub(crate) mod uploads;
 
 use std::ops::Bound;
 
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SettingKind, om_response::Op};
 
+use crate::core::buckets::quota;
 use crate::core::command::{Address, CommitPart, InitiateUpload, RewriteKey};
 use crate::core::keys::rewrite;
 use crate::core::site::placement::{Content, Wanted};
@@ -180,10 +181,16 @@ impl Site {
             Some(_) => tx.batch.put(site::TABLE, site::key(self.id), encode(&self.state)),
             None => tx.batch.delete(site::TABLE, site::key(self.id)),
         }
-        match tx.latest_bucket(self.id)?.filter(|bucket| bucket.site != role) {
-            Some(bucket) => tx.put_bucket(&BucketRow { site: role, ..bucket }),
-            None => Ok(()),
+        let Some(old) = tx.latest_bucket(self.id)?.filter(|bucket| bucket.site != role) else { return Ok(()) };
+        let new = BucketRow { site: role, ..old.clone() };
+        // The role decides whether hidden versions count toward quotas.
+        let used = tables::usage::get(tx.view, self.id, DirectoryId::ROOT)?;
+        let [before, after] = [&old, &new].map(|row| quota::bucket_used_bytes(row, &used));
+        if before != after {
+            let volume = self.address.volume.as_str();
+            quota::change_volume_usage(tx, volume, |bytes| bytes.saturating_sub(before).saturating_add(after))?;
         }
+        tx.put_bucket(&new)
     }
 }
 

@@ -14,12 +14,11 @@ use ozone_proto::om::v1::{self as om, SettingKind};
 use ozone_proto::site::PAIR_USER;
 
 use super::{Site, pair, queue, remotes, rounds};
-use crate::core::CoreError;
 use crate::core::buckets::setting;
 use crate::core::command::{AclTarget, Address, Caller, Command};
 use crate::core::transaction::{Tx, bucket_address};
+use crate::core::{CoreError, cluster_pair};
 use crate::tables::bucket::Versioning;
-use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::site::{MirrorRow, PairRow};
 use crate::tables::{Feature, encode, open};
 
@@ -346,7 +345,7 @@ fn demote(tx: &Tx<'_>, site: &mut Site, Demote { writer, force }: &Demote) -> Re
     site.state.mirror.accepts_any = *force;
     if !writer.is_empty() {
         site.state.mirror.writer.clone_from(writer);
-    } else if site.state.mirror.writer.is_empty() && ClusterRow::get(tx.view)?.is_some() {
+    } else if site.state.mirror.writer.is_empty() && cluster_pair::is_shared(tx.view, &site.address, site.id)? {
         PAIR_USER.clone_into(&mut site.state.mirror.writer);
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Hides the copies of versions that the other site has erased.
 //!
 //! A hidden version is a noncurrent one that never becomes current again and is never sent anywhere, so the key looks
-//! the same on both sites. Its data and its lock stay, so a mistake or an attacker in the source destroys no copy.
+//! the same on both sites. Its data and its lock stay, so a mistake in the source destroys no copy.
 //! Clients can list and read it, except while the bucket stands in for its partner.
 
 use std::collections::BTreeSet;

@@ -58,7 +58,7 @@ impl Exporter<'_> {
             self.export.notes.push(format!("volume /{name} is not declared, because its buckets were deleted"));
             return Ok(());
         }
-        let acl = Acl::read(self.target, name, "", &volume.owner).await?.without_owner(&volume.owner);
+        let acl = Acl::read(self.target, name, "", &volume.owner).await?.without_user(&volume.owner);
         let acl = if self.pair.is_some() { acl.without_user(PAIR_USER) } else { acl };
         let has_new_acl = acl == if name == S3_VOLUME { Acl::of_new_s3_volume() } else { Acl::default() };
         let properties = json!({
@@ -93,7 +93,7 @@ impl Exporter<'_> {
         let address = info.address.clone().unwrap_or_default();
         let path = format!("/{}/{}", address.volume, address.bucket);
         let acl =
-            Acl::read(self.target, &address.volume, &address.bucket, &info.owner).await?.without_owner(&info.owner);
+            Acl::read(self.target, &address.volume, &address.bucket, &info.owner).await?.without_user(&info.owner);
         let owner = if_set(info.owner.as_str());
         if let Some(source) = &info.source {
             let link = format!("/{}/{}", source.volume, source.bucket);
