@@ -394,7 +394,9 @@ def test_a_primarys_hidden_versions_take_no_quota_and_keep_no_bucket(sites):
     client.put_object(**where, Body=bytes(2 << 20))
     with pytest.raises(ClientError, match="QuotaExceeded"):
         client.put_object(**where, Body=bytes(2 << 20))
+    assert all("site-pair" not in server.run("apply --export") for server in (east, west))
     west.run("sh bucket clrquota /s3v/full --space-quota")
+    west.run("sh volume clrquota /s3v --space-quota")
     erase(client, "full")
     west.json("site status --wait")
     assert bucket_names(client) == bucket_names(east.s3(alice)) == []
