@@ -55,7 +55,8 @@ impl Backup {
     /// `Corrupt` if a file is missing, truncated or modified. Also fails if a file cannot be read.
     pub async fn verify(&self) -> Result<()> {
         for section in Section::ALL {
-            let (mut reader, mut remaining) = (self.reader(section), self.manifest.section_bytes(section));
+            let mut reader = self.reader(section);
+            let mut remaining = self.manifest.section_bytes(section);
             while remaining > 0 {
                 remaining -= reader.read(remaining).await.map_err(|error| self.context(error))?.len() as u64;
             }
@@ -70,19 +71,22 @@ impl Backup {
     pub async fn extract(&self, section: Section, directory: &Path, disk: &Arc<dyn Disk>) -> Result<()> {
         let mut reader = self.reader(section);
         for file in self.manifest.files(section) {
-            let (path, disk) = (directory.join(&file.name), disk.clone());
+            let path = directory.join(&file.name);
+            let disk = disk.clone();
             let created = path.clone();
             let output = write_to(&path, move || disk.open(&created, true)).await?;
             let mut offset = 0;
             while offset < file.size {
                 let data = reader.read(file.size - offset).await.map_err(|error| self.context(error))?;
-                let (output, length) = (output.clone(), data.len() as u64);
+                let output = output.clone();
+                let length = data.len() as u64;
                 write_to(&path, move || output.write_all_at(&mut [IoSlice::new(&data)], offset)).await?;
                 offset += length;
             }
             write_to(&path, move || output.sync_data()).await?;
         }
-        let (disk, synced) = (disk.clone(), directory.to_owned());
+        let disk = disk.clone();
+        let synced = directory.to_owned();
         write_to(directory, move || disk.sync_dir(&synced)).await
     }
 
@@ -91,7 +95,8 @@ impl Backup {
     /// # Errors
     /// Fails like [`Self::verify`].
     pub async fn keys(&self) -> Result<Keys> {
-        let (mut reader, mut keys) = (self.reader(Section::Keys), Keys::default());
+        let mut reader = self.reader(Section::Keys);
+        let mut keys = Keys::default();
         for file in self.manifest.files(Section::Keys) {
             let mut bytes = Vec::new();
             while (bytes.len() as u64) < file.size {

@@ -54,7 +54,8 @@ impl Target {
         mut list_ids: impl FnMut() -> F,
         key: Option<&Key>,
     ) -> Result<Vec<Entry>> {
-        let (mut ids, mut known) = (list_ids().await?, BTreeMap::new());
+        let mut ids = list_ids().await?;
+        let mut known = BTreeMap::new();
         for _ in 0..LIST_PASSES_MAX {
             let mut entries = Vec::new();
             for &id in &ids {
@@ -71,7 +72,8 @@ impl Target {
             if current == ids {
                 return Ok(entries);
             }
-            (ids, known) = (current, entries.into_iter().map(|entry| (entry.id, entry.state)).collect());
+            ids = current;
+            known = entries.into_iter().map(|entry| (entry.id, entry.state)).collect();
         }
         let text = format!("the backups in `{self}` changed during each of {LIST_PASSES_MAX} listings; try again");
         Err(Error::new(ErrorCode::Unavailable, text))
@@ -102,7 +104,8 @@ impl Target {
         if clusters.len() > 1 {
             return Err(Error::invalid(format!("`{self}` has backups of several clusters; name one as `{self}/ID`")));
         }
-        let (has_several, now_ms) = (entries.iter().filter_map(Entry::manifest).count() > 1, SystemClock.now_ms());
+        let has_several = entries.iter().filter_map(Entry::manifest).count() > 1;
+        let now_ms = SystemClock.now_ms();
         for Entry { id, state } in entries.into_iter().rev() {
             match state {
                 State::Complete(_) if has_several && id.is_future(now_ms) => {

@@ -75,7 +75,8 @@ impl Config {
     /// # Errors
     /// `InvalidArgument` with a message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
-        let (interval_ms, retention_ms) = (self.interval.as_millis(), self.retention.as_millis());
+        let interval_ms = self.interval.as_millis();
+        let retention_ms = self.retention.as_millis();
         check_ranges!("backup.", self; retention: TimeSpan::millis(1)..,)?;
         if self.is_scheduled() && !(1..=RETAINED_MAX).contains(&(retention_ms / interval_ms)) {
             let text = format!("backup.retention must be between 1 and {RETAINED_MAX} times backup.interval");

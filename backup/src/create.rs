@@ -91,7 +91,8 @@ impl Cluster {
     /// Fails if a manager or the target fails, after removing the backup's files and its pin.
     pub async fn create(&self, request: &Request<'_>, env: &Env) -> Result<Backup> {
         let now_ms = self.holds().await?.now_ms;
-        let (id, mut salt) = (BackupId { created_ms: now_ms, random: env.rng.next_u64() as u16 }, [0; 32]);
+        let id = BackupId { created_ms: now_ms, random: env.rng.next_u64() as u16 };
+        let mut salt = [0; 32];
         env.rng.fill(&mut salt);
         let manifest = Manifest {
             id,
@@ -128,7 +129,8 @@ impl Cluster {
 
     async fn write(&self, request: &Request<'_>, mut manifest: Manifest) -> Result<Backup> {
         if let Some(ttl) = request.pin {
-            let (backup, ttl_ms) = (manifest.id.to_string(), ttl.as_millis() as u64);
+            let backup = manifest.id.to_string();
+            let ttl_ms = ttl.as_millis() as u64;
             match self.client.pin_blocks(&self.context(&self.om_user), PinBlocks { backup, ttl_ms }).await {
                 Ok(_) => manifest.pinned_until_ms = manifest.id.created_ms.saturating_add(ttl_ms),
                 // A backup without a pin is better than none during an upgrade.
@@ -141,7 +143,8 @@ impl Cluster {
         let directory = request.target.child(manifest.id);
         let om = self.copy(Section::Om, request, &directory, &manifest).await?;
         let scm = self.copy(Section::Scm, request, &directory, &manifest).await?;
-        let (cluster, scm_cluster) = (ClusterId::from_slice(&om.cluster)?, ClusterId::from_slice(&scm.cluster)?);
+        let cluster = ClusterId::from_slice(&om.cluster)?;
+        let scm_cluster = ClusterId::from_slice(&scm.cluster)?;
         if cluster != scm_cluster {
             return Err(Error::invalid(format!("the OM belongs to cluster {cluster}, but the SCM to {scm_cluster}")));
         }
@@ -149,8 +152,10 @@ impl Cluster {
             reply.files.iter().map(|file| File { name: file.name.clone(), size: file.size }).collect()
         };
         manifest.cluster = cluster.to_string();
-        (manifest.om, manifest.om_layout) = (files(&om), om.layout);
-        (manifest.scm, manifest.scm_layout) = (files(&scm), scm.layout);
+        manifest.om = files(&om);
+        manifest.om_layout = om.layout;
+        manifest.scm = files(&scm);
+        manifest.scm_layout = scm.layout;
         let mut keys = vec![match request.secret.filter(|secret| secret.cluster == cluster) {
             _ if !scm.trust.is_empty() => (TRUST, scm.trust.clone()),
             Some(secret) => (SECRET, Bytes::copy_from_slice(secret.expose())),
@@ -223,7 +228,8 @@ impl Cluster {
         for (number, file) in created.files.iter().enumerate() {
             let mut offset = 0;
             while offset < file.size {
-                let (started, read) = (Instant::now(), ReadCheckpoint { checkpoint, file: number as u32, offset });
+                let started = Instant::now();
+                let read = ReadCheckpoint { checkpoint, file: number as u32, offset };
                 let chunk = self.call(section, Command::Read(read)).await?;
                 offset += chunk.data.len() as u64;
                 if chunk.data.is_empty() || offset > file.size || crc32c(&chunk.data) != chunk.crc32c {

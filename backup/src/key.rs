@@ -70,7 +70,8 @@ impl Key {
     }
 
     fn derive(&self, salt: &[u8], purpose: &str) -> [u8; 32] {
-        let (mut derived, info) = ([0; 32], [b"ozone-backup 1 ".as_slice(), purpose.as_bytes()]);
+        let mut derived = [0; 32];
+        let info = [b"ozone-backup 1 ".as_slice(), purpose.as_bytes()];
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         let filled = key.expand(&info, hkdf::HKDF_SHA256).and_then(|output| output.fill(&mut derived));
         filled.expect("HKDF-SHA256 yields 32 bytes");

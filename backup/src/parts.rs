@@ -71,7 +71,8 @@ impl<'a> Writer<'a> {
 
     async fn store(&mut self) -> Result<()> {
         let (name, nonce) = self.cursor.advance();
-        let (key, mut part) = (self.cursor.key.clone(), std::mem::take(&mut self.buffer));
+        let key = self.cursor.key.clone();
+        let mut part = std::mem::take(&mut self.buffer);
         let sealed = blocking(move || match key.seal_in_place_append_tag(nonce, Aad::empty(), &mut part) {
             Ok(()) => Ok(part),
             Err(_) => Err(Error::internal("failed to encrypt a part of the backup")),

@@ -119,7 +119,8 @@ fn bucket_address(volume: &VolumeName, bucket: &BucketName) -> BucketAddress {
 /// (RFC 3986).
 fn split_scheme(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let separator = text.windows(3).position(|window| window == b"://")?;
-    let (scheme, rest) = (&text[..separator], &text[separator + 3..]);
+    let scheme = &text[..separator];
+    let rest = &text[separator + 3..];
     let starts_with_letter = scheme.first()?.is_ascii_alphabetic();
     let valid = scheme.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte));
     (starts_with_letter && valid).then_some((scheme, rest))

@@ -46,7 +46,8 @@ pub struct Batch {
 impl Batch {
     /// Finds the options in a command line that is valid except that it has no subcommand.
     pub fn find(words: &[OsString]) -> Option<Self> {
-        let (mut batch, mut words) = (Self::default(), words.iter());
+        let mut batch = Self::default();
+        let mut words = words.iter();
         while let Some(word) = words.next() {
             match (word.as_bytes(), word.as_bytes().strip_prefix(b"--execute=")) {
                 (_, Some(line)) => batch.lines.push(line.to_vec()),
@@ -70,7 +71,8 @@ impl Batch {
 
     /// Continues after a failure. A script on stdin then ends with the exit code of its last failed command.
     fn interact(&self, tool: &str, run: impl Fn(&[OsString]) -> ExitCode) -> Result<ExitCode> {
-        let (is_terminal, mut outcome) = (io::stdin().is_terminal(), ExitCode::SUCCESS);
+        let is_terminal = io::stdin().is_terminal();
+        let mut outcome = ExitCode::SUCCESS;
         loop {
             if is_terminal {
                 write!(io::stderr(), "{tool}> ")?;

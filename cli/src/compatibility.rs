@@ -84,7 +84,8 @@ fn accepts(argument: &Arg, entry: &str) -> bool {
     let (entry, is_global) = entry.strip_prefix('*').map_or((entry, false), |entry| (entry, true));
     let (entry, variable) = entry.split_once('@').map_or((entry, None), |(entry, name)| (entry, Some(name)));
     let (names, values) = entry.split_once('=').map_or((entry, None), |(names, values)| (names, Some(values)));
-    let (spellings, possible) = (lists::spellings(argument), argument.get_possible_values());
+    let spellings = lists::spellings(argument);
+    let possible = argument.get_possible_values();
     names.split('|').all(|name| spellings.iter().any(|spelling| spelling == name))
         && (argument.is_global_set() || !is_global)
         && argument.get_action().takes_values() == values.is_some()

@@ -107,7 +107,8 @@ async fn check(settings: &Settings) -> Vec<RoleHealth> {
     let is_served = |kind: Role| all.iter().any(|(role, it)| role.command() == kind.command() && it.0 == Health::Ready);
     let unused = settings.unused_disks(&Env::system());
     let describe = |(role, (health, warnings)): &(Role, (Health, Vec<String>))| {
-        let (ready, mut warnings) = (*health == Health::Ready, warnings.clone());
+        let ready = *health == Health::Ready;
+        let mut warnings = warnings.clone();
         let failed = settings.disk_for(*role).filter(|(_, datanode)| !ready && has_failed_disk(*datanode));
         warnings.extend(failed.map(|(path, _)| {
             let path = format!("`{}` ", path.display());

@@ -57,9 +57,11 @@ impl Iceberg {
     pub fn run(self) -> Result<ExitCode> {
         let Self { command: Command::Create { warehouse, user, volume, endpoint }, output, cluster } = self;
         cluster.run(Manager::Om, None, async |connection| {
-            let (client, ctx, create_volume) = (&connection.client, connection.context(), volume == S3_VOLUME);
-            let (address, owner) =
-                (Some(om::BucketAddress { volume, bucket: warehouse.clone() }), user.unwrap_or_default());
+            let client = &connection.client;
+            let ctx = connection.context();
+            let create_volume = volume == S3_VOLUME;
+            let address = Some(om::BucketAddress { volume, bucket: warehouse.clone() });
+            let owner = user.unwrap_or_default();
             let request = om::CreateBucket {
                 address: address.clone(),
                 owner,

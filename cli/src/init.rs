@@ -63,7 +63,8 @@ struct ExplicitSecurity {
 /// Runs the command. Fails if the cluster's credentials already exist.
 pub fn run(args: &InitArgs) -> Result<ExitCode> {
     let sources = args.settings.sources();
-    let (settings, explicit): (Settings, Explicit) = (host::load(&sources)?, config::load(&sources)?);
+    let settings: Settings = host::load(&sources)?;
+    let explicit: Explicit = config::load(&sources)?;
     let has_disks = args.disks.is_given() || !settings.cluster.disks.is_empty();
     let has_managers = !args.managers.is_empty() || !settings.cluster.managers.is_empty();
     if (has_managers || has_disks) && !args.migrate && settings.cluster.ca_file.is_none() {
@@ -111,7 +112,8 @@ pub fn run(args: &InitArgs) -> Result<ExitCode> {
 
 fn create_secret(settings: &Settings) -> Result<()> {
     ensure!(!settings.uses_certificates(), "the roles would ignore a shared secret, because they use certificates");
-    let (path, secret) = (&settings.cluster.secret_file, new_secret(&Env::system()));
+    let path = &settings.cluster.secret_file;
+    let secret = new_secret(&Env::system());
     save_secret(path, &secret)?;
     writeln!(
         io::stderr(),

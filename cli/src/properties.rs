@@ -105,9 +105,12 @@ fn read_site_file(path: &str) -> Result<Values> {
 
 /// Parses a Hadoop configuration file. It also configures servers, so it may have any property.
 fn parse_site_file(text: &str) -> Result<Values> {
-    let (mut reader, mut values) = (Reader::from_str(text), Values::new());
+    let mut reader = Reader::from_str(text);
+    let mut values = Values::new();
     reader.config_mut().expand_empty_elements = true;
-    let (mut name, mut value, mut content) = (String::new(), String::new(), String::new());
+    let mut name = String::new();
+    let mut value = String::new();
+    let mut content = String::new();
     loop {
         match reader.read_event()? {
             Event::Start(_) => content.clear(),
@@ -161,7 +164,9 @@ impl Properties {
     /// # Errors
     /// Fails if they have the addresses of several clusters, because a command knows only one.
     pub fn settings(&self) -> Result<Vec<(String, String)>, Usage> {
-        let (all, mut settings, mut ids) = (self.all(), Vec::new(), Vec::new());
+        let all = self.all();
+        let mut settings = Vec::new();
+        let mut ids = Vec::new();
         for (role, single) in [("om", &["address"][..]), ("scm", &["client.address", "names"])] {
             let get = |name: &str| all.get(format!("ozone.{role}.{name}").as_str()).copied();
             let listed: Vec<&str> = get("service.ids").iter().flat_map(|ids| ids.split(',')).map(str::trim).collect();

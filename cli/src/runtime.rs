@@ -54,7 +54,8 @@ pub fn survive_hangups() -> anyhow::Result<()> {
 
 /// Cancels `stop` at the first SIGTERM or SIGINT. Must be called inside the runtime.
 pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut term = signal(SignalKind::terminate())?;
+    let mut int = signal(SignalKind::interrupt())?;
     let stop = stop.clone();
     tokio::spawn(async move {
         let name = tokio::select! {

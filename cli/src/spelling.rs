@@ -41,7 +41,8 @@ pub fn subcommands(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatc
 /// Rewrites words to clap's spelling, and also returns the subcommands that they name. Values of options and words
 /// after `--` stay as they are.
 pub fn respell<'a>(program: &'a Command, words: &[OsString]) -> (Vec<OsString>, Vec<&'a Command>) {
-    let (mut rest, mut commands) = (words.iter().cloned(), Vec::new());
+    let mut rest = words.iter().cloned();
+    let mut commands = Vec::new();
     let mut respelled = Vec::from_iter(rest.next());
     while let Some(word) = rest.next() {
         let command = commands.last().copied().unwrap_or(program);

@@ -30,7 +30,8 @@ struct VersionJson {
 impl Version {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("OZONE_BUILD_COMMIT"));
+        let version = env!("CARGO_PKG_VERSION");
+        let commit = env!("OZONE_BUILD_COMMIT");
         let FormatVersions { om_layout, scm_layout, raft_log, segment, shard } = FORMAT_VERSIONS;
         Output::new(self.json).show(&VersionJson { version, commit, formats: FORMAT_VERSIONS }, || {
             render::pairs([

@@ -52,7 +52,8 @@ impl Endpoint {
         ozone_rpc::socket::tune(&stream)?;
         let address = stream.peer_addr()?.ip();
         let peer = Peer { address, has_tls: self.certificate.is_some(), is_loopback_listener: self.is_loopback };
-        let ((read, write), pacing) = (stream.into_split(), Pacing::new());
+        let (read, write) = stream.into_split();
+        let pacing = Pacing::new();
         let stream = join(read, StallLimit::for_socket(write, self.config.body_timeout.duration(), pacing.clone()));
         let Some(certificate) = &self.certificate else { return self.serve_http(stream, peer, handle, pacing).await };
         let handshake = timeout(self.config.head_timeout.duration(), certificate.acceptor().accept(stream));

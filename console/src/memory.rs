@@ -95,7 +95,8 @@ async fn hold_until_sent(budgets: &Budgets, response: Response) -> Result<Respon
 pub(crate) async fn read_body(state: &State, request: Request) -> Result<Vec<u8>, ApiError> {
     let slot = request.extensions().get::<LargeBodySlot>().cloned();
     let size_max = if slot.is_some() { REQUEST_BYTES_MAX } else { SMALL_BYTES };
-    let (mut body, mut bytes) = (request.into_body(), Vec::new());
+    let mut body = request.into_body();
+    let mut bytes = Vec::new();
     let read = async move {
         let declared = HttpBody::size_hint(&body).lower() as usize;
         loop {

@@ -91,10 +91,12 @@ async fn start_services(
 ) -> Result<Handle, Error> {
     config.validate()?;
     install_metrics();
-    let (certificate, auth) = (load_certificate(&config, &env)?, Arc::new(Authenticator::new(&config, &env)?));
+    let certificate = load_certificate(&config, &env)?;
+    let auth = Arc::new(Authenticator::new(&config, &env)?);
     let service = listener::bind(&config.bind, config.security_enabled).await?;
     let http = listener::bind(&config.http_bind, config.security_enabled).await?;
-    let (address, http_address) = (listener::local_address(&service)?, listener::local_address(&http)?);
+    let address = listener::local_address(&service)?;
+    let http_address = listener::local_address(&http)?;
     let client = ozone_client::Config {
         // Small buffers keep the memory of a transfer low.
         tuning: Tuning {
@@ -116,15 +118,18 @@ async fn start_services(
         monitor: Arc::default(),
     };
 
-    let (tasks, drain) = (TaskTracker::new(), Drain::default());
+    let tasks = TaskTracker::new();
+    let drain = Drain::default();
     tasks.spawn(state.monitor.clone().run(client.clone(), state.env.clone(), drain.finished.clone()));
     tasks.spawn(health::serve_draining(http, state.client.clone(), drain.requested.clone(), drain.finished.clone()));
     if let Some(certificate) = certificate.clone() {
         let broken = metrics::gauge!("ozone_console_certificate_broken");
         tasks.spawn(certificate.reload_periodically(broken, shutdown.clone()));
     }
-    let (config, closing) = (state.config.clone(), drain.closing.clone());
-    let (connections_max, is_loopback) = (config.connections_max, address.ip().is_loopback());
+    let config = state.config.clone();
+    let closing = drain.closing.clone();
+    let connections_max = config.connections_max;
+    let is_loopback = address.ip().is_loopback();
     let router = router::build(state.clone(), drain.requested.clone());
     let endpoint = Arc::new(Endpoint { router, config, certificate, is_loopback, closing });
     let serve = move |stream, handle| endpoint.clone().serve(stream, handle);

@@ -171,7 +171,9 @@ impl Records {
         let file: Arc<dyn DiskFile> = RealDisk.open_read_only(&dir.join(name))?;
         // Whether a payload matters depends on all segments, so no payload may end the scan.
         let scanned = scan::<io::Error>(&*file, expected, 0, |_| Ok(true))?;
-        let (length, records, ended) = (scanned.length, scanned.records.len(), scanned.ended);
+        let length = scanned.length;
+        let records = scanned.records.len();
+        let ended = scanned.ended;
         replica.segments.push(SegmentInspection { name: name.to_owned(), length, records, ended });
         replica.damage.extend(scanned.corruptions);
         scanned.records.iter().try_for_each(|header| self.add(&*file, header))

@@ -101,18 +101,22 @@ async fn start_services(
     let host = ozone_rpc::address::advertised_host(&config.host, data_address, &config.scm_addresses).await?;
     let state_io = Arc::new(IoTracker::new(env.clock.clone()));
     let opening = {
-        let (config, env, state_io) = (config.clone(), env.clone(), state_io.clone());
+        let config = config.clone();
+        let env = env.clone();
+        let state_io = state_io.clone();
         tokio::task::spawn_blocking(move || {
             open_storage(&config, credentials.cluster, &env, &state_io).map(|opened| (opened, credentials))
         })
     };
     let ((datanode, disks, term, marks), credentials) =
         opening.await.map_err(|error| Error::internal(format!("failed to open the store: {error}")))??;
-    let (store, disks) = (disks.store.clone(), Arc::new(disks));
+    let store = disks.store.clone();
+    let disks = Arc::new(disks);
 
     let tasks = TaskTracker::new();
     let foreground = store.shared().client_load.clone();
-    let (copy_bandwidth, shared) = (store.shared().copy_bandwidth.clone(), store.shared().clone());
+    let copy_bandwidth = store.shared().copy_bandwidth.clone();
+    let shared = store.shared().clone();
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(config.updates.clone().for_each(move |config| {
         shared.options.copy_bandwidth.store(config.copy_bandwidth.map_or(0, ByteSize::get), Ordering::Relaxed);
         shared.options.balancer_bandwidth.store(config.balancer_bandwidth.get(), Ordering::Relaxed);
@@ -152,7 +156,8 @@ async fn start_services(
     tasks.spawn(hub.run(shutdown.clone()));
     let targets = Targets { seeds: config.scm_addresses, members: credentials.membership().scm.clone() };
     tasks.spawn(targets.run(reporter.clone(), tasks.clone(), shutdown.clone()));
-    let (ready, warnings) = (readiness_check(reporter, store.clone()), warnings(store.clone(), state_io));
+    let ready = readiness_check(reporter, store.clone());
+    let warnings = warnings(store.clone(), state_io);
     let status = status_http::serve_with_warnings(listeners.status, ready, warnings, shutdown.clone());
     track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %credentials.cluster, "datanode started");

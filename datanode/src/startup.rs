@@ -148,7 +148,8 @@ fn start_open(
     opener: &VolumeOpener,
     claims: Claims,
 ) -> Result<PendingOpen, Error> {
-    let (config, queue_bytes) = (config.clone(), options.write_queue_bytes);
+    let config = config.clone();
+    let queue_bytes = options.write_queue_bytes;
     let VolumeOpener { owner, env, open_index } = opener.clone();
     PendingOpen::spawn(env, move |env, accesses| {
         // A volume that is open under two paths would have its replicas discarded as duplicates of themselves.
@@ -181,7 +182,8 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
     // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
     // back.
     let mut duplicates = Vec::new();
-    let (claims, mut failed_opens) = (Claims::default(), Vec::new());
+    let claims = Claims::default();
+    let mut failed_opens = Vec::new();
     let pending =
         configs.iter().enumerate().map(|(number, config)| start_open(number, config, &options, opener, claims.clone()));
     let pending = pending.collect::<Result<Vec<_>, _>>()?;
@@ -244,7 +246,8 @@ impl PendingOpen {
     /// Runs `open` on a new thread, with a disk that records every access so that a hang can be detected.
     fn spawn(env: Env, open: impl FnOnce(&Env, &Arc<IoTracker>) -> OpenResult + Send + 'static) -> Result<Self, Error> {
         let accesses = Arc::new(IoTracker::new(env.clock.clone()));
-        let (env, tracked) = (Env { disk: accesses.wrap(env.disk), ..env }, accesses.clone());
+        let env = Env { disk: accesses.wrap(env.disk), ..env };
+        let tracked = accesses.clone();
         let (sender, result) = mpsc::sync_channel(1);
         // If the open finishes after it has timed out, the send fails and the volume is closed again.
         let thread = std::thread::Builder::new()

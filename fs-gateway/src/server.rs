@@ -113,7 +113,8 @@ async fn start_services(
         _ => None,
     };
     let rpc = bind(&config.rpc_bind).await?;
-    let (ofs, data) = (bind(&config.ofs_bind).await?, bind(&config.data_bind).await?);
+    let ofs = bind(&config.ofs_bind).await?;
+    let data = bind(&config.data_bind).await?;
     let http = bind(&config.http_bind).await?;
     let address = web.as_ref().map(listener::local_address).transpose()?;
     let tls_address = https.as_ref().map(|(https, _)| listener::local_address(https)).transpose()?;
@@ -143,15 +144,19 @@ async fn start_services(
     }
     let gateway = Gateway::new(fs, env, config, &credentials, kerberos, topology);
 
-    let (tasks, drain) = (TaskTracker::new(), gateway.drain.clone());
+    let tasks = TaskTracker::new();
+    let drain = gateway.drain.clone();
     let limited = gateway.clone();
     let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
-    let (updates, initial) = (gateway.config.updates.clone(), gateway.config.limits.rewrite_bandwidth);
+    let updates = gateway.config.updates.clone();
+    let initial = gateway.config.limits.rewrite_bandwidth;
     let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
     tasks.spawn(ozone_client::worker::run(gateway.fs.client().clone(), bandwidth, shutdown.clone()));
-    let (hdfs_closing, expired) = (CancellationToken::new(), CancellationToken::new());
-    let (web_context, context) = ((&gateway, &drain.closing, &expired), (&gateway, &hdfs_closing, &expired));
+    let hdfs_closing = CancellationToken::new();
+    let expired = CancellationToken::new();
+    let web_context = (&gateway, &drain.closing, &expired);
+    let context = (&gateway, &hdfs_closing, &expired);
     let router = webhdfs::router(gateway.clone());
     let listen_web = |listener: TcpListener, certificate: Option<Arc<Certificate>>| {
         let router = router.clone();
@@ -215,8 +220,10 @@ fn listen<F>(
 {
     // LIMIT: further connections replace idle ones, or else wait in the listener's backlog.
     let connections_max = gateway.config.connections_max;
-    let (servers, expired) = (gateway.drain.servers.clone(), expired.clone());
-    let (gateway, connection_shutdown) = (gateway.clone(), shutdown.clone());
+    let servers = gateway.drain.servers.clone();
+    let expired = expired.clone();
+    let gateway = gateway.clone();
+    let connection_shutdown = shutdown.clone();
     let accept_shutdown = shutdown.clone();
     servers.spawn(async move {
         let serve_connection = move |stream, handle| {

@@ -98,7 +98,9 @@ fn shows_names(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<boo
 }
 
 fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), CoreError> {
-    let (mut samples, mut keys, mut bytes) = (Vec::new(), 0.0, 0.0);
+    let mut samples = Vec::new();
+    let mut keys = 0.0;
+    let mut bytes = 0.0;
     let mut split = space::of_deleted_blocks(view)?;
     for entry in view.scan_prefix(bucket::TABLE, &[], Bound::Unbounded)? {
         let (row_key, value) = entry?;
@@ -108,8 +110,10 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
             space::add_bucket(&mut split, &row, &used);
             keys += used.keys as f64;
             bytes += used.bytes as f64;
-            let (used_bytes, names) = (bucket_used_bytes(&row, &used), used.keys.saturating_add(used.directories));
-            let (quota_bytes, quota_names) = (row.quota_bytes, row.quota_names);
+            let used_bytes = bucket_used_bytes(&row, &used);
+            let names = used.keys.saturating_add(used.directories);
+            let quota_bytes = row.quota_bytes;
+            let quota_names = row.quota_names;
             samples.push(Sample { row_key, used_bytes, quota_bytes, names, quota_names });
         }
     }
@@ -145,7 +149,8 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
 /// Reports each bucket of site replication, and the pair of clusters as `/`. A scraper that may not see names gets a
 /// bucket's ID, so that the alerts still work.
 fn report_sites<L: Log>(om: &Om<L>, scraper: Scraper) -> Result<(), CoreError> {
-    let (view, describe) = (om.log.view(), om.site_describer());
+    let view = om.log.view();
+    let describe = om.site_describer();
     let mut all = Vec::from_iter(ClusterRow::get(&view)?.map(|row| ("/".to_owned(), om.describe_cluster(row))));
     for site in Site::all(&view)? {
         let bucket =

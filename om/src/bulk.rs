@@ -139,7 +139,8 @@ fn load(
     let kind = TABLES.iter().find(|(table, _)| *table == key::TABLE).map_or(TableOptions::Rows, |(_, kind)| *kind);
     let files = options.keys.div_ceil(ROWS_PER_FILE);
     let path = |file: u64| dir.join(format!("load-{file:06}"));
-    let (next_file, written) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next_file = AtomicU64::new(0);
+    let written = AtomicU64::new(0);
     let digests = Mutex::new(vec![0; files as usize]);
     let write_files = || -> Result<(), CoreError> {
         loop {

@@ -43,7 +43,8 @@ impl SecretCipher {
     /// Encrypts a secret with the current key.
     pub fn encrypt(&self, plain: &[u8]) -> Result<Bytes, Error> {
         let key = self.keys.current(Purpose::StoredSecret)?;
-        let (mut nonce, mut ciphertext) = ([0; NONCE_LEN], plain.to_vec());
+        let mut nonce = [0; NONCE_LEN];
+        let mut ciphertext = plain.to_vec();
         self.rng.fill(&mut nonce);
         aead_key(key.bytes())
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut ciphertext)

@@ -127,8 +127,10 @@ async fn start_services(
         shutdown.clone(),
     )
     .await?;
-    let (group, close) = (member.group.clone(), member.close().boxed());
-    let (log, members) = (group.clone(), Some(member.service));
+    let group = member.group.clone();
+    let close = member.close().boxed();
+    let log = group.clone();
+    let members = Some(member.service);
     let started = serve(config, credentials, env, listeners, members, log, scm, wakers, Some(close), shutdown).await;
     if started.is_err()
         && let Err(error) = group.close().await

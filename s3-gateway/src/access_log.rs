@@ -94,7 +94,8 @@ impl Buffer {
         if self.size <= BUFFERED_MAX {
             return 0;
         }
-        let (target_size, mut dropped) = (BUFFERED_MAX - EVICTION_SIZE, 0);
+        let target_size = BUFFERED_MAX - EVICTION_SIZE;
+        let mut dropped = 0;
         while self.size > target_size
             && let Some(batch) = self
                 .batches
@@ -202,7 +203,9 @@ impl LogEntry<'_> {
         let month = MONTHS[usize::from(month - 1)];
         let sent = self.bytes_sent.map_or_else(|| "-".to_owned(), |sent| sent.to_string());
         let (signature, auth_type) = authentication_fields(self.auth_method);
-        let (referer, agent, host) = (self.headers.get(0), self.headers.get(1), self.headers.get(2));
+        let referer = self.headers.get(0);
+        let agent = self.headers.get(1);
+        let host = self.headers.get(2);
         writeln!(
             out,
             "{} {} [{day:02}/{month}/{year}:{hour:02}:{minute:02}:{second:02} +0000] {} {} {} {} {} \"{}\" {} {} {sent} - {} {} \"{}\" \"{}\" - - {signature} - {auth_type} {} - - -",
@@ -249,7 +252,9 @@ impl AccessLog {
         });
         if batch.has_failed && (batch.destination != *destination || batch.author.as_ref() != entry.author) {
             batch.author = entry.author.cloned();
-            (batch.destination, batch.has_failed, batch.flush_size) = (destination.clone(), false, FLUSH_SIZE);
+            batch.destination = destination.clone();
+            batch.has_failed = false;
+            batch.flush_size = FLUSH_SIZE;
         }
         let previous_size = batch.text.len();
         entry.write(&mut batch.text);

@@ -88,7 +88,8 @@ pub(crate) fn write_conditions(
     if_match: Option<&str>,
     if_none_match: Option<&str>,
 ) -> Result<Option<om::Conditions>, UnsupportedCondition> {
-    let (if_match, if_none_match) = (if_match.map(str::trim), if_none_match.map(str::trim));
+    let if_match = if_match.map(str::trim);
+    let if_none_match = if_none_match.map(str::trim);
     if (if_match, if_none_match) == (None, None) {
         return Ok(None);
     }
@@ -105,7 +106,8 @@ pub(crate) fn write_conditions(
         // A tag that is not an MD5 cannot match an object that was written through S3.
         Some(tag) => {
             if let Some(ETag::Md5 { md5, parts }) = ETag::parse(tag.strip_prefix("W/").unwrap_or(tag)) {
-                (conditions.unless_md5, conditions.unless_parts) = (Bytes::copy_from_slice(&md5), parts);
+                conditions.unless_md5 = Bytes::copy_from_slice(&md5);
+                conditions.unless_parts = parts;
             }
         }
     }

@@ -55,7 +55,9 @@ pub(crate) async fn accept<B: Backend>(
     let connections_max = gateway.config.connections_max;
     let accept_shutdown = shutdown.clone();
     let serve_connection = move |stream, handle: ConnectionHandle| {
-        let (certificate, gateway, shutdown) = (certificate.clone(), gateway.clone(), shutdown.clone());
+        let certificate = certificate.clone();
+        let gateway = gateway.clone();
+        let shutdown = shutdown.clone();
         handle.count_in(gateway.metrics.connections.clone());
         async move {
             if let Err(error) = serve(stream, handle, certificate, gateway, shutdown).await {
@@ -173,14 +175,15 @@ async fn serve_http1<B: Backend>(
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
-    let (head_timeout, drain_timeout) =
-        (gateway.config.head_timeout.duration(), gateway.config.drain_timeout.duration());
+    let head_timeout = gateway.config.head_timeout.duration();
+    let drain_timeout = gateway.config.drain_timeout.duration();
     let peer = transport.peer;
     let (stream, continue_sender) = ContinueStream::new(transport.stream);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let continue_sender = expects_continue_without_body(&request).then(|| continue_sender.clone());
         let response = Box::pin(exchange::handle_request(gateway.clone(), request, peer, handle.clone()));
-        let (gateway, open) = (gateway.clone(), handle.open_request());
+        let gateway = gateway.clone();
+        let open = handle.open_request();
         async move {
             let mut response = response.await;
             // A rejected request gets no `100 Continue`. Its response closes the connection instead.
@@ -208,17 +211,18 @@ async fn serve_http2<B: Backend>(
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
-    let (idle_timeout, body_timeout, drain_timeout) = (
-        gateway.config.head_timeout.duration(),
-        gateway.config.body_timeout.duration(),
-        gateway.config.drain_timeout.duration(),
-    );
-    let (peer, streams) = (transport.peer, StreamTracker::new());
+    let idle_timeout = gateway.config.head_timeout.duration();
+    let body_timeout = gateway.config.body_timeout.duration();
+    let drain_timeout = gateway.config.drain_timeout.duration();
+    let peer = transport.peer;
+    let streams = StreamTracker::new();
     let builder = http2::builder(gateway.http2_executor.clone());
     let service_streams = streams.clone();
     let service = service_fn(move |request| {
-        let (gateway, stream) = (gateway.clone(), service_streams.open());
-        let (handle, open) = (handle.clone(), handle.open_request());
+        let gateway = gateway.clone();
+        let stream = service_streams.open();
+        let open = handle.open_request();
+        let handle = handle.clone();
         async move {
             let response = exchange::handle_request(gateway, request, peer, handle).await;
             Ok::<_, Infallible>(response.map(|payload| open.until_sent(TrackedBody::new(payload, stream))))

@@ -112,10 +112,12 @@ pub(crate) async fn handle_request<B: Backend>(
     let mut span = Span::root("s3g", || parts.headers.get("traceparent").map(HeaderValue::as_bytes));
     let id = span.request_id().unwrap_or_else(|| gateway.request_ids.next());
     let peer = forwarded.as_ref().map_or(peer, |forwarded| forwarded.peer);
-    let (uri, is_head) = (parts.uri.clone(), parts.method == Method::HEAD);
+    let uri = parts.uri.clone();
+    let is_head = parts.method == Method::HEAD;
     let expects_continue = parts.headers.contains_key(header::EXPECT);
-    let (method, version, logged_headers) =
-        (parts.method.clone(), parts.version, LoggedHeaders::from_headers(&parts.headers));
+    let method = parts.method.clone();
+    let version = parts.version;
+    let logged_headers = LoggedHeaders::from_headers(&parts.headers);
     let cross_origin = CrossOrigin::from_request(&parts.method, &parts.headers);
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
@@ -223,7 +225,8 @@ async fn serve<B: Backend>(
     let mut query = Query::parse(uri.query().unwrap_or_default())?;
     let host = headers.get(header::HOST).map_or(&[][..], HeaderValue::as_bytes);
     if let Some(site) = route::bucket_of_host(host, &gateway.config.website_domains) {
-        (info.bucket, info.is_virtual_hosted) = (BucketName::new(site.as_str()).ok(), true);
+        info.bucket = BucketName::new(site.as_str()).ok();
+        info.is_virtual_hosted = true;
         if method == Method::OPTIONS {
             return gateway
                 .preflight(id, &headers, info.cross_origin.as_ref(), (S3_VOLUME, info.bucket.as_ref()))

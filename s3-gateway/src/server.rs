@@ -131,11 +131,13 @@ async fn start_services(
     let fetch_secret = secret_fetcher(client.clone(), config.request_timeout.duration());
     let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_keys, keyring)?;
 
-    let (tasks, drain) = (TaskTracker::new(), gateway.shutdown.clone());
+    let tasks = TaskTracker::new();
+    let drain = gateway.shutdown.clone();
     let limited = gateway.clone();
     let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
-    let (updates, initial) = (gateway.config.updates.clone(), gateway.config.limits.rewrite_bandwidth);
+    let updates = gateway.config.updates.clone();
+    let initial = gateway.config.limits.rewrite_bandwidth;
     let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
     tasks.spawn(ozone_client::worker::run(gateway.client.clone(), bandwidth, shutdown.clone()));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(crate::site::run(gateway.clone())));

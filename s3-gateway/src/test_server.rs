@@ -66,9 +66,11 @@ impl TestServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let (log, respond) = (requests.clone(), Arc::new(respond));
+        let log = requests.clone();
+        let respond = Arc::new(respond);
         let service = service_fn(move |request: Request<Incoming>| {
-            let (log, respond) = (log.clone(), respond.clone());
+            let log = log.clone();
+            let respond = respond.clone();
             async move {
                 log.lock().push(format!("{} {}", request.method(), request.uri()));
                 let (parts, body) = request.into_parts();

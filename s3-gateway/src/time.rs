@@ -32,8 +32,11 @@ pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
         return None;
     }
     let field = |range: std::ops::Range<usize>| parse_digits(&text[range]).and_then(|number| u8::try_from(number).ok());
-    let (month, day) = (field(4..6)?, field(6..8)?);
-    let (hour, minute, second) = (field(9..11)?, field(11..13)?, field(13..15)?);
+    let month = field(4..6)?;
+    let day = field(6..8)?;
+    let hour = field(9..11)?;
+    let minute = field(11..13)?;
+    let second = field(13..15)?;
     Utc { year: parse_digits(&text[0..4])?, month, day, hour, minute, second, millisecond: 0 }.to_ms()
 }
 
@@ -48,12 +51,15 @@ pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
         let fields: Option<Vec<u64>> = text.split(separator).map(|field| parse_digits(field.as_bytes())).collect();
         fields?.try_into().ok()
     };
-    let ([year, month, day], [hour, minute, second]) = (fields(date, '-')?, fields(time, ':')?);
+    let [year, month, day] = fields(date, '-')?;
+    let [hour, minute, second] = fields(time, ':')?;
     // Clients send microseconds, which are truncated to milliseconds.
     let is_number = !fraction.is_empty() && fraction.bytes().all(|digit| digit.is_ascii_digit());
     let millisecond = parse_digits(format!("{fraction:0<3}").get(..3).filter(|_| is_number)?.as_bytes())? as u16;
     let to_u8 = |field: u64| u8::try_from(field).ok();
-    let (month, day, hour) = (to_u8(month)?, to_u8(day)?, to_u8(hour)?);
+    let month = to_u8(month)?;
+    let day = to_u8(day)?;
+    let hour = to_u8(hour)?;
     let local = Utc { year, month, day, hour, minute: to_u8(minute)?, second: to_u8(second)?, millisecond };
     local.to_ms()?.checked_add_signed(-offset_ms)
 }
@@ -71,7 +77,9 @@ pub(crate) fn parse_http_date(text: &[u8]) -> Option<u64> {
     };
     let parse_u8 = |field: &str| parse_digits(field.as_bytes()).and_then(|number| u8::try_from(number).ok());
     let mut time_fields = time.split(':').map(|field| parse_u8(field).filter(|_| field.len() == 2));
-    let (hour, minute, second) = (time_fields.next()??, time_fields.next()??, time_fields.next()??);
+    let hour = time_fields.next()??;
+    let minute = time_fields.next()??;
+    let second = time_fields.next()??;
     let month = 1 + MONTHS.iter().position(|name| name.eq_ignore_ascii_case(month))? as u8;
     let year = match (year.len(), parse_digits(year.as_bytes())?) {
         (4, year) => year,

@@ -59,7 +59,8 @@ fn ingest(
     if Sequence::Container.last(store).map_err(storage_error)? != 0 {
         return Err(Error::invalid("cannot bulk-load containers into an SCM that already has containers"));
     }
-    let (mut digest, mut files) = (0_u64, Vec::new());
+    let mut digest = 0_u64;
+    let mut files = Vec::new();
     let ids = (1..=count).filter_map(ContainerId::new);
     let mut rows = ids.map(|id| {
         let container = make_container(id);

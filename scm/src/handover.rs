@@ -146,7 +146,8 @@ impl Checker<'_> {
     }
 
     fn reaches_everything(&self) -> Result<bool> {
-        let (own, removed) = (reach(self.scm, Some(self.term)), self.scm.removed_datanodes()?);
+        let own = reach(self.scm, Some(self.term));
+        let removed = self.scm.removed_datanodes()?;
         let registered = node::all(&self.scm.log.view()).map_err(storage_error)?;
         let expected = registered.iter().filter(|node| !removed.contains(&node.id)).count();
         Ok(own.om_leader && own.datanodes as usize >= expected)

@@ -108,11 +108,13 @@ fn collect_containers(scm: &Scm) {
 }
 
 fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
-    let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
+    let view = scm.log.view();
+    let removed = scm.removed_datanodes()?;
     let mut nodes = node::all(&view).map_err(storage_error)?;
     nodes.retain(|node| !removed.contains(&node.id));
     let states: BTreeMap<_, _> = operational_state::all(&view).map_err(storage_error)?.into_iter().collect();
-    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
     // A datanode that has not connected since this process started has been silent for at least that long.
     let absent = node_health::health(now.saturating_sub(scm.started), &timeouts).max(NodeHealth::Stale);
     let observations: Vec<(NodeHealth, Vec<DiskVolumeReport>)> = {
@@ -134,7 +136,8 @@ fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
     let mut counted = Vec::new();
     for (node, &(health, ref volumes)) in nodes.iter().zip(&observations) {
         let state = states.get(&node.id).copied().unwrap_or_default();
-        let (id, address) = (node.id.to_string(), format!("{}:{}", node.host, node.data_port));
+        let id = node.id.to_string();
+        let address = format!("{}:{}", node.host, node.data_port);
         gauge!("ozone_scm_datanode_up", "id" => id, "address" => address, "state" => state.name())
             .set(u8::from(health == NodeHealth::Healthy));
         // A datanode that is briefly down or in maintenance still counts, so that a restart does not look like a trend.

@@ -359,7 +359,8 @@ impl Scm {
 
     /// Returns the datanodes that the cluster counts on, up or down: the registered ones that were not removed.
     pub(crate) fn installed_datanodes(&self) -> Result<Vec<Node>> {
-        let (mut nodes, removed) = (self.registered_datanodes()?, self.removed_datanodes()?);
+        let mut nodes = self.registered_datanodes()?;
+        let removed = self.removed_datanodes()?;
         nodes.retain(|node| !removed.contains(&node.id));
         Ok(nodes)
     }

@@ -112,8 +112,10 @@ pub(crate) async fn open(
         shutdown.clone(),
     )
     .await?;
-    let (group, close) = (member.group.clone(), Box::pin(member.close()));
-    let (log, members) = (Arc::new(group.clone()), Some(member.service));
+    let group = member.group.clone();
+    let close = Box::pin(member.close());
+    let log = Arc::new(group.clone());
+    let members = Some(member.service);
     match serve(config, credentials, env, listeners, members, log, wakeups, Some(close), shutdown).await {
         Ok(served) => Ok(served),
         Err(error) => {
@@ -173,7 +175,8 @@ async fn open_member_on(
     stopped: CancellationToken,
 ) -> Result<Member<ScmExecutor>> {
     let on_hint = move |hint| wakeups.apply_hint(hint);
-    let (member, store) = (member_config(config, address), Arc::new(store_options(config)));
+    let member = member_config(config, address);
+    let store = Arc::new(store_options(config));
     Member::open_on(listener, member, credentials.clone(), env, store, ScmExecutor, on_hint, stopped).await
 }
 

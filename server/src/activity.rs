@@ -51,12 +51,15 @@ pub(crate) fn report_activity(
     let has_scm = !addresses.is_empty();
     let scm = has_scm.then(|| Scm::connect(addresses, credentials, env.clone())).transpose()?;
     let (host, following) = crate::host_report::reporter(role, port, settings, credentials, env);
-    let (clock, (found, full_disks)) = (env.clock.clone(), watch::channel(Vec::new()));
+    let clock = env.clock.clone();
+    let (found, full_disks) = watch::channel(Vec::new());
     let watching = WrittenPaths::of(role, settings).watch(env.clone(), found);
     let reporting = async move {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut since, mut watcher, mut alerts) = (clock.boot(), AlertWatcher::default(), Vec::new());
+        let mut since = clock.boot();
+        let mut watcher = AlertWatcher::default();
+        let mut alerts = Vec::new();
         for number in 0_u64.. {
             interval.tick().await;
             let full_disks = full_disks.borrow().clone();
@@ -125,8 +128,8 @@ impl AlertWatcher {
     }
 
     fn check_notifications(&mut self, metrics: &str, now: Duration) -> Vec<RoleAlert> {
-        let (queued, dropped) =
-            (total(metrics, "ozone_om_events_queued"), total(metrics, "ozone_om_events_dropped_total"));
+        let queued = total(metrics, "ozone_om_events_queued");
+        let dropped = total(metrics, "ozone_om_events_dropped_total");
         let stuck = self.queued.filter(|(before, _)| *before > 0.0 && queued >= *before);
         let stuck_since = stuck.map_or(now, |(_, since)| since);
         self.queued = Some((queued, stuck_since));

@@ -20,7 +20,8 @@ pub(crate) struct WrittenPaths(Vec<(&'static str, PathBuf)>);
 
 impl WrittenPaths {
     pub fn of(role: Role, settings: &Settings) -> Self {
-        let (telemetry, backup) = (&settings.telemetry, &settings.backup);
+        let telemetry = &settings.telemetry;
+        let backup = &settings.backup;
         let directory = |file: &Path| file.parent().map(Path::to_owned);
         let default_audit = || settings.default_audit_file(role).ok().filter(|_| !telemetry.audit_to_log);
         let has_backups = matches!(role, Role::Scm(_)) && backup.is_scheduled() && backup.has_directory_target();

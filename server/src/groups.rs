@@ -81,7 +81,8 @@ impl Groups<'_> {
                 }
             };
             if leader(&group).is_some_and(|leader| leader.id == group.responder) {
-                let (mut members, own) = (Members::default(), [1, 2, 3].map(|it| self.address(role.with_number(it))));
+                let mut members = Members::default();
+                let own = [1, 2, 3].map(|it| self.address(role.with_number(it)));
                 for member in group.members {
                     match (1..).zip(&own).find(|(_, address)| **address == member.address) {
                         Some((pair, _)) => members.own.push((pair, member)),
@@ -95,7 +96,8 @@ impl Groups<'_> {
     }
 
     pub async fn send(&self, role: Role, addresses: Vec<String>, command: Command) -> Result<Group> {
-        let ((client, context), command) = (self.connect(role, addresses)?, GroupCommand { command: Some(command) });
+        let (client, context) = self.connect(role, addresses)?;
+        let command = GroupCommand { command: Some(command) };
         let group = match role {
             Role::Om(_) => client.om_group(&context, command).await,
             _ => client.scm()?.group(&context, command).await,

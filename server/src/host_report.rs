@@ -66,7 +66,8 @@ impl Setup {
         loop {
             // As in `ozone server`, a reload changes only the disks.
             let latest = settings.updates.latest();
-            let (settings, env) = (settings.with_disks_of(latest.as_deref().unwrap_or(&settings)), env.clone());
+            let settings = settings.with_disks_of(latest.as_deref().unwrap_or(&settings));
+            let env = env.clone();
             match tokio::task::spawn_blocking(move || Self::of(role, &settings, &env)).await {
                 Ok(setup) => drop(current.send_replace(setup)),
                 Err(error) => return tracing::warn!(%error, "stopped checking the host's roles and disks"),
@@ -107,7 +108,8 @@ pub(crate) fn reporter(
         }),
         ..HostReport::default()
     };
-    let (membership, (sender, setup)) = (credentials.membership().clone(), watch::channel(Setup::default()));
+    let membership = credentials.membership().clone();
+    let (sender, setup) = watch::channel(Setup::default());
     let watching = settings.is_supervised.then(|| Setup::watch(role, settings.clone(), env.clone(), sender));
     let current = move || {
         let Setup { planned, unused_disks } = setup.borrow().clone();

@@ -112,7 +112,8 @@ pub(crate) fn introduce(scms: &[String], settings: &Settings, env: &Env) -> ozon
         let mut is_changed = false;
         for (group, members) in [(&mut contents.om, &oms[..]), (&mut contents.scm, scms)] {
             if !group.configured.is_empty() && members.iter().any(|member| !group.configured.contains(member)) {
-                (group.members, is_changed) = (members.to_vec(), true);
+                group.members = members.to_vec();
+                is_changed = true;
                 group.members.sort_unstable();
             }
         }
@@ -179,7 +180,8 @@ impl KnownManagers {
             Role::Om(_) => settings.om.members.clone(),
             Role::Scm(_) | Role::Datanode(_) => Vec::new(),
         };
-        let (om, scm) = (Group::restore(&stored.om, oms), Group::restore(&stored.scm, settings.scm_addresses(role)));
+        let om = Group::restore(&stored.om, oms);
+        let scm = Group::restore(&stored.scm, settings.scm_addresses(role));
         Self { role, path, env: env.clone(), contents: Contents { om, scm } }
     }
 
@@ -222,7 +224,8 @@ impl KnownManagers {
         let lists = credentials.membership();
         // An OM is no client of its own group. Without certificates, its file is lost together with its state.
         let is_om = matches!(self.role, Role::Om(_)) && credentials.tls().is_some();
-        let (mut om, mut scm) = (if is_om { &lists.published } else { &lists.om }.subscribe(), lists.scm.subscribe());
+        let mut om = if is_om { &lists.published } else { &lists.om }.subscribe();
+        let mut scm = lists.scm.subscribe();
         loop {
             let mut contents = self.contents.clone();
             contents.om.update(&mut om);
@@ -248,7 +251,9 @@ impl KnownManagers {
     }
 
     async fn write(&self, contents: &Contents) -> std::io::Result<()> {
-        let (disk, path, contents) = (self.env.disk.clone(), self.path.clone(), contents.clone());
+        let disk = self.env.disk.clone();
+        let path = self.path.clone();
+        let contents = contents.clone();
         tokio::task::spawn_blocking(move || contents.write(&*disk, &path)).await?
     }
 }

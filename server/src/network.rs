@@ -45,7 +45,8 @@ fn normalize(host: &str) -> String {
 
 /// Returns whether two names are equal, or one is the other with a domain appended.
 fn is_same_name(one: &str, other: &str) -> bool {
-    let (one, other) = (normalize(one), normalize(other));
+    let one = normalize(one);
+    let other = normalize(other);
     let extends = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|domain| domain.starts_with('.'));
     let are_names = parse_ip(&one).is_none() && parse_ip(&other).is_none();
     one == other || are_names && (extends(&one, &other) || extends(&other, &one))

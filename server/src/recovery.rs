@@ -90,7 +90,8 @@ impl Rejoining {
         if settings.cluster.managers.is_empty() || !settings.uses_certificates() {
             return Ok(None);
         }
-        let (config, credentials) = (settings.for_role(scm).scm, credentials_of(scm, settings, env).await?);
+        let config = settings.for_role(scm).scm;
+        let credentials = credentials_of(scm, settings, env).await?;
         let invited = ozone_scm::invite_managers(&config, members, &credentials, env).await.map_err(failed(scm))?;
         Ok(invited.map(|(hosts, token)| Self { hosts, address: config.advertised_address(), token }))
     }
@@ -107,7 +108,9 @@ struct Survivor {
 impl Survivor {
     /// Returns the one of this host's members of a group that has the latest entry. Adds the others' errors to `notes`.
     async fn select(group: Role, settings: &Settings, env: &Env, notes: &mut Vec<String>) -> Result<Self, Error> {
-        let (members, mut found, mut errors) = (live_members(group, settings, env)?, Vec::new(), Vec::new());
+        let members = live_members(group, settings, env)?;
+        let mut found = Vec::new();
+        let mut errors = Vec::new();
         for &role in &members {
             let config = member_config(role, settings, env);
             // The member of a replaced disk has neither files nor credentials.
@@ -153,7 +156,9 @@ impl<'a> Recovery<'a> {
     /// Returns [`Error::Role`] otherwise, and [`Error::Host`] if there is nothing to recover.
     pub async fn check(role: Option<Role>, settings: &'a Settings, env: &'a Env) -> Result<Self, Error> {
         let hosted = || [Role::Om(1), SCM].into_iter().filter(|group| settings.roles().contains(group)).collect();
-        let (mut survivors, mut notes, mut effects) = (Vec::new(), Vec::new(), Vec::new());
+        let mut survivors = Vec::new();
+        let mut notes = Vec::new();
+        let mut effects = Vec::new();
         for group in role.map_or_else(hosted, |role| vec![role]) {
             let survivor = Survivor::select(group, settings, env, &mut notes).await?;
             let Survivor { config, credentials, progress, .. } = &survivor;
@@ -164,7 +169,8 @@ impl<'a> Recovery<'a> {
                 continue;
             }
             recovery::require_stopped_group(config, credentials, env).await.map_err(failed(group))?;
-            let (directory, last) = (config.dir.display(), progress.last);
+            let directory = config.dir.display();
+            let last = progress.last;
             effects.push(format!("`{directory}`, whose last entry is {last}, the only member of the {group} group"));
             let others = siblings(survivor.role, settings, env)?;
             survivors.push((survivor, others));
@@ -188,7 +194,9 @@ impl<'a> Recovery<'a> {
     /// # Errors
     /// Returns [`Error::Role`] if a member's files are corrupt or cannot be written.
     pub async fn run(self) -> Result<Option<Rejoining>, Error> {
-        let (settings, env, mut rejoining) = (self.settings, self.env, None);
+        let settings = self.settings;
+        let env = self.env;
+        let mut rejoining = None;
         for (Survivor { role, config, credentials, .. }, others) in self.survivors {
             let members = recovery::known_members(&config, env).map_err(failed(role))?;
             // ORDER: the new generation comes first, so that a repeated call selects the same member.
@@ -256,7 +264,8 @@ impl<'a> Rebuild<'a> {
     /// Returns [`Error::Role`] if a file cannot be written.
     pub async fn run(self) -> Result<String, Error> {
         let Self { settings, env, scm, reseed, .. } = self;
-        let (config, own) = (member_config(scm, settings, env), settings.for_role(scm).scm);
+        let config = member_config(scm, settings, env);
+        let own = settings.for_role(scm).scm;
         let has_new_root = reseed.as_ref().is_some_and(Reseed::replaces_root);
         if let Some(reseed) = reseed {
             reseed.apply(&format!("before-recovery-{}", env.clock.now_ms())).map_err(failed(SCM))?;
@@ -333,7 +342,10 @@ impl<'a> Rejoin<'a> {
             None => settings.roles().into_iter().filter(is_live_manager).collect(),
         };
         let examined = join_all(roles.iter().map(|member| standing(*member, role.is_some(), settings, env))).await;
-        let (mut members, mut notes, mut errors, mut may_lose_changes) = (Vec::new(), Vec::new(), Vec::new(), false);
+        let mut members = Vec::new();
+        let mut notes = Vec::new();
+        let mut errors = Vec::new();
+        let mut may_lose_changes = false;
         for (role, examined) in roles.into_iter().zip(examined) {
             may_lose_changes |= matches!(examined, Ok(Standing::Abandoned));
             match examined {

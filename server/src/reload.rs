@@ -75,7 +75,8 @@ impl Hangups {
         roles: Vec<Role>,
         load: impl Fn() -> Result<Settings, Error> + Send + Sync + 'static,
     ) -> Result<(), Error> {
-        let (mut reloader, load) = (Reloader::attach(settings, roles)?, Arc::new(load));
+        let mut reloader = Reloader::attach(settings, roles)?;
+        let load = Arc::new(load);
         tokio::spawn(async move {
             while self.next().await.is_some() {
                 let load = load.clone();

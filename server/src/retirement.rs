@@ -28,14 +28,16 @@ const HOSTS: usize = 3;
 /// Makes a member of the first pair ask for its place back, because it is removed if its disk fails during the growth.
 pub(crate) fn let_first_pair_rejoin(role: Role, settings: &mut Settings) {
     if role.number() == 1 && settings.om.beginning == StartMode::Join && !settings.extra_pairs().is_empty() {
-        (settings.om.beginning, settings.scm.beginning) = (StartMode::Rejoin, StartMode::Rejoin);
+        settings.om.beginning = StartMode::Rejoin;
+        settings.scm.beginning = StartMode::Rejoin;
     }
 }
 
 /// Returns once this host has no extra pairs. `current` yields the settings with the current layout. The caller's
 /// runtime must allow blocking.
 pub async fn retire_extra_pairs(current: impl Fn() -> Arc<Settings>, env: Env) {
-    let (warnings, mut is_due) = (RateLimit::every_ms(60_000), !current().extra_pairs().is_empty());
+    let warnings = RateLimit::every_ms(60_000);
+    let mut is_due = !current().extra_pairs().is_empty();
     while is_due {
         tokio::time::sleep(INTERVAL).await;
         let settings = current();
@@ -80,7 +82,9 @@ fn select_pair(groups: &[Members], extra: &[u32], has_first_disk: bool) -> Optio
 impl Groups<'_> {
     /// Takes the steps that are due. Returns whether no member of another pair than the kept one is left.
     async fn retire(&self) -> Result<bool> {
-        let (settings, env, extra) = (self.settings, self.env, self.settings.extra_pairs());
+        let settings = self.settings;
+        let env = self.env;
+        let extra = self.settings.extra_pairs();
         if !block_in_place(|| self.knows_enough_hosts()) {
             return Ok(extra.is_empty());
         }

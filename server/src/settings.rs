@@ -172,7 +172,8 @@ pub struct ClientConfig {
 
 impl Default for ClientConfig {
     fn default() -> Self {
-        let (om_addresses, scm_addresses) = (vec!["127.0.0.1:9862".into()], vec!["127.0.0.1:9860".into()]);
+        let om_addresses = vec!["127.0.0.1:9862".into()];
+        let scm_addresses = vec!["127.0.0.1:9860".into()];
         Self { om_addresses, scm_addresses, service_ids: Vec::new(), ca_file: None, tuning: Tuning::default() }
     }
 }
@@ -358,7 +359,8 @@ impl Settings {
     /// joins its group. Otherwise it fails to start, because its disk may just not be mounted.
     pub fn set_bootstrap(&mut self, bootstrap: bool) {
         let beginning = if bootstrap { StartMode::Join } else { StartMode::RequireExisting };
-        (self.om.beginning, self.scm.beginning) = (beginning, beginning);
+        self.om.beginning = beginning;
+        self.scm.beginning = beginning;
     }
 
     /// Validates every section.

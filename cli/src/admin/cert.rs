@@ -92,7 +92,8 @@ impl Command {
             confirm(&format!("This locks `{}` out of the cluster, and cannot be undone", render::name(id.as_bytes())))?;
         }
         cluster.run(Manager::Scm, None, async |connection| {
-            let (client, context) = (connection.client.scm()?, connection.context());
+            let client = connection.client.scm()?;
+            let context = connection.context();
             match self {
                 Self::List { role } => {
                     let mut list = list(&connection, "").await?;
@@ -171,7 +172,8 @@ pub(super) async fn renew(connection: &Connection, directory: &Path) -> Result<C
     if read_directory(directory)?.subject().is_none_or(|subject| subject.role != CertificateRole::Admin) {
         return Err(Usage(format!("`{}` belongs to a node, which renews by itself", directory.display())).into());
     }
-    let (client, key) = (connection.client.scm()?, PrivateKey::generate()?);
+    let client = connection.client.scm()?;
+    let key = PrivateKey::generate()?;
     let request = scm::RenewCertificate { signing_request: key.signing_request()?.into(), sibling: String::new() };
     let issued = client.renew_certificate(&connection.context(), request).await?;
     let certificate = ozone_server::as_owner(directory, || store(directory, &key, &issued))??;
@@ -191,7 +193,8 @@ fn store(directory: &Path, key: &PrivateKey, issued: &scm::IssuedCertificate) ->
 }
 
 fn show_stored(output: Output, certificate: &Certificate, directory: &Path) -> Result<()> {
-    let (id, json) = (certificate.subject()?.id, CertificateJson::from(certificate));
+    let id = certificate.subject()?.id;
+    let json = CertificateJson::from(certificate);
     let text =
         format!("Wrote the certificate of `{id}` to `{}`. It expires at {}.", directory.display(), json.not_after);
     Ok(output.show(&json, || text)?)
@@ -280,7 +283,8 @@ impl Entry {
 
     fn row(&self) -> Vec<String> {
         let expires = self.certificate.as_ref().map_or("-", |certificate| &certificate.not_after);
-        let (last_seen, root) = (self.last_seen.as_deref().unwrap_or("-"), self.root.as_deref().map_or("-", short));
+        let last_seen = self.last_seen.as_deref().unwrap_or("-");
+        let root = self.root.as_deref().map_or("-", short);
         let cells: [&str; 6] = [&self.id, &self.role, &self.state, expires, last_seen, root];
         cells.map(str::to_owned).to_vec()
     }

@@ -283,8 +283,8 @@ pub(super) async fn fetch_page(
     filter: &ReplicationFilter,
 ) -> Result<ContainerList> {
     let state = state.and_then(|state| state.to_possible_value()).map(|name| name.get_name().to_owned());
-    let (r#type, replication) =
-        (filter.kind.clone().unwrap_or_default(), filter.replication.clone().unwrap_or_default());
+    let r#type = filter.kind.clone().unwrap_or_default();
+    let replication = filter.replication.clone().unwrap_or_default();
     let request = ListContainers { after, limit, state: state.unwrap_or_default(), r#type, replication };
     Ok(connection.client.scm()?.list_containers(&connection.context(), request).await?)
 }
@@ -302,7 +302,8 @@ async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Resul
         let limit = remaining.min(u64::from(LIST_LIMIT_MAX)) as u32;
         let page = fetch_page(connection, after, limit, args.state, &args.of).await?;
         remaining -= remaining.min(page.containers.len() as u64);
-        (after, more) = (page.last_seen, page.truncated);
+        after = page.last_seen;
+        more = page.truncated;
         if output.json {
             if first {
                 json.begin(&mut out)?;
@@ -388,7 +389,8 @@ async fn report(connection: &Connection, output: Output) -> Result<()> {
         return Ok(output.line(ozone::report(&status, &stats(&status), now_ms).trim_end())?);
     }
     let ozone = ozone::report_fields(&status, now_ms);
-    let (counts, stats) = (format_counts(&status), stats(&status).into());
+    let counts = format_counts(&status);
+    let stats = stats(&status).into();
     let worst = status.worst.into_iter().map(|container| UnhealthyContainerJson {
         id: container.container,
         health: container.health,

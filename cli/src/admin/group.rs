@@ -141,7 +141,8 @@ fn choose_successor(group: &Group) -> Result<u64> {
 pub(super) async fn transfer(send: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
     let mut group = send(GroupRequest::Transfer(to)).await?;
     let started = Instant::now();
-    let (mut requested_at, mut refusal) = (started, None);
+    let mut requested_at = started;
+    let mut refusal = None;
     while !group.members.iter().any(|member| member.id == to && member.leader) {
         if started.elapsed() > TRANSFER_TIMEOUT {
             bail!(

@@ -88,7 +88,8 @@ struct KeyJson<'a> {
 
 impl<'a> From<&'a KeyInfo> for KeyJson<'a> {
     fn from(key: &'a KeyInfo) -> Self {
-        let (since, drop_at) = (render::time(key.since_ms), (key.drop_ms != 0).then(|| render::time(key.drop_ms)));
+        let since = render::time(key.since_ms);
+        let drop_at = (key.drop_ms != 0).then(|| render::time(key.drop_ms));
         Self { purpose: &key.purpose, id: key.id, state: &key.state, since, drop_at }
     }
 }

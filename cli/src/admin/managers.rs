@@ -90,7 +90,8 @@ impl Om {
                 return Ok(output.show(&shards, || format!("{} (map version {})\n", shards.shards, shards.version))?);
             }
             if let Self::StrictAccess { enable, .. } = self {
-                let (client, context) = (&connection.client, connection.context());
+                let client = &connection.client;
+                let context = connection.context();
                 let om::StrictAccess { enabled, level, highest_level } = match enable {
                     true => client.enable_strict_access(&context, om::EnableStrictAccess {}).await?,
                     false => client.strict_access(&context, om::GetStrictAccess {}).await?,

@@ -206,7 +206,8 @@ impl<'a> Entity<'a> {
     async fn buckets(&self, volume: &str) -> Result<Vec<om::BucketInfo>> {
         let mut buckets = Vec::new();
         loop {
-            let (volume, start_after) = (volume.to_owned(), buckets.last().map(bucket_name).unwrap_or_default());
+            let volume = volume.to_owned();
+            let start_after = buckets.last().map(bucket_name).unwrap_or_default();
             let request = om::ListBuckets { volume, start_after, limit: LIST_LIMIT_MAX, ..Default::default() };
             let page = self.connection.client.list_buckets(&self.connection.context(), request).await?;
             buckets.extend(page.buckets);
@@ -219,10 +220,13 @@ impl<'a> Entity<'a> {
     async fn summary(&self) -> Result<(Value, String)> {
         let (volumes, buckets, directories) = match self.kind {
             Kind::Root | Kind::Volume => {
-                let (volumes, mut buckets, mut directories) = (self.volumes().await?, 0, 0);
+                let volumes = self.volumes().await?;
+                let mut buckets = 0;
+                let mut directories = 0;
                 for volume in &volumes {
                     for bucket in self.buckets(volume).await? {
-                        (buckets, directories) = (buckets + 1, directories + bucket.directory_count);
+                        buckets = buckets + 1;
+                        directories = directories + bucket.directory_count;
                     }
                 }
                 ((self.kind == Kind::Root).then_some(volumes.len() as u64), Some(buckets), Some(directories))
@@ -232,7 +236,8 @@ impl<'a> Entity<'a> {
             Kind::Directory => (None, None, self.directory().await?.map(|own| own.directories.saturating_sub(1))),
             Kind::Key => (None, None, None),
         };
-        let (mut counts, mut text) = (Map::new(), format!("Entity Type : {}\n", json!(self.kind)));
+        let mut counts = Map::new();
+        let mut text = format!("Entity Type : {}\n", json!(self.kind));
         for (field, label, count) in [
             ("numVolume", "Volumes", volumes),
             ("numBucket", "Buckets", buckets),
@@ -291,7 +296,8 @@ impl<'a> Entity<'a> {
         }
         let mut next = (query_each || (options.file && in_bucket)).then(bytes::Bytes::new);
         while let Some(start_after) = next.take() {
-            let (mut scopes, own) = (Vec::new(), || self.scope.clone());
+            let mut scopes = Vec::new();
+            let own = || self.scope.clone();
             let relative = |path: &[u8]| path.strip_prefix(&self.scope.prefix[..]).unwrap_or(path).to_vec();
             if self.kind == Kind::Root {
                 for volume in self.volumes().await? {
@@ -303,7 +309,9 @@ impl<'a> Entity<'a> {
                     scopes.push((bucket.clone().into_bytes(), om::GetUsage { bucket, ..own() }));
                 }
             } else {
-                let (bucket, prefix, limit) = (self.bucket(), own().prefix, LIST_LIMIT_MAX);
+                let bucket = self.bucket();
+                let prefix = own().prefix;
+                let limit = LIST_LIMIT_MAX;
                 let request = om::ListKeys { bucket, prefix, delimiter: "/".into(), start_after, limit, brief: false };
                 let page = self.connection.client.list_keys(&self.connection.context(), request).await?;
                 for key in page.keys.iter().filter(|key| options.file && !key.key.ends_with(b"/")) {
@@ -326,7 +334,8 @@ impl<'a> Entity<'a> {
     }
 
     async fn du(&self, options: &DuOptions) -> Result<(Value, String)> {
-        let ((children, direct), totals) = (self.children(options).await?, self.totals());
+        let (children, direct) = self.children(options).await?;
+        let totals = self.totals();
         let mut text = String::new();
         if !options.no_header {
             text = format!("Path : {}\nTotal Size : {}\n", render::name(self.path.as_bytes()), size(totals.bytes));

@@ -110,7 +110,8 @@ impl List {
                 bucket.is_some() || name.as_str() == address.volume
             }) && key.as_ref().is_none_or(|key| file.path.starts_with(key.as_bytes()))
         };
-        let (mut files, (mut bucket_after, mut lease_after)) = (Vec::new(), self.start.unwrap_or_default());
+        let mut files = Vec::new();
+        let (mut bucket_after, mut lease_after) = self.start.unwrap_or_default();
         while files.len() <= self.limit as usize {
             let request =
                 om::ListOpenFiles { bucket: bucket.clone(), bucket_after, lease_after, limit: LIST_LIMIT_MAX };

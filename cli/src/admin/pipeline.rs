@@ -82,10 +82,13 @@ impl Pipeline {
 
 /// Returns the pipelines of the open containers that match `filter`.
 pub(super) async fn fetch(connection: &Connection, filter: &ReplicationFilter) -> Result<Vec<Pipeline>> {
-    let (mut found, mut after, mut more) = (BTreeMap::<_, Pipeline>::new(), 0, true);
+    let mut found = BTreeMap::<_, Pipeline>::new();
+    let mut after = 0;
+    let mut more = true;
     while more {
         let page = container::fetch_page(connection, after, LIST_LIMIT_MAX, Some(State::Open), filter).await?;
-        (after, more) = (page.last_seen, page.truncated);
+        after = page.last_seen;
+        more = page.truncated;
         for container in &page.containers {
             let pipeline = Pipeline::of(container);
             let entry = found.entry((pipeline.replication.clone(), pipeline.nodes.clone()));

@@ -26,8 +26,10 @@ pub struct Prune {
 impl Prune {
     /// Runs the command.
     pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
-        let (scm, context) = (connection.client.scm()?, || connection.context());
-        let (candidates, mut ids) = (Candidates::list(scm, context).await?, Vec::new());
+        let scm = connection.client.scm()?;
+        let context = || connection.context();
+        let candidates = Candidates::list(scm, context).await?;
+        let mut ids = Vec::new();
         let mut kept = BTreeSet::from_iter(candidates.ids());
         if !candidates.is_empty() {
             let checked = fsck::check(connection, candidates.check_request()).await?;

@@ -58,7 +58,8 @@ impl StatusArgs {
     }
 
     async fn show(&self, connection: &Connection, output: Output) -> Result<Level> {
-        let (mut gatherer, clock) = (Gatherer::new(connection.client.clone()), Env::system().clock);
+        let mut gatherer = Gatherer::new(connection.client.clone());
+        let clock = Env::system().clock;
         loop {
             let status = assess(&gatherer.gather(&connection.context(), clock.now_ms()).await);
             let Some(interval) = self.watch else {
@@ -87,7 +88,8 @@ fn describe(status: &Status) -> String {
     let mut rows = Vec::new();
     rows.extend(status.repair.as_ref().map(|repair| describe_repair(repair, status.time.0)).unwrap_or_default());
     for drain in &status.drains {
-        let (left, peak) = (drain.containers_left, count(drain.containers_at_peak.into(), "container"));
+        let left = drain.containers_left;
+        let peak = count(drain.containers_at_peak.into(), "container");
         let operation = drain.operation.to_lowercase().replace('_', " ");
         let bytes = render::bytes(drain.bytes_left);
         rows.push(("Drain", format!("{} is {operation}: {left} of {peak} left ({bytes})", drain.address)));
@@ -124,7 +126,8 @@ fn describe(status: &Status) -> String {
             (all.dead, "dead"),
             (all.out_of_service, "out of service"),
         ]);
-        let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed or missing")]));
+        let disks = count(all.disks, "disk");
+        let failed = nonzero(&[(all.failed_disks, "failed or missing")]);
         format!("{} of {} healthy{others}; {disks}{failed}", all.healthy - all.without_disk, all.total)
     });
     rows.push(("Datanodes", datanodes.unwrap_or_else(unknown)));

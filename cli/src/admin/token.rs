@@ -57,10 +57,12 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         cluster.run(Manager::Scm, None, async |connection| {
-            let (scm, context) = (connection.client.scm()?, connection.context());
+            let scm = connection.client.scm()?;
+            let context = connection.context();
             match self {
                 Self::Create { role, ttl, uses, id } => {
-                    let (name, id) = (role.name().to_owned(), id.unwrap_or_default());
+                    let name = role.name().to_owned();
+                    let id = id.unwrap_or_default();
                     let request = CreateJoinToken { role: name, ttl_ms: ttl.as_millis(), uses, id };
                     let created = scm.create_join_token(&context, request).await?;
                     let mut addresses = created.scm_addresses;
@@ -114,14 +116,16 @@ struct TokenJson {
 
 impl From<JoinTokenInfo> for TokenJson {
     fn from(JoinTokenInfo { name, role, id, expires_ms, uses, used, created_by, state }: JoinTokenInfo) -> Self {
-        let (id, expires) = (Some(id).filter(|id| !id.is_empty()), render::time(expires_ms));
+        let id = Some(id).filter(|id| !id.is_empty());
+        let expires = render::time(expires_ms);
         Self { token: None, command: None, name, role, id, state, uses, used, expires, created_by }
     }
 }
 
 impl TokenJson {
     fn row(&self) -> Vec<String> {
-        let (id, used) = (self.id.as_deref().unwrap_or("-"), format!("{}/{}", self.used, self.uses));
+        let id = self.id.as_deref().unwrap_or("-");
+        let used = format!("{}/{}", self.used, self.uses);
         let cells: [&str; 7] = [&self.name, &self.role, id, &self.state, &used, &self.expires, &self.created_by];
         cells.map(str::to_owned).to_vec()
     }

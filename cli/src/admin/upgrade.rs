@@ -103,7 +103,8 @@ impl Status {
     }
 
     fn new(scm: &Group, om: &Group, datanodes: &[NodeInfo], roles: &[ActiveRole]) -> Self {
-        let (mut nodes, mut layouts) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut layouts = Vec::new();
         for (role, group) in [("scm", scm), ("om", om)] {
             layouts.push(Layout { role, current: group.layout, supported: group.layout_known });
             nodes.extend(group.members.iter().map(|member| Node {

@@ -123,7 +123,8 @@ fn describe_for_fs(command: &str, error: &anyhow::Error) -> (String, u8) {
 pub fn describe_usage(command: &[&str], error: &clap::Error, help: impl FnOnce() -> String) -> Option<(String, u8)> {
     let tool = Tool::of(command).filter(|_| error.use_stderr())?;
     let context = |kind| render::name(error.get(kind).map(ToString::to_string).unwrap_or_default().as_bytes());
-    let (argument, value) = (context(ContextKind::InvalidArg), context(ContextKind::InvalidValue));
+    let argument = context(ContextKind::InvalidArg);
+    let value = context(ContextKind::InvalidValue);
     let reason = error.source().map_or_else(
         || format!("expected one of {}", context(ContextKind::ValidValue)),
         |source| render::name(source.to_string().as_bytes()),

@@ -37,7 +37,9 @@ pub fn found(count: usize) -> Option<String> {
 /// Formats the lines of `ls`, each from its mode, replication, owner, group, size, and its time and path.
 pub fn listing(rows: &[[String; 6]]) -> impl Iterator<Item = String> {
     let width = |column: usize, min| rows.iter().map(|row| row[column].chars().count()).fold(min, usize::max);
-    let (owners, groups, sizes) = (width(2, 0), width(3, 0), width(4, 10));
+    let owners = width(2, 0);
+    let groups = width(3, 0);
+    let sizes = width(4, 10);
     rows.iter().map(move |[mode, replication, owner, group, size, rest]| {
         format!("{mode:<11}{replication:>3} {owner:<owners$} {group:<groups$} {size:>sizes$} {rest}")
     })

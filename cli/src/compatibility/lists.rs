@@ -180,7 +180,9 @@ fn serialized_fields(source: &str, with_inputs: bool) -> Vec<(&str, BTreeSet<Str
     let mut objects = Vec::new();
     let mut lines = source.lines();
     while lines.any(is_selected) {
-        let (mut fields, mut is_camel_case, mut attributes) = (BTreeSet::new(), false, String::new());
+        let mut fields = BTreeSet::new();
+        let mut is_camel_case = false;
+        let mut attributes = String::new();
         let mut type_name = None;
         for line in lines.by_ref().take_while(|line| *line != "}") {
             let Some(line) = line.strip_prefix("    ") else {

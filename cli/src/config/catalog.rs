@@ -72,7 +72,8 @@ impl Setting {
 
 /// Parses the output of [`ozone_common::config::render`]. The comment lines above a section or a setting describe it.
 pub(super) fn parse(rendered: &str) -> Vec<Section> {
-    let (mut sections, mut comment) = (Vec::<Section>::new(), Vec::new());
+    let mut sections = Vec::<Section>::new();
+    let mut comment = Vec::new();
     for line in rendered.lines() {
         if line == "#" || line.starts_with("# ") {
             comment.push(line[1..].trim().to_owned());

@@ -57,12 +57,14 @@ pub fn with_stored(settings: Settings) -> Combined {
 }
 
 fn rows(sources: &Sources) -> Result<Vec<Row>> {
-    let (Combined { settings, origins: stored, .. }, origins) =
-        (with_stored(Settings::load(sources)?), Origins::load(sources)?);
-    let (values, defaults) = (complete(&settings).redacted_values()?, Settings::default().redacted_values()?);
+    let Combined { settings, origins: stored, .. } = with_stored(Settings::load(sources)?);
+    let origins = Origins::load(sources)?;
+    let values = complete(&settings).redacted_values()?;
+    let defaults = Settings::default().redacted_values()?;
     let mut rows = Vec::new();
     for setting in super::sections()?.into_iter().flat_map(|section| section.settings) {
-        let (advanced, name) = (!setting.is_normal(), setting.name);
+        let advanced = !setting.is_normal();
+        let name = setting.name;
         let value = values.get(&name);
         let origin = match stored.get(name.as_str()).copied().or_else(|| origins.source(&name)) {
             _ if name == "security.enabled" && settings.uses_certificates() => Origin::Derived,

@@ -37,7 +37,8 @@ impl Command {
     pub fn run(self, output: Output) -> Result<ExitCode> {
         let Self::Inspect { volume, containers, blocks } = self;
         let containers = list_replicas(&volume, &containers)?;
-        let (mut list, mut damaged) = (JsonList::default(), 0);
+        let mut list = JsonList::default();
+        let mut damaged = 0;
         if output.json {
             list.begin(&mut io::stdout())?;
         }

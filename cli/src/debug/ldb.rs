@@ -70,7 +70,8 @@ impl Ldb {
         if count {
             return Ok(writeln!(io::stdout(), "{}", database.count(&table, &range)?)?);
         }
-        let (mut out, mut list) = (io::BufWriter::new(io::stdout().lock()), JsonList::default());
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        let mut list = JsonList::default();
         database.require_table(&table)?;
         list.begin(&mut out)?;
         database.scan::<anyhow::Error>(&table, &range, |row| Ok(list.item(&mut out, &row)?))?;

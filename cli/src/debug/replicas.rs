@@ -157,7 +157,10 @@ impl Report {
     }
 
     fn finish(mut self) -> Result<ExitCode> {
-        let (keys, failed, replicas, pass) = (self.keys, self.failed_keys, self.replicas, self.failed_keys == 0);
+        let keys = self.keys;
+        let failed = self.failed_keys;
+        let replicas = self.replicas;
+        let pass = self.failed_keys == 0;
         if self.output.json {
             self.list()?.end(&mut io::stdout())?;
             writeln!(
@@ -194,7 +197,8 @@ async fn verify_bucket(
     prefix: Bytes,
     report: &mut Report,
 ) -> Result<()> {
-    let (client, address) = (&connection.client, Some(bucket.clone()));
+    let client = &connection.client;
+    let address = Some(bucket.clone());
     let info = client.info_bucket(&connection.context(), om::InfoBucket { address: address.clone() }).await?;
     let has_versions = prefix.is_empty() && info.versioning != 0;
     let mut keys = om::ListKeys { bucket: address.clone(), prefix, limit: LIST_LIMIT_MAX, ..Default::default() };
@@ -202,7 +206,8 @@ async fn verify_bucket(
     loop {
         let (listed, is_truncated): (Vec<om::KeyInfo>, bool) = if has_versions {
             let page = client.list_versions(&connection.context(), versions.clone()).await?;
-            (versions.key_marker, versions.version_marker) = (page.last_key, page.last_version);
+            versions.key_marker = page.last_key;
+            versions.version_marker = page.last_version;
             (page.versions.into_iter().filter_map(|version| version.info).collect(), page.truncated)
         } else {
             let page = client.list_keys(&connection.context(), keys.clone()).await?;
@@ -264,8 +269,10 @@ async fn verify_blocks(
 ) -> Result<(), Error> {
     let client = &connection.client;
     let mut found = client.lookup_key(&connection.context(), lookup.clone()).await?;
-    (lookup.content, lookup.refresh) = (found.info.as_ref().map_or(0, |info| info.content), true);
-    let (mut offset, mut is_fresh) = (0, false);
+    lookup.content = found.info.as_ref().map_or(0, |info| info.content);
+    lookup.refresh = true;
+    let mut offset = 0;
+    let mut is_fresh = false;
     let end = |located: &LocatedBlock| located.offset + located.block.unwrap_or_default().length;
     while let Some(located) = found.blocks.get(found.blocks.partition_point(|located| end(located) <= offset)) {
         let checks = client.verify_replicas(&connection.context(), located).await?;
@@ -275,7 +282,8 @@ async fn verify_blocks(
         };
         // The token may have expired, or the replicas may have moved.
         if !is_fresh && !has_code(true) && (checks.is_empty() || has_code(false)) {
-            (found, is_fresh) = (client.lookup_key(&connection.context(), lookup.clone()).await?, true);
+            found = client.lookup_key(&connection.context(), lookup.clone()).await?;
+            is_fresh = true;
             continue;
         }
         if checks.is_empty() {
@@ -283,7 +291,8 @@ async fn verify_blocks(
         }
         results
             .extend(located.replicas.iter().zip(checks).map(|(node, check)| ReplicaResult::new(located, node, check)));
-        (offset, is_fresh) = (end(located), false);
+        offset = end(located);
+        is_fresh = false;
     }
     Ok(())
 }

@@ -103,7 +103,9 @@ fn print_or_warn(text: &str) {
 
 /// Returns the summary that is printed once the cluster is ready: its endpoints, credentials and next steps.
 fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
-    let (info, settings, home) = (cluster.connection_info(), cluster.settings(), cluster.home());
+    let info = cluster.connection_info();
+    let settings = cluster.settings();
+    let home = cluster.home();
     let datanodes = settings.dev.datanodes;
     let mode = if args.processes { "one process per role" } else { "all in one process" };
     let program = std::env::current_exe().map_or("ozone".into(), |path| path.display().to_string());

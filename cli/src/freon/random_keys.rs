@@ -112,13 +112,15 @@ impl Options {
             pids: Processes::default(),
             errors_max: 100,
         };
-        let (client, mut totals) = (&connection.client, Totals::default());
+        let client = &connection.client;
+        let mut totals = Totals::default();
         for volume in (0..self.num_of_volumes).map(|index| format!("vol-{index}-{run_id:08x}")) {
             let request = om::CreateVolume { volume: volume.clone(), ..Default::default() };
             totals.volumes.push(client.create_volume(&connection.context(), request).await?.name);
             for bucket in (0..self.num_of_buckets).map(|index| format!("bucket-{index}")) {
                 let address = om::BucketAddress { volume: volume.clone(), bucket };
-                let (replication, layout) = (replication.to_owned(), self.bucket_layout.clone().unwrap_or_default());
+                let replication = replication.to_owned();
+                let layout = self.bucket_layout.clone().unwrap_or_default();
                 let request =
                     om::CreateBucket { address: Some(address.clone()), replication, layout, ..Default::default() };
                 let info = client.create_bucket(&connection.context(), request).await?;

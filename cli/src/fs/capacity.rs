@@ -34,7 +34,8 @@ pub async fn show(shell: &FsShell, paths: &[String], human: bool) -> Result<Exit
 /// Formats a size as Hadoop does, such as `512`, `2 K` or `1.5 G`.
 pub fn format_size(bytes: u64) -> String {
     let power = bytes.max(1).ilog2() as usize / 10;
-    let (unit, prefix) = (1_u64 << (10 * power), ["", "K", "M", "G", "T", "P", "E"][power]);
+    let unit = 1_u64 << (10 * power);
+    let prefix = ["", "K", "M", "G", "T", "P", "E"][power];
     match power {
         0 => bytes.to_string(),
         _ if bytes.is_multiple_of(unit) => format!("{} {prefix}", bytes / unit),

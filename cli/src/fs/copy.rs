@@ -33,13 +33,15 @@ pub struct CopyArgs {
 impl CopyArgs {
     /// Runs the command.
     pub async fn run(self, shell: &FsShell) -> Result<ExitCode> {
-        let ((from, to), letters) = (split_last(&self.paths), self.preserve.as_deref().unwrap_or_default());
+        let (from, to) = split_last(&self.paths);
+        let letters = self.preserve.as_deref().unwrap_or_default();
         let is_valid = letters.chars().all(|letter| "topax".contains(letter));
         ensure!(is_valid, Usage(format!("invalid option -p{letters}: expected letters of `topax`")));
         let is_download = address::local(to).is_some();
         if is_download || from.iter().all(|path| address::local(path).is_some()) {
             ensure!(letters.is_empty(), Usage("-p is not supported with file://; use -put -p or -get -p".into()));
-            let (Self { force, tuning, paths, .. }, preserve) = (self, false);
+            let Self { force, tuning, paths, .. } = self;
+            let preserve = false;
             return match is_download {
                 true => transfer::get(shell, &GetArgs { force, preserve, _tuning: tuning, paths }).await,
                 false => transfer::put(shell, &PutArgs { force, preserve, _tuning: tuning, paths }).await,

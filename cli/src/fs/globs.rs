@@ -140,7 +140,9 @@ fn parse(path: &str) -> Result<Vec<Vec<Component>>, &'static str> {
 
 /// Expands the first pair of braces into one text per alternative. Returns `None` if there are no braces.
 fn expand_first_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
-    let (mut depth, mut in_class, mut is_escaped) = (0, false, false);
+    let mut depth = 0;
+    let mut in_class = false;
+    let mut is_escaped = false;
     let mut separators: Vec<usize> = Vec::new();
     for (index, character) in text.char_indices() {
         match character {
@@ -172,7 +174,8 @@ fn parse_component(text: &str) -> Result<Component, &'static str> {
     if text.is_empty() {
         return Err("an alternative results in an empty path component");
     }
-    let (mut name, mut pattern) = (String::new(), String::new());
+    let mut name = String::new();
+    let mut pattern = String::new();
     let mut has_wildcard = false;
     let mut characters = text.chars();
     while let Some(character) = characters.next() {

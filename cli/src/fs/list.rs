@@ -102,7 +102,8 @@ impl ListArgs {
             for (entry, line) in entries.iter().zip(self.lines(entries, |name| child_path(path, name))) {
                 writeln!(io::stdout(), "{line}")?;
                 if self.recursive && entry.is_directory {
-                    let (path, child) = (child_path(path, &entry.name), location.join(&entry.name)?);
+                    let path = child_path(path, &entry.name);
+                    let child = location.join(&entry.name)?;
                     skip_unlistable_bucket(location, Box::pin(self.list_directory(shell, &path, &child)).await)?;
                 }
             }
@@ -136,7 +137,8 @@ impl ListArgs {
         }
         let rows = entries.iter().map(|status| {
             let replication = if status.is_directory { "-".to_owned() } else { status.replication.to_string() };
-            let (owner, group) = (status.owner.clone(), status.group().to_owned());
+            let owner = status.owner.clone();
+            let group = status.group().to_owned();
             let rest = format!("{} {}", format_time(self.time_of(status)), path(status));
             [format_mode(status), replication, owner, group, format_size(status.length, self.human), rest]
         });

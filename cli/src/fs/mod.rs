@@ -327,7 +327,8 @@ impl Fs {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let Self { command, default_fs, cluster } = self;
-        let (service_ids, property) = (cluster.service_ids()?, |name| cluster.properties.get(name));
+        let service_ids = cluster.service_ids()?;
+        let property = |name| cluster.properties.get(name);
         let umask = property(properties::UMASK).map_or(Ok(UMASK), mode::parse_umask)?;
         let uri = default_fs.as_deref().or(property(properties::DEFAULT_FS)).unwrap_or_default();
         let default_fs = match address::split(uri) {

@@ -31,7 +31,8 @@ fn apply_clause(clause: &str, mode: u32, is_directory: bool) -> Option<u32> {
     for class in classes.chars() {
         mask |= [0o700, 0o070, STICKY | 0o007, STICKY | 0o777]["ugoa".find(class)?];
     }
-    let (mut bits, search) = (0, if is_directory || mode & 0o111 != 0 { 0o111 } else { 0 });
+    let mut bits = 0;
+    let search = if is_directory || mode & 0o111 != 0 { 0o111 } else { 0 };
     for permission in permissions.chars() {
         bits |= mask & [0o444, 0o222, 0o111, search, STICKY]["rwxXt".find(permission)?];
     }

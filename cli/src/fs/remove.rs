@@ -48,7 +48,9 @@ impl RemoveArgs {
     }
 
     async fn remove(&self, shell: &FsShell, path: &str) -> Result<()> {
-        let (location, recursive, skip_trash) = (shell.resolve(path)?, self.recursive, self.skip_trash);
+        let location = shell.resolve(path)?;
+        let recursive = self.recursive;
+        let skip_trash = self.skip_trash;
         let has_existed = match &location {
             ResolvedPath::In(bucket, relative) if !relative.is_empty() => {
                 let status = shell.fs.try_status(&shell.context(), &location).await?;
@@ -56,7 +58,8 @@ impl RemoveArgs {
                     let text = format!("`{path}`: Is a directory (use -r to delete it)");
                     return Err(Error::new(ErrorCode::NotAFile, text).into());
                 }
-                let (bucket, path) = (Some(bucket.clone()), relative.clone());
+                let bucket = Some(bucket.clone());
+                let path = relative.clone();
                 let request = DeletePath {
                     bucket,
                     path,

@@ -96,7 +96,8 @@ async fn empty_trash(shell: &FsShell, trash_dir: &ResolvedPath) -> Result<()> {
 /// Renames `Current` to the current time. If that name is taken, tries the following seconds, because the OM would
 /// never delete a checkpoint whose name has a numeric suffix.
 async fn create_checkpoint(shell: &FsShell, trash_dir: &ResolvedPath) -> Result<()> {
-    let (current, now_ms) = (trash_dir.join(b"Current")?, SystemClock.now_ms());
+    let current = trash_dir.join(b"Current")?;
+    let now_ms = SystemClock.now_ms();
     let mut attempts = 0;
     loop {
         let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(now_ms + attempts * 1000);

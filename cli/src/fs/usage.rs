@@ -101,7 +101,8 @@ impl CountArgs {
     }
 
     fn print<T: std::fmt::Display>(&self, quotas: [T; 4], counts: [T; 3], path: &str) -> Result<()> {
-        let ([names, names_left, space, space_left], [directories, files, length]) = (quotas, counts);
+        let [names, names_left, space, space_left] = quotas;
+        let [directories, files, length] = counts;
         if self.quotas || self.only_quotas {
             write!(io::stdout(), "{names:>12} {names_left:>15} {space:>15} {space_left:>15} ")?;
         }

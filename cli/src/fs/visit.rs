@@ -111,7 +111,8 @@ pub async fn matches(
     globs: &[String],
     visit: impl AsyncFnMut(&str) -> Result<()>,
 ) -> Result<ExitCode> {
-    let (mut failures, mut all) = (Failures::default(), Vec::new());
+    let mut failures = Failures::default();
+    let mut all = Vec::new();
     for glob in globs {
         all.extend(failures.record_or_stop(glob, globs::expand_one(shell, glob, false).await)?.unwrap_or_default());
     }

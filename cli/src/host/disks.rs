@@ -109,7 +109,8 @@ pub(super) fn has_moved(old: &[PathBuf], new: &[PathBuf]) -> bool {
 
 /// Logs what the host's disks hold, and what is wrong with them.
 pub(super) fn describe(settings: &Settings) {
-    let (env, settings) = (settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system()), settings.clone());
+    let env = settings.with_disk_timeout(DISK_WAIT_MAX, &Env::system());
+    let settings = settings.clone();
     spawn_blocking(move || {
         settings.describe_disks(&env).iter().for_each(|line| tracing::info!("{line}"));
         let warnings = settings.disk_warnings(&env).into_iter().chain(settings.unused_disks(&env));

@@ -148,6 +148,7 @@ fn describe(settings: &Settings, Founded { cluster, token }: &Founded, env: &Env
     let steps: String = (1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")).collect();
     let facts = settings.describe_disks(env).into_iter().chain(settings.describe_replication());
     let facts: String = facts.map(|line| format!("\n{line}")).collect();
-    let (data, separator) = (settings.data_directory().display(), if facts.is_empty() { ' ' } else { '\n' });
+    let data = settings.data_directory().display();
+    let separator = if facts.is_empty() { ' ' } else { '\n' };
     format!("Created the new cluster {cluster} in `{data}`.{facts}{separator}Next steps:{steps}")
 }

@@ -113,7 +113,8 @@ pub fn run(args: &JoinArgs) -> Result<ExitCode> {
     file.map_or(Ok(()), |file| write_managers(file, &settings.cluster.managers, &env))?;
     let was_stopped = as_owner(settings.data_directory(), || block_on(prepare_files(&settings, args.yes, &env)))??;
     let roles: Vec<String> = joined.into_iter().map(Role::name).collect();
-    let (host, kind) = (&settings.cluster.host, if settings.is_manager() { "the manager " } else { "" });
+    let host = &settings.cluster.host;
+    let kind = if settings.is_manager() { "the manager " } else { "" };
     let result = match roles.is_empty() {
         true => ALREADY_JOINED.to_owned(),
         false => format!("Joined as {kind}`{host}`, with certificates for {}.", roles.join(", ")),

@@ -94,7 +94,8 @@ impl Keeper<'_> {
 
     /// Keeps the layout current until the future is dropped.
     pub async fn run(&self, mut hangups: Hangups) {
-        let (mut failures, mut unusable_since) = (<[Failure; 3]>::default(), BTreeMap::new());
+        let mut failures = <[Failure; 3]>::default();
+        let mut unusable_since = BTreeMap::new();
         loop {
             let has_disks = self.settings().has_disks();
             tokio::select! {
@@ -235,7 +236,8 @@ impl Keeper<'_> {
         let mut failure = Failure::default();
         while self.settings().has_disks() {
             let admitted = self.surveying(move |settings, env| {
-                let (volume, env) = (settings.admit(role, env)?, settings.env_for(role, env)?);
+                let volume = settings.admit(role, env)?;
+                let env = settings.env_for(role, env)?;
                 if let Some(certificates) = HostCertificates::new(settings, &env) {
                     Handle::current().block_on(certificates.provide(role))?;
                 }
@@ -264,7 +266,9 @@ impl Keeper<'_> {
 
     /// Updates the disk of `role`, and returns once that no longer has `volume`.
     async fn maintain(&self, role: Role, volume: Option<DiskVolumeId>) {
-        let (mut failure, mut plans, mut next_save) = (Failure::default(), self.plan.subscribe(), Instant::now());
+        let mut failure = Failure::default();
+        let mut plans = self.plan.subscribe();
+        let mut next_save = Instant::now();
         let has_disk = |plan: &Plan| plan.settings.disk_for(role).is_some();
         while plans.wait_for(has_disk).await.is_ok() {
             let is_due = matches!(role, Role::Scm(_)) && Instant::now() >= next_save;

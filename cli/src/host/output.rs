@@ -12,7 +12,8 @@ const CHUNK_SIZE: usize = 64 * 1024;
 /// # Errors
 /// Fails if `input` cannot be read. Output that cannot be written is dropped, because a role must outlive its log.
 pub fn relay(name: &str, format: LogFormat, input: impl Read, mut output: impl Write) -> io::Result<()> {
-    let (mut input, mut lines) = (BufReader::with_capacity(CHUNK_SIZE, input), Vec::new());
+    let mut input = BufReader::with_capacity(CHUNK_SIZE, input);
+    let mut lines = Vec::new();
     let mut line = Vec::new();
     loop {
         line.clear();

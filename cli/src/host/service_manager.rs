@@ -95,7 +95,8 @@ pub(super) async fn report(plan: &watch::Sender<Plan>, processes: &watch::Sender
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return std::future::pending().await;
     }
-    let (mut has_started, mut reported) = (false, String::new());
+    let mut has_started = false;
+    let mut reported = String::new();
     loop {
         let Plan { settings, roles } = plan.borrow().clone();
         let states = join_all(roles.into_iter().map(|role| check(&settings, role, processes))).await;

@@ -106,7 +106,8 @@ impl<'a> Supervisor<'a> {
             arguments.extend([OsString::from("--config"), std::path::absolute(file)?.into_os_string()]);
         }
         arguments.extend(sources.flags.iter().map(|(name, value)| OsString::from(format!("--set={name}={value}"))));
-        let (plan, processes) = (watch::Sender::new(settings.clone().into()), watch::Sender::default());
+        let plan = watch::Sender::new(settings.clone().into());
+        let processes = watch::Sender::default();
         Ok(Self { sources, settings, arguments, shutdown, plan, processes })
     }
 
@@ -148,7 +149,9 @@ impl<'a> Supervisor<'a> {
     /// Starts each role of the plan, without waiting for the others. At the shutdown, stops them stage by stage.
     async fn run_roles(&self) -> Vec<Result<()>> {
         let stops = [(); STAGES].map(|()| CancellationToken::new());
-        let (mut plans, mut tasks, mut outcomes) = (self.plans(), FuturesUnordered::new(), Vec::new());
+        let mut plans = self.plans();
+        let mut tasks = FuturesUnordered::new();
+        let mut outcomes = Vec::new();
         while !self.shutdown.is_cancelled() {
             let roles = plans.borrow_and_update().roles.clone();
             for role in roles.into_iter().filter(|role| !self.processes.borrow().contains_key(role)) {
@@ -191,11 +194,14 @@ impl<'a> Supervisor<'a> {
 
     /// Keeps one role running until `stop` is cancelled, or until the plan drops it.
     async fn supervise(&self, role: Role, stop: &CancellationToken) -> Result<()> {
-        let (name, keeper, mut pause) = (role.name(), self.keeper(), Duration::ZERO);
+        let name = role.name();
+        let keeper = self.keeper();
+        let mut pause = Duration::ZERO;
         loop {
             self.update(role, |process| process.waiting_since = Some(Instant::now()));
             let Some(seat) = self.while_wanted(role, keeper.admit(role)).await else { return Ok(()) };
-            let (started, has_lost_disk) = (Instant::now(), Cell::new(false));
+            let started = Instant::now();
+            let has_lost_disk = Cell::new(false);
             self.update(role, |process| (process.waiting_since, process.running_since) = (None, Some(started)));
             let halt = async {
                 tokio::select! {
@@ -207,7 +213,8 @@ impl<'a> Supervisor<'a> {
             let outcome = self.run_once(role, halt).await;
             self.update(role, |process| {
                 let earlier_exits = if started.elapsed() < STABLE_AFTER { process.exits } else { 0 };
-                (process.running_since, process.exits) = (None, earlier_exits.saturating_add(1));
+                process.running_since = None;
+                process.exits = earlier_exits.saturating_add(1);
             });
             if has_lost_disk.get() {
                 tracing::warn!(role = name, "a role has stopped, because its disk is gone or has moved");
@@ -234,7 +241,9 @@ impl<'a> Supervisor<'a> {
 
     /// Runs one process of a role until it exits, or until `halt` has completed and it has stopped.
     async fn run_once(&self, role: Role, halt: impl Future<Output = ()>) -> io::Result<ExitStatus> {
-        let (mut hangups, mut plans, mut halt) = (signal(SignalKind::hangup())?, self.plans(), std::pin::pin!(halt));
+        let mut hangups = signal(SignalKind::hangup())?;
+        let mut plans = self.plans();
+        let mut halt = std::pin::pin!(halt);
         let (mut child, output) = self.spawn(role)?;
         tracing::info!(role = role.name(), pid = child.id(), "started a role");
         let status = loop {

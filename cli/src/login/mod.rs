@@ -127,7 +127,8 @@ impl Login {
 impl Logout {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let (path, disk) = (session_file()?, Env::system().disk);
+        let path = session_file()?;
+        let disk = Env::system().disk;
         if !disk.exists(&path) {
             render::TEXT_OUTPUT.line("not logged in")?;
             return Ok(ExitCode::SUCCESS);

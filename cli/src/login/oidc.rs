@@ -47,7 +47,9 @@ pub(super) async fn login(gateway: &Gateway, token: &str, duration: Duration) ->
         }
     }
     let field = |name| element(&document, name).with_context(|| format!("the gateway's response has no {name}"));
-    let (access_key, secret_key, token) = (field("AccessKeyId")?, field("SecretAccessKey")?, field("SessionToken")?);
+    let access_key = field("AccessKeyId")?;
+    let secret_key = field("SecretAccessKey")?;
+    let token = field("SessionToken")?;
     let role_id = field("AssumedRoleId")?;
     let user = role_id.rsplit_once(':').map_or(&*role_id, |(user, _)| user);
     Ok((user.to_owned(), SavedSession::Sts { access_key, secret_key, token }))

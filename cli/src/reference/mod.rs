@@ -45,7 +45,8 @@ impl Page {
     /// Compares the page with its file in `docs/reference`, or rewrites the file if `OZONE_KEEP` is set.
     #[expect(clippy::disallowed_methods, reason = "the file belongs to the repository")]
     fn check(self, name: &str) {
-        let (path, text) = (format!("docs/reference/{name}"), format!("{}\n", self.0.trim_end()));
+        let path = format!("docs/reference/{name}");
+        let text = format!("{}\n", self.0.trim_end());
         if std::env::var_os("OZONE_KEEP").is_some() {
             std::fs::write(repository::root().join(path), text).unwrap();
         } else {

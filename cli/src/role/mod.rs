@@ -73,7 +73,8 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     ozone_server::keep_new_files_private();
     let sources = args.settings.sources();
     let role = role.with_number(args.instance);
-    let (mut settings, token) = (select(role, &host::load(&sources)?)?, args.token.source());
+    let mut settings = select(role, &host::load(&sources)?)?;
+    let token = args.token.source();
     if settings.cluster.data.is_some() {
         ozone_server::become_owner(&settings)?;
     }

@@ -103,7 +103,8 @@ pub fn change(
                 IdentityChange::AddUser => unknown_name(&connection, &value, false).await?,
                 _ => None,
             };
-            let (name, change) = (identity.name.clone(), change as i32);
+            let name = identity.name.clone();
+            let change = change as i32;
             let request = om::ChangeIdentity { name, group: identity.is_group, change, what: value };
             changed = connection.client.change_identity(&connection.context(), request).await?;
             warning.into_iter().for_each(|warning| print_stderr(format_args!("warning: {warning}")));
@@ -120,7 +121,8 @@ pub async fn fetch_page(
     start: Vec<u8>,
     limit: u32,
 ) -> Result<Page<om::Identity>> {
-    let (prefix, start_after) = (prefix.to_owned(), String::from_utf8(start)?);
+    let prefix = prefix.to_owned();
+    let start_after = String::from_utf8(start)?;
     let list = connection
         .client
         .list_identities(&connection.context(), om::ListIdentities { groups, prefix, start_after, limit })

@@ -130,7 +130,8 @@ impl ImportArgs {
         let own = KeySource::own().into_access()?;
         let target = open(&self.endpoint, &self.region, own, self.endpoint_ca_file.as_deref(), "endpoint")?;
 
-        let (mode, progress) = (options.mode, Arc::new(Progress::bytes(String::new(), None)));
+        let mode = options.mode;
+        let progress = Arc::new(Progress::bytes(String::new(), None));
         let bar = progress.clone();
         let report = Report::new(move |finding| describe(mode, finding).iter().for_each(|line| bar.print(line)));
         let summary = connect::block_on(async move {
@@ -250,7 +251,8 @@ impl Summary {
     }
 
     fn counts(&self, mode: Mode) -> String {
-        let (Self { copied, updated, equal, kept, deleted, failed, .. }, words) = (self, change_words(mode));
+        let Self { copied, updated, equal, kept, deleted, failed, .. } = self;
+        let words = change_words(mode);
         let deleted = if *deleted == 0 { String::new() } else { format!(" {deleted} {},", words.2) };
         format!("{copied} {}, {updated} {},{deleted} {equal} equal, {kept} kept, {failed} failed", words.0, words.1)
     }

@@ -159,7 +159,8 @@ impl S3 {
             Command::AccessKey(AccessKey::Create { user, export, expires_in }) => {
                 self.cluster.run(Manager::Om, None, async |connection| {
                     let user = connection.user_or_own(user).await?;
-                    let (client, context) = (&connection.client, connection.context());
+                    let client = &connection.client;
+                    let context = connection.context();
                     let secret = match expires_in.map(from_now_ms) {
                         None => {
                             client.get_secret(&context, om::GetSecret { user, create: true, another: true }).await?
@@ -173,7 +174,8 @@ impl S3 {
             }
             Command::AccessKey(AccessKey::Expire { access_key, user, after, never: _ }) => {
                 self.cluster.run(Manager::Om, None, async |connection| {
-                    let (user, name) = (connection.user_or_own(user).await?, render::name(access_key.as_bytes()));
+                    let user = connection.user_or_own(user).await?;
+                    let name = render::name(access_key.as_bytes());
                     let expires_ms = after.map_or(0, from_now_ms);
                     let request = om::SetKeyExpiry { user, access_key, expires_ms };
                     connection.client.set_key_expiry(&connection.context(), request).await?;

@@ -89,13 +89,15 @@ pub(super) fn needs_identities(error: &anyhow::Error) -> bool {
 /// Returns a user, unless the OM knows nothing about the name.
 pub(super) async fn fetch(connection: &Connection, user: &str) -> Result<Option<om::UserInfo>> {
     let found = connection.client.get_user(&connection.context(), om::GetUser { user: user.to_owned() }).await?;
-    let (name, external_groups) = (found.name.clone(), found.external_groups.clone());
+    let name = found.name.clone();
+    let external_groups = found.external_groups.clone();
     Ok(Some(found).filter(|found| *found != om::UserInfo { name, external_groups, ..om::UserInfo::default() }))
 }
 
 fn change(cluster: &ClusterArgs, output: Output, user: &str, change: UserChange, done: &str) -> Result<()> {
     cluster.run(Manager::Om, None, async |connection| {
-        let (name, is_known) = (render::name(user.as_bytes()), fetch(&connection, user).await?.is_some());
+        let name = render::name(user.as_bytes());
+        let is_known = fetch(&connection, user).await?.is_some();
         let request = om::ChangeUser { user: user.to_owned(), change: change.into() };
         connection.client.change_user(&connection.context(), request).await?;
         if !is_known {
@@ -118,7 +120,8 @@ fn list(cluster: &ClusterArgs, output: Output, args: &ListArgs) -> Result<()> {
         };
         let (users, next) = args.pages.collect(args.start.clone().into_bytes(), fetch_page).await?;
         output.show(&users.iter().map(UserJson::from).collect::<Vec<_>>(), || {
-            let (number, text) = (Column::Number, Column::Text);
+            let number = Column::Number;
+            let text = Column::Text;
             let columns =
                 [text("NAME"), number("GROUPS"), text("STATE"), number("KEYS"), text("LAST USED"), text("POLICIES")];
             let row = |user: &om::UserInfo| {

@@ -137,7 +137,8 @@ impl ChangeArgs {
 
 /// Returns the bucket at the end of a chain of links. The OM's requests for ACLs apply to a link itself.
 async fn follow_links(connection: &Connection, object: om::AclObject) -> Result<om::AclObject> {
-    let (mut address, mut seen) = (om::BucketAddress { volume: object.volume, bucket: object.bucket }, Vec::new());
+    let mut address = om::BucketAddress { volume: object.volume, bucket: object.bucket };
+    let mut seen = Vec::new();
     while let Some(source) = source_of(connection, &address).await? {
         if seen.contains(&source) {
             let text = format!("bucket link `/{}/{}` is part of a loop", source.volume, source.bucket);

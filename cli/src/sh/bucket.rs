@@ -163,7 +163,8 @@ pub struct LinkArgs {
 impl LinkArgs {
     /// Creates the link.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let (source, address) = (self.source.require_bucket()?, self.link.require_bucket()?);
+        let source = self.source.require_bucket()?;
+        let address = self.link.require_bucket()?;
         if let Some(authority) = self.source.om.as_ref().filter(|_| self.source.om != self.link.om) {
             cluster.service_ids()?.check_authority(authority)?;
         }
@@ -286,7 +287,8 @@ impl Command {
                 with_om(cluster, &bucket, async |connection| show(&connection, output, address).await)
             }
             Self::SetReplicationConfig { bucket, replication } => {
-                let (address, replication) = (Some(bucket.require_bucket()?), replication.require()?.to_string());
+                let address = Some(bucket.require_bucket()?);
+                let replication = replication.require()?.to_string();
                 with_om(cluster, &bucket, async |connection| {
                     let request = om::SetBucketReplication { address, replication };
                     let info = connection.client.set_bucket_replication(&connection.context(), request).await?;

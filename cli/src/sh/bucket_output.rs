@@ -33,7 +33,8 @@ pub fn table(buckets: &[om::BucketInfo]) -> String {
                     render::bytes(bucket.used_bytes),
                 ],
             };
-            let (name, owner) = (name(bucket).to_owned(), render::name(bucket.owner.as_bytes()));
+            let name = name(bucket).to_owned();
+            let owner = render::name(bucket.owner.as_bytes());
             vec![name, owner, replication, durability, keys, size, render::time(bucket.created_ms)]
         }),
     )

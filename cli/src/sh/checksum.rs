@@ -68,7 +68,9 @@ impl ChecksumArgs {
                 CombineMode::Md5Md5Crc => FileChecksum::read(&info.into(), Some(reader()?)).await?,
             };
             let (name, name_hex) = render::json_name(key.as_bytes());
-            let (volume_name, bucket_name, checksum) = (&*bucket.volume, &*bucket.bucket, hex::encode_upper(bytes));
+            let volume_name = &*bucket.volume;
+            let bucket_name = &*bucket.bucket;
+            let checksum = hex::encode_upper(bytes);
             let json = ChecksumJson { volume_name, bucket_name, name, name_hex, data_size, algorithm, checksum };
             let path = render::name(self.key.to_string().as_bytes());
             Ok(output.show(&json, || format!("{path}\t{}\t{}", json.algorithm, json.checksum))?)

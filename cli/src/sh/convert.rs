@@ -108,7 +108,8 @@ impl ConvertArgs {
         sampled: BTreeSet<Replication>,
         target: Replication,
     ) -> Result<Vec<String>> {
-        let (current, progress) = (info.replication.parse()?, work.progress.unwrap_or_default());
+        let current = info.replication.parse()?;
+        let progress = work.progress.unwrap_or_default();
         let is_mixed = progress.is_counting || progress.unconverted.is_some_and(|amount| amount.keys > 0);
         if target == current && !is_mixed {
             return Ok(Vec::new());
@@ -120,7 +121,8 @@ impl ConvertArgs {
             let request = om::CheckReplication { replication: replication.to_string() };
             connection.client.check_replication(&connection.context(), request).await
         };
-        let (checked, mut risks) = (check(target).await?, Vec::new());
+        let checked = check(target).await?;
+        let mut risks = Vec::new();
         let changes_media = |source: &Replication| source.media.zip(target.media).is_some_and(|(old, new)| old != new);
         let is_moving = sources.iter().any(changes_media);
         for source in sources {
@@ -132,7 +134,8 @@ impl ConvertArgs {
         risks.extend(Some(checked.obstacle.clone()).filter(|obstacle| !obstacle.is_empty()));
         let needed = target.stored(info.used_bytes);
         if info.quota_bytes > 0 && needed > info.quota_bytes {
-            let (needed, quota) = (render::bytes(needed), render::bytes(info.quota_bytes));
+            let needed = render::bytes(needed);
+            let quota = render::bytes(info.quota_bytes);
             risks.push(format!("the objects would take {needed}, but the bucket's space quota is {quota}"));
         }
         let has_snapshot = super::bucket::has_snapshot(connection, info).await?;
@@ -150,7 +153,8 @@ impl ConvertArgs {
         };
         let free = target.stored(checked.available_bytes);
         if growth > free && checked.obstacle.is_empty() {
-            let (growth, free) = (render::bytes(growth), render::bytes(free));
+            let growth = render::bytes(growth);
+            let free = render::bytes(free);
             let cause = kept.map_or("the objects would take".to_owned(), |it| format!("{it}, so the objects may take"));
             risks.push(format!("{cause} {growth} more, but the cluster has {free} free for {target}"));
         }
@@ -203,11 +207,13 @@ async fn fetch(connection: &Connection, bucket: Option<om::BucketAddress>) -> oz
 
 /// Waits until the conversion is done. Reports each obstacle once, and keeps waiting if the OM may overcome it.
 async fn wait(connection: &Connection, mut work: om::BucketWork) -> Result<om::BucketWork> {
-    let (target, mut reported) = (work.replication.clone(), BTreeSet::new());
+    let target = work.replication.clone();
+    let mut reported = BTreeSet::new();
     let bar = Progress::bytes("converting".to_owned(), Some(u64::MAX));
     loop {
         let progress = work.progress.unwrap_or_default();
-        let (done, left) = (progress.done.unwrap_or_default(), progress.left.unwrap_or_default());
+        let done = progress.done.unwrap_or_default();
+        let left = progress.left.unwrap_or_default();
         let causes = BTreeSet::from_iter(work.problems.iter().filter_map(|it| Some(it.cause.as_ref()?.code)));
         let has_open_files = causes.contains(&(ErrorCode::LeaseHeld as u32));
         let has_locked_data = causes.contains(&(ErrorCode::ObjectLocked as u32));

@@ -127,7 +127,8 @@ pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> R
         if !page.truncated {
             break;
         }
-        (request.key_marker, request.version_marker) = (page.last_key, page.last_version);
+        request.key_marker = page.last_key;
+        request.version_marker = page.last_version;
     }
     abort_uploads(connection, address).await
 }

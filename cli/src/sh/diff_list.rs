@@ -69,7 +69,8 @@ impl ListDiffArgs {
             // Reject an invalid start before any output.
             page(&names, self.start.as_bytes(), 1)?;
 
-            let (mut out, mut json) = (io::BufWriter::new(io::stdout()), JsonList::default());
+            let mut out = io::BufWriter::new(io::stdout());
+            let mut json = JsonList::default();
             if output.json {
                 json.begin(&mut out)?
             } else {
@@ -79,7 +80,9 @@ impl ListDiffArgs {
                 for (from, to) in pairs {
                     let (from_snapshot, to_snapshot) = (&*names[from], &*names[to]);
                     if output.json {
-                        let (volume_name, bucket_name, job_status) = (&*bucket.volume, &*bucket.bucket, "DONE");
+                        let volume_name = &*bucket.volume;
+                        let bucket_name = &*bucket.bucket;
+                        let job_status = "DONE";
                         let job = DiffJobJson { volume_name, bucket_name, from_snapshot, to_snapshot, job_status };
                         json.item(&mut out, &job)?;
                     } else {

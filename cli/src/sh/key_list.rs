@@ -108,7 +108,9 @@ impl ListArgs {
             let next = if page.truncated { &page.last } else { &self.start };
             Ok(Page { entries, next: (index < buckets.len()).then(|| next.to_vec()) })
         };
-        let (mut out, mut json, mut has_started) = (io::BufWriter::new(io::stdout()), JsonList::default(), false);
+        let mut out = io::BufWriter::new(io::stdout());
+        let mut json = JsonList::default();
+        let mut has_started = false;
         let print = |entries: Vec<(usize, Entry)>| {
             // Print nothing before the first response, so that an error leaves stdout empty.
             match (has_started, output.json) {

@@ -133,7 +133,8 @@ struct Put {
 impl Put {
     /// Checks that the OM would accept `length` bytes, and opens the writer.
     async fn begin(connection: &Connection, to: Destination, length: Option<u64>) -> Result<Self> {
-        let (client, ctx) = (&connection.client, connection.context());
+        let client = &connection.client;
+        let ctx = connection.context();
         let info = client.info_bucket(&ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
         let requested = to.replication.in_bucket(info.replication.parse()?)?;
         let replication = requested.map(|replication| replication.to_string()).unwrap_or_default();

@@ -115,7 +115,8 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
             Self::Create { bucket, name } => {
-                let (address, name) = (Some(bucket.require_bucket()?), name.unwrap_or_else(default_snapshot_name));
+                let address = Some(bucket.require_bucket()?);
+                let name = name.unwrap_or_else(default_snapshot_name);
                 with_om(cluster, &bucket, async |connection| {
                     let info = connection
                         .client

@@ -90,7 +90,8 @@ impl Command {
                 Ok(Report::TokenCanceled.print_or(output, format!("token in {} canceled", file.path.display()))?)
             }
             Self::CancelAll { user } => cluster.run(Manager::Om, None, async |connection| {
-                let (request, mut count) = (om::CancelUserTokens { user: connection.user_or_own(user).await? }, 0);
+                let request = om::CancelUserTokens { user: connection.user_or_own(user).await? };
+                let mut count = 0;
                 loop {
                     let page = connection.client.cancel_user_tokens(&connection.context(), request.clone()).await?;
                     count += page.count;

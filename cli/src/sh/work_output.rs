@@ -13,7 +13,8 @@ pub fn amount(amount: om::WorkAmount) -> String {
 
 /// Describes the conversion or the other rewrites, or returns `None` if there is nothing to report.
 pub fn describe(work: &om::BucketWork) -> Option<String> {
-    let (progress, replication) = (work.progress?, &work.replication);
+    let progress = work.progress?;
+    let replication = &work.replication;
     let [done, left, unconverted] = [progress.done, progress.left, progress.unconverted].map(Option::unwrap_or_default);
     let at_least = if progress.is_counting { "at least " } else { "" };
     let amounts = match progress.is_counting && left.keys == 0 {

@@ -22,7 +22,8 @@ async fn hash_own(
     bucket: &om::BucketAddress,
     range: &om::ObjectRange,
 ) -> Result<Digest, Error> {
-    let (client, ctx) = (&connection.client, &connection.context());
+    let client = &connection.client;
+    let ctx = &connection.context();
     let own = range.object.clone().map(Box::new);
     let lookup = om::VerifySite { bucket: Some(bucket.clone()), own, ..Default::default() };
     let found = client.verify_site(ctx, lookup).await?.found.unwrap_or_default();

@@ -134,13 +134,15 @@ fn is_cluster(site: &om::BucketSite) -> bool {
 }
 
 fn rules_for(site: &om::BucketSite, destination: &str, every: Option<TimeSpan>) -> om::SiteRules {
-    let (source, every) = (site.bucket.clone().unwrap_or_default(), every.map(TimeSpan::as_millis));
+    let source = site.bucket.clone().unwrap_or_default();
+    let every = every.map(TimeSpan::as_millis);
     om::SiteRules::for_destination(destination, &source, site.is_mirror, every)
 }
 
 /// Returns the rules with which a promoted bucket replicates to `to`, unless it keeps its own.
 fn way_back(site: &om::BucketSite, to: &str, every: Option<TimeSpan>) -> Option<om::SiteRules> {
-    let (own, every) = (site.bucket.clone().unwrap_or_default(), every.filter(|_| site.is_mirror));
+    let own = site.bucket.clone().unwrap_or_default();
+    let every = every.filter(|_| site.is_mirror);
     let partner = site.partner.as_ref().filter(|_| !to.contains('/'));
     let resumed = om::SiteRules { destination: site.destination.clone(), ..Default::default() };
     // A former primary resumes its own rules, which may have filters and another bucket's name.
@@ -195,7 +197,8 @@ impl Site {
 impl Command {
     async fn run(self, connection: &Connection, output: Output) -> Result<ExitCode> {
         let put_rules = async |bucket: &om::BucketAddress, rules: Option<om::SiteRules>| {
-            let (address, kind) = (Some(bucket.clone()), SettingKind::SiteRules as i32);
+            let address = Some(bucket.clone());
+            let kind = SettingKind::SiteRules as i32;
             let request = om::PutSetting { address, kind, document: rules.map(|rules| rules.encode_to_vec().into()) };
             connection.client.put_setting(&connection.context(), request).await
         };

@@ -76,7 +76,8 @@ impl PairArgs {
         client.put_remote(&connection.context(), om::PutRemote { remote: Some(remote), dry_run: false }).await?;
         // ORDER: the pair restricts its user before that has a key.
         change(connection, pair).await?;
-        let (user, access_key) = (PAIR_USER.to_owned(), PAIR_USER.to_owned());
+        let user = PAIR_USER.to_owned();
+        let access_key = PAIR_USER.to_owned();
         let key = om::PutAccessKey { user, access_key, secret_key: secret, ..Default::default() };
         client.put_access_key(&connection.context(), key).await?;
         Ok(())

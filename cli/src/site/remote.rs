@@ -111,7 +111,8 @@ fn to_row(remote: om::Remote) -> Vec<String> {
 
 impl Command {
     pub async fn run(self, connection: &Connection, output: Output) -> Result<()> {
-        let (client, ctx) = (&connection.client, &connection.context());
+        let client = &connection.client;
+        let ctx = &connection.context();
         match self {
             Self::Set(arguments) => {
                 let remote = arguments.into_remote()?;

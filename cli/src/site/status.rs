@@ -68,7 +68,9 @@ async fn report_leftovers(connection: &Connection) -> Result<()> {
 }
 
 async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, output: Output) -> Result<()> {
-    let (mut out, mut list, mut keys_after) = (std::io::stdout(), JsonList::default(), Some(Bytes::new()));
+    let mut out = std::io::stdout();
+    let mut list = JsonList::default();
+    let mut keys_after = Some(Bytes::new());
     if output.json {
         list.begin(&mut out)?;
     }
@@ -82,7 +84,8 @@ async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, o
                     json!({ "key": name, "keyHex": hex, "state": state, "reason": reason, "versions": versions });
                 list.item(&mut out, &item)?;
             } else {
-                let (name, reason) = (render::name(&key), render::name(reason.as_bytes()));
+                let name = render::name(&key);
+                let reason = render::name(reason.as_bytes());
                 writeln!(out, "{state}\t{name}\t{}\t{reason}", versions.join(","))?;
             }
             keys_after = Some(key);
@@ -157,7 +160,8 @@ pub fn show(output: Output, sites: &[om::BucketSite]) -> Result<()> {
 }
 
 fn notes(site: &SiteStatus) -> Vec<String> {
-    let (bucket, mut notes) = (&site.bucket, Vec::new());
+    let bucket = &site.bucket;
+    let mut notes = Vec::new();
     notes.extend(site.error.as_ref().map(|error| render::name(error.as_bytes())));
     notes.extend(site.mirrored_at.as_ref().map(|time| format!("the last finished round has the tree of {time}")));
     if let Some(source) = &site.source {

@@ -116,7 +116,8 @@ impl Chosen {
     pub fn confirm_promotion(&self, is_confirmed: bool) -> Result<()> {
         let mut loses = false;
         for site in &self.sites {
-            let (status, losses) = (SiteStatus::from(site), losses(site));
+            let status = SiteStatus::from(site);
+            let losses = losses(site);
             loses |= !losses.is_empty();
             for warning in losses.into_iter().chain(status.settings_note()) {
                 print_stderr(format_args!("warning: {}: {}", status.bucket, render::name(warning.as_bytes())));
@@ -131,7 +132,8 @@ impl Chosen {
 
 /// Returns what a bucket lacks of its source.
 fn losses(site: &om::BucketSite) -> Vec<String> {
-    let (role, status) = (site.role.unwrap_or_default(), SiteStatus::from(site));
+    let role = site.role.unwrap_or_default();
+    let status = SiteStatus::from(site);
     let Some(progress) = site.progress.as_ref().filter(|_| site.is_destination) else {
         let is_unknown = role.is_superseded() || role.is_replica && !role.has_rules;
         return Vec::from_iter(is_unknown.then(|| "no source has reported that this copy is complete".to_owned()));

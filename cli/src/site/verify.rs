@@ -79,7 +79,8 @@ impl Verified {
 
 async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: bool) -> Result<Verified> {
     let mut result = Verified { bucket: SiteStatus::from(site).bucket, ..Verified::default() };
-    let (bucket, mut next) = (&site.bucket.clone().unwrap_or_default(), Some(Bytes::new()));
+    let bucket = &site.bucket.clone().unwrap_or_default();
+    let mut next = Some(Bytes::new());
     while let Some(after) = next {
         let request = om::VerifySite { bucket: site.bucket.clone(), after, lists_objects, ..Default::default() };
         let page = connection.client.verify_site(&connection.context(), request).await?;
@@ -87,7 +88,8 @@ async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: b
         result.pending_keys += page.pending_keys;
         page.differences.iter().for_each(|difference| result.add_difference(&difference.key, &difference.kind, ""));
         let compare = async |object: om::SiteObject| (content::compare(connection, bucket, &object).await, object.key);
-        let (mut outcomes, mut counted) = (stream::iter(page.objects).map(compare).buffered(OBJECTS_MAX), None);
+        let mut outcomes = stream::iter(page.objects).map(compare).buffered(OBJECTS_MAX);
+        let mut counted = None;
         while let Some((outcome, key)) = outcomes.next().await {
             match outcome? {
                 Outcome::Equal => continue,
@@ -96,7 +98,8 @@ async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: b
                 Outcome::Gone => result.pending_keys += 1,
                 Outcome::Different(kind, cause) => result.add_difference(&key, kind, &cause),
             }
-            (result.equal_keys, counted) = (result.equal_keys - 1, Some(key));
+            result.equal_keys = result.equal_keys - 1;
+            counted = Some(key);
         }
         next = Some(page.next).filter(|next| !next.is_empty());
     }

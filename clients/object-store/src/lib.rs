@@ -192,7 +192,8 @@ impl Bucket {
         let commit = self.addressed(location, commit);
         let committed =
             self.client.commit_key(&self.context(), commit).await.map_err(|error| key_error(error, location))?;
-        let (e_tag, version) = (Some(meta::e_tag(committed.generation)), meta::version(&committed.version));
+        let e_tag = Some(meta::e_tag(committed.generation));
+        let version = meta::version(&committed.version);
         Ok(PutResult { e_tag, version, extensions: Default::default() })
     }
 
@@ -227,7 +228,8 @@ impl Bucket {
     fn list_pages(&self, prefix: String, after: String) -> BoxStream<'static, Result<om::KeyList>> {
         let this = self.clone();
         stream::try_unfold(Some(Bytes::from(after)), move |after| {
-            let (this, prefix) = (this.clone(), prefix.clone());
+            let this = this.clone();
+            let prefix = prefix.clone();
             async move {
                 let Some(start_after) = after else { return Ok(None) };
                 let page = this.list_page(prefix, "", start_after).await?;
@@ -372,7 +374,8 @@ impl ObjectStore for Bucket {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let OpenedObject { meta, om_meta, range, bytes, .. } = self.open(location, &options).await?;
-        let (payload, attributes) = (GetResultPayload::Stream(bytes), meta::attributes(&om_meta));
+        let payload = GetResultPayload::Stream(bytes);
+        let attributes = meta::attributes(&om_meta);
         Ok(GetResult { payload, meta, range, attributes, extensions: Default::default() })
     }
 

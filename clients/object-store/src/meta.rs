@@ -69,7 +69,8 @@ pub(crate) fn attributes(meta: &om::ObjectMeta) -> Attributes {
 }
 
 pub(crate) fn to_om_meta(attributes: &Attributes, tags: &TagSet) -> Result<om::ObjectMeta> {
-    let (mut headers, mut user) = (HashMap::new(), HashMap::new());
+    let mut headers = HashMap::new();
+    let mut user = HashMap::new();
     for (attribute, value) in attributes {
         match attribute {
             Attribute::Metadata(name) => drop(user.insert(name.to_string(), value.to_string())),

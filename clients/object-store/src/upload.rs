@@ -58,12 +58,16 @@ impl fmt::Debug for Upload {
 #[async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (number, parts) = (self.parts_started, self.parts.clone());
+        let number = self.parts_started;
+        let parts = self.parts.clone();
         self.parts_started += 1;
-        let (bucket, info, location) = (self.bucket.clone(), self.info.clone(), self.location.clone());
+        let bucket = self.bucket.clone();
+        let info = self.info.clone();
+        let location = self.location.clone();
         let length = data.content_length() as u64;
         self.length += length;
-        let (meta, total) = (self.meta.clone(), self.length);
+        let meta = self.meta.clone();
+        let total = self.length;
         async move {
             let writer = bucket.client.part_writer(&bucket.context(), &info, meta.encryption.as_ref(), Some(length));
             bucket.check(&location, om::CommitKey { meta: Some(meta), ..om::CommitKey::default() }, total).await?;

@@ -170,7 +170,8 @@ impl Tuning {
                 return Err(Error::invalid(format!("{name}: must be a multiple of 16KiB")));
             }
         }
-        let (block, chunk) = (self.block_size.get(), self.chunk_size.get());
+        let block = self.block_size.get();
+        let chunk = self.chunk_size.get();
         if block < chunk || block > BLOCK_LENGTH_MAX || !block.is_multiple_of(chunk) {
             return Err(Error::invalid("block_size: must be a multiple of chunk_size and at most 256 MiB"));
         }

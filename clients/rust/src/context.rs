@@ -179,7 +179,8 @@ impl CallContext {
     /// assert_eq!(ctx.with_real_user("hive").origin().unwrap().real_user, "hive");
     /// ```
     pub fn origin(&self) -> Option<CallOrigin> {
-        let (mut rest, mut origin) = (&self.request_id[self.id().len()..], None);
+        let mut rest = &self.request_id[self.id().len()..];
+        let mut origin = None;
         while let Some((tag, value, next)) = split_field(rest) {
             let origin: &mut CallOrigin = origin.get_or_insert_default();
             match tag {

@@ -184,7 +184,8 @@ impl Flow {
     pub fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.poll_pause(cx).is_ready() && self.pacing.as_ref().is_none_or(|pacing| pacing.is_writable()) {
             self.still_sending();
-            (self.sending_since, self.recheck) = (None, None);
+            self.sending_since = None;
+            self.recheck = None;
             return Poll::Ready(());
         }
         self.still_sending();
@@ -249,7 +250,8 @@ impl Flow {
         } else if self.is_slower_than(RATE_VERY_SLOW) {
             self.narrow();
         }
-        (self.transferred, self.waited) = (0, Duration::ZERO);
+        self.transferred = 0;
+        self.waited = Duration::ZERO;
         self.size_socket_buffers();
     }
 
@@ -264,8 +266,8 @@ impl Flow {
         // ORDER: count this transfer as slow before releasing its window, so that the woken waiter sees the new count.
         self.slow_guard.get_or_insert_with(|| self.memory.count_slow());
         if self.window.take().is_some() {
-            (self.sample_bytes, self.probation_bytes) =
-                ((2 * self.sample_bytes).min(SAMPLE_BYTES_MAX), PROBATION_BYTES);
+            self.sample_bytes = (2 * self.sample_bytes).min(SAMPLE_BYTES_MAX);
+            self.probation_bytes = PROBATION_BYTES;
         }
     }
 

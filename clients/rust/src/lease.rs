@@ -274,10 +274,12 @@ impl LeasePool {
             // After a timeout, the commit finds out whether the grant exists.
             timeout_at(ctx.deadline.min(Instant::now() + VERIFY_WAIT), verifying).await.unwrap_or_default();
         }
-        let (mut backoff, mut last_error) = (Backoff::default(), None);
+        let mut backoff = Backoff::default();
+        let mut last_error = None;
         loop {
             let acquiring = {
-                let (holder, now_ms) = (inner.om.client_id(), inner.env.clock.now_ms());
+                let holder = inner.om.client_id();
+                let now_ms = inner.env.clock.now_ms();
                 let mut classes = self.classes.lock();
                 let class = classes.entry((replication, size)).or_default();
                 let lease = class.take(holder, (&inner.excluded, &inner.slow[size as usize]), now_ms);
@@ -457,7 +459,8 @@ impl LeasePool {
                 ranges.iter().filter(|range| range.next < range.end).map(|range| range.grant.id).collect();
             for active in grants {
                 let id = active.grant.id;
-                let (is_held, has_ids) = (active.grant.hold_count.load(Ordering::Acquire) > 0, unspent.contains(&id));
+                let is_held = active.grant.hold_count.load(Ordering::Acquire) > 0;
+                let has_ids = unspent.contains(&id);
                 if !is_held && !has_ids {
                     // Wait one more tick, because a commit may still be in flight after its caller timed out.
                     if std::mem::replace(&mut active.was_idle, true) {
@@ -482,7 +485,8 @@ impl LeasePool {
     fn apply_renewal(&self, key: GrantClass, grant: &om::Grant, renew_at: Instant, stream: Option<u64>) {
         if let Some(class) = self.classes.lock().get_mut(&key) {
             for active in class.grants.iter_mut().filter(|active| active.grant.id == grant.id) {
-                (active.renew_at, active.stream) = (renew_at, stream);
+                active.renew_at = renew_at;
+                active.stream = stream;
             }
             for range in class.ranges.iter_mut().filter(|range| range.grant.id == grant.id) {
                 let fresh = grant.ranges.iter().find(|fresh| fresh.container == range.container.get());

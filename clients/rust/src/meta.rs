@@ -86,8 +86,8 @@ impl Client {
         match self.delete_keys_at_once(ctx, request.clone()).await {
             Err(error) if error.code == ErrorCode::TooLarge && request.keys.len() > 1 => {
                 let half = request.keys.len() / 2;
-                let (keys, versions) =
-                    (request.keys.split_off(half), request.versions.split_off(half.min(request.versions.len())));
+                let keys = request.keys.split_off(half);
+                let versions = request.versions.split_off(half.min(request.versions.len()));
                 let rest = om::DeleteKeys { keys, versions, ..request.clone() };
                 let mut reply = Box::pin(self.delete_keys(ctx, request)).await?;
                 let om::DeleteKeysReply { errors, deleted } = Box::pin(self.delete_keys(ctx, rest)).await?;

@@ -156,7 +156,9 @@ impl Client {
                 outcome => return Ok((outcome?, false)),
             };
         let usable = join_all(failures.iter().map(|failure| self.is_worth_trying(failure, replication))).await;
-        let (mut down, mut suspect, mut any_restarted) = (Vec::new(), Vec::new(), false);
+        let mut down = Vec::new();
+        let mut suspect = Vec::new();
+        let mut any_restarted = false;
         for (failure, is_usable) in failures.iter().zip(usable) {
             let node = failure.node;
             if !is_usable {
@@ -215,7 +217,8 @@ impl Client {
     /// Returns whether all lanes of two connection classes reach the datanode. One is not enough, because a connection
     /// can still look open after the datanode's host has gone down.
     async fn can_connect(&self, target: &Target) -> bool {
-        let (data, deadline) = (&self.inner.data, Instant::now() + PROBE_TIMEOUT);
+        let data = &self.inner.data;
+        let deadline = Instant::now() + PROBE_TIMEOUT;
         let lanes = data.lanes(ConnectionClass::Small).chain(data.lanes(ConnectionClass::Streaming));
         let connecting = Vec::from_iter(lanes.map(|lane| data.connection(target, lane, deadline)));
         join_all(connecting).await.iter().all(Result::is_ok)

@@ -32,7 +32,9 @@ impl Candidates {
     pub async fn list(scm: &Scm, context: impl Fn() -> CallContext) -> Result<Self, Error> {
         let is_empty = |info: &ContainerInfo| info.state == "CLOSED" && info.replicas.iter().all(|it| it.blocks == 0);
         let without_record = scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable;
-        let (mut without_blocks, mut packed, mut after) = (Vec::new(), Vec::new(), 0);
+        let mut without_blocks = Vec::new();
+        let mut packed = Vec::new();
+        let mut after = 0;
         loop {
             let request = ListContainers { after, limit: PAGE_SIZE, ..Default::default() };
             let page = scm.list_containers(&context(), request).await?;

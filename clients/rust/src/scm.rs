@@ -27,7 +27,8 @@ impl Scm {
     pub fn connect(addresses: Vec<String>, credentials: &Credentials, env: Env) -> Result<Self, Error> {
         let subject = credentials.tls().and_then(Tls::subject);
         let role = subject.map_or(PeerRole::Gateway, |subject| subject.role.peer_role());
-        let (identity, options) = (Identity::Role(role, credentials.clone()), SessionOptions::default());
+        let identity = Identity::Role(role, credentials.clone());
+        let options = SessionOptions::default();
         Ok(Self { session: SessionClient::connect("scm.Sessions", addresses, identity, env.clone(), options)?, env })
     }
 

@@ -323,7 +323,8 @@ impl<C: Cluster> Upload<C> {
 
     /// Ends the upload. `error` is the error of its commit, or `None` if the commit succeeded.
     pub fn finish(mut self, error: Option<&Error>) {
-        (self.is_committed, self.is_refused) = (error.is_none(), error.is_some_and(is_refusal));
+        self.is_committed = error.is_none();
+        self.is_refused = error.is_some_and(is_refusal);
     }
 }
 

@@ -217,7 +217,8 @@ async fn finish_oidc_login(
     Json(request): Json<OidcFinish>,
 ) -> Result<Response, ApiError> {
     origin.require_same_origin(&state.config, &headers)?;
-    let (provider, url) = (provider(&state)?, origin.console_url(&state.config));
+    let provider = provider(&state)?;
+    let url = origin.console_url(&state.config);
     let exchange = async {
         let outcome = provider.finish(&state.config, &url, &request.flow, &request.state, &request.code).await;
         outcome.inspect_err(|error| {

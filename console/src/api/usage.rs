@@ -192,13 +192,15 @@ async fn get_usage(
     Query(selection): Query<Selection>,
 ) -> Result<Json<Usage>, ApiError> {
     let (request, children) = scope.into_request()?;
-    let (prefix, by_keys) = (selection.prefix.unwrap_or_default().into(), selection.by == Some(UsageMeasure::Keys));
+    let prefix = selection.prefix.unwrap_or_default().into();
+    let by_keys = selection.by == Some(UsageMeasure::Keys);
     let usage = state.client.usage(&caller.context(), om::GetUsage { prefix, by_keys, children, ..request }).await?;
     let children = usage.children.iter().map(|child| {
         let (name, is_exact_name) = text(&child.name);
         UsageChild { name, is_exact_name, totals: child.totals.into() }
     });
-    let (totals, children): (UsageTotals, Vec<UsageChild>) = (usage.totals.into(), children.collect());
+    let totals: UsageTotals = usage.totals.into();
+    let children: Vec<UsageChild> = children.collect();
     let rest = children.iter().fold(totals, |rest, child| UsageTotals {
         keys: rest.keys.saturating_sub(child.totals.keys),
         bytes: rest.bytes.saturating_sub(child.totals.bytes),

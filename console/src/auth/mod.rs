@@ -70,7 +70,8 @@ pub(crate) async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let (route, headers) = (path.as_str().trim_start_matches(API_ROOT), request.headers().clone());
+    let route = path.as_str().trim_start_matches(API_ROOT);
+    let headers = request.headers().clone();
     origin.require_same_origin(&state.config, &headers)?;
     let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
     let survives_outage = is_read && matches!(route, "/status" | "/session");

@@ -111,13 +111,15 @@ impl Provider {
             }
             client_secret = Some(text.trim().to_owned());
         }
-        let (settings, env) = (settings.clone(), env.clone());
+        let settings = settings.clone();
+        let env = env.clone();
         Ok(Some(Self { settings, client_secret, http, env, discovery: tokio::sync::Mutex::default() }))
     }
 
     /// Starts a login. Returns the provider's page for it, and its secret.
     pub async fn start(&self, console_url: &str) -> Result<(String, String), ApiError> {
-        let (discovery, flow) = (self.discover().await?, random_secret(&*self.env.rng));
+        let discovery = self.discover().await?;
+        let flow = random_secret(&*self.env.rng);
         let query = form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
@@ -180,14 +182,16 @@ impl Provider {
 
     /// Exchanges an authorization code for an ID token.
     async fn redeem(&self, console_url: &str, flow: &str, code: &str) -> Result<String, ApiError> {
-        let (discovery, client_id) = (self.discover().await?, self.settings.client_id.as_str());
+        let discovery = self.discover().await?;
+        let client_id = self.settings.client_id.as_str();
         let mut request = Request::post(&discovery.token_endpoint);
         if let Some(secret) = &self.client_secret {
             let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             let pair = STANDARD.encode(format!("{}:{}", encode(client_id), encode(secret)));
             request = request.header(AUTHORIZATION, format!("Basic {pair}"));
         }
-        let (redirect, verifier) = (format!("{console_url}{CALLBACK_PATH}"), derive(flow, "verifier"));
+        let redirect = format!("{console_url}{CALLBACK_PATH}");
+        let verifier = derive(flow, "verifier");
         let mut fields = vec![
             ("grant_type", "authorization_code"),
             ("code", code),
@@ -261,7 +265,9 @@ fn nonce(id_token: &str) -> Option<String> {
 
 /// Returns the text of each complete element of an XML document that has no children, by the element's name.
 fn element_texts(xml: &str) -> HashMap<String, String> {
-    let (mut reader, mut texts, mut text) = (quick_xml::Reader::from_str(xml), HashMap::new(), String::new());
+    let mut reader = quick_xml::Reader::from_str(xml);
+    let mut texts = HashMap::new();
+    let mut text = String::new();
     loop {
         match reader.read_event() {
             Ok(Event::Start(_)) => text.clear(),

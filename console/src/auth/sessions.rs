@@ -82,7 +82,8 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(config: &Config, env: Env) -> Self {
-        let (idle_timeout, lifetime) = (config.session_idle_timeout.duration(), config.session_lifetime.duration());
+        let idle_timeout = config.session_idle_timeout.duration();
+        let lifetime = config.session_lifetime.duration();
         Self { table: Mutex::default(), idle_timeout, lifetime, env }
     }
 
@@ -106,7 +107,8 @@ impl Sessions {
                 table.remove(&key);
             }
         }
-        let (key, ends_at) = (hash(cookie.as_bytes()), now.saturating_add(lifetime));
+        let key = hash(cookie.as_bytes());
+        let ends_at = now.saturating_add(lifetime);
         let session =
             Session { key, credential, login, verified_at: now, token: hash(token.as_bytes()), used_at: now, ends_at };
         table.insert(key, session);
@@ -125,7 +127,8 @@ impl Sessions {
             .filter(|cookie| cookie.name() == cookie_name)
             .map(|cookie| hash(cookie.value().as_bytes()))
             .collect();
-        let (mut table, now) = (self.table.lock(), self.env.clock.boot());
+        let mut table = self.table.lock();
+        let now = self.env.clock.boot();
         keys.retain(|key| table.get(key).is_some_and(|session| self.is_live(session, now)));
         let chosen = match headers.get("x-csrf-token").map(|token| hash(token.as_bytes())) {
             Some(token) => keys.iter().find(|key| table[*key].token == token),
@@ -148,7 +151,8 @@ impl Sessions {
     /// Stores what the OM has just said about a session's credential.
     pub fn record_verification(&self, key: Key, login: Arc<Login>) {
         if let Some(session) = self.table.lock().get_mut(&key) {
-            (session.login, session.verified_at) = (login, self.env.clock.boot());
+            session.login = login;
+            session.verified_at = self.env.clock.boot();
         }
     }
 
@@ -165,7 +169,8 @@ pub(crate) fn cookie_name(config: &Config, origin: &Origin) -> String {
 
 /// Returns the `Set-Cookie` value that stores a session's secret until the browser closes, or that removes it.
 pub(crate) fn set_cookie(name: String, secret: Option<String>) -> String {
-    let (is_secure, is_removal) = (name.starts_with(HOST_PREFIX), secret.is_none());
+    let is_secure = name.starts_with(HOST_PREFIX);
+    let is_removal = secret.is_none();
     let mut cookie = Cookie::build((name, secret.unwrap_or_default()))
         .http_only(true)
         .same_site(SameSite::Strict)

@@ -73,9 +73,11 @@ pub enum Quorum {
 pub fn quorum_without(role: &str, group: &Group, host: &HostInfo, for_good: bool) -> Quorum {
     let voters = group.members.iter().filter(|member| member.voter);
     let (leaving, others): (Vec<&Member>, Vec<&Member>) = voters.partition(|member| runs_on(host, member));
-    let (before, name) = (leaving.len() + others.len(), &host.name);
+    let before = leaving.len() + others.len();
+    let name = &host.name;
     let after = if for_good { others.len() } else { before };
-    let (running, needed) = (others.iter().filter(|member| member.health != "UNREACHABLE").count(), after / 2 + 1);
+    let running = others.iter().filter(|member| member.health != "UNREACHABLE").count();
+    let needed = after / 2 + 1;
     match () {
         () if leaving.is_empty() => Quorum::Kept,
         () if others.is_empty() => Quorum::Lost(format!("`{name}` has all voters of the {role} group; add managers")),

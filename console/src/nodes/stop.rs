@@ -66,7 +66,8 @@ fn check_quorum(role: &str, group: &Group, is_stopping: impl Fn(&Member) -> bool
     let voters = group.members.iter().filter(|member| member.voter);
     let (stopping, others): (Vec<&Member>, Vec<&Member>) = voters.partition(|member| is_stopping(member));
     let total = stopping.len() + others.len();
-    let (healthy, needed) = (others.iter().filter(|member| member.health == "HEALTHY").count(), total / 2 + 1);
+    let healthy = others.iter().filter(|member| member.health == "HEALTHY").count();
+    let needed = total / 2 + 1;
     let has_leader = group.members.iter().any(|member| member.leader);
     let text = match () {
         () if stopping.is_empty() || healthy >= needed && has_leader => return None,

@@ -172,7 +172,8 @@ fn check_https(overview: &Overview, problems: &mut Vec<Problem>) {
     let roles = overview.activity.iter().flat_map(|activity| &activity.roles);
     let expiring = roles.filter(|role| (1..overview.now_ms + HTTPS_NOTICE_MS).contains(&role.https_not_after_ms));
     let describe = |role: &ActiveRole| {
-        let (name, address) = (hosts::role_name(&role.service).0, role.address.trim_end_matches(":0"));
+        let name = hosts::role_name(&role.service).0;
+        let address = role.address.trim_end_matches(":0");
         let verb = if role.https_not_after_ms <= overview.now_ms { "expired" } else { "expires" };
         format!("that of the {name} at {address} {verb} on {}", Utc::from_ms(role.https_not_after_ms))
     };
@@ -214,7 +215,8 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
     }
     let full_disks = activity.roles.iter().flat_map(|role| {
         // A role that serves no clients reports the port 0.
-        let (service, host) = (&role.service, role.address.strip_suffix(":0").unwrap_or(&role.address));
+        let service = &role.service;
+        let host = role.address.strip_suffix(":0").unwrap_or(&role.address);
         role.full_disks.iter().map(move |disk| format!("`{}` on {host} ({service}: {})", disk.path, disk.contents))
     });
     report(

@@ -116,7 +116,8 @@ pub(super) fn check_backing(overview: &Overview, domain: FailureDomain, problems
         let disks = disks.filter(|(_, disk)| !disk.failed && disk.backing() == backing);
         disks.map(|(node, disk)| format!("{} on {}", disk.path, locator.host_of_node(node))).collect()
     };
-    let (in_memory, unknown) = (with(DiskBacking::Memory), with(DiskBacking::Unknown));
+    let in_memory = with(DiskBacking::Memory);
+    let unknown = with(DiskBacking::Unknown);
     if !in_memory.is_empty() {
         let text = "The redundancy rests on disks that are in memory, and lose their data when their host restarts";
         problems.push(Code::DevicesInMemory.with(format!("{text}: {}.", names(&in_memory))));

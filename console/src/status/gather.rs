@@ -54,7 +54,8 @@ impl Gatherer {
 
     /// Queries all managers as the caller of `ctx`. Takes at most 4 s. `time_ms` is the current time.
     pub async fn gather(&mut self, ctx: &CallContext, time_ms: u64) -> Evidence {
-        let (client, leader) = (&self.client, within(ctx, LEADER_TIMEOUT));
+        let client = &self.client;
+        let leader = within(ctx, LEADER_TIMEOUT);
         let om = async {
             // Unlike the status, the shard map is read with a quorum.
             client.shard_map(&leader, om::GetShardMap {}).await?;
@@ -139,7 +140,8 @@ async fn query(
     ctx: &CallContext,
     addresses: Vec<String>,
 ) -> Views {
-    let (ctx, mut calls) = (&within(ctx, MEMBER_TIMEOUT), Vec::new());
+    let ctx = &within(ctx, MEMBER_TIMEOUT);
+    let mut calls = Vec::new();
     for address in addresses {
         let member = sessions.get(&address).cloned().map_or_else(|| client.member(manager, &address), Ok);
         if let Ok(member) = &member {

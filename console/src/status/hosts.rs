@@ -123,7 +123,8 @@ pub(super) fn assess(
     }
     let next = repair.map(|repair| format!(" {}", repair.summary)).unwrap_or_default();
     let mut failures = check_hosts(overview, &next);
-    let (host_failure, mut manager_failure) = (failures.first().map(|problem| problem.code), None);
+    let host_failure = failures.first().map(|problem| problem.code);
+    let mut manager_failure = None;
     let is_off = |name: &str| {
         overview.hosts.iter().any(|host| host.name == name && (is_down(host) || host.state() == HostState::Replacing))
     };
@@ -175,7 +176,8 @@ pub(super) fn assess(
 /// Returns the problems of the hosts that are down or being replaced. `next` says what happens to their data.
 fn check_hosts(overview: &Overview, next: &str) -> Vec<Problem> {
     let describe = |host: &HostInfo| {
-        let (name, argument) = (&host.name, quoted(&host.name));
+        let name = &host.name;
+        let argument = quoted(&host.name);
         if host.roles.iter().all(|role| role.has_never_run) {
             return format!("{name} has joined, but has not started yet.");
         }
@@ -194,7 +196,8 @@ fn check_hosts(overview: &Overview, next: &str) -> Vec<Problem> {
         down.into_iter().map(|host| Code::HostDown.with(describe(host))).collect()
     };
     for host in overview.hosts.iter().filter(|host| is_being_replaced(host) && !is_down(host)) {
-        let (name, needs_action) = (&host.name, host.state() == HostState::Replacing);
+        let name = &host.name;
+        let needs_action = host.state() == HostState::Replacing;
         let text = match needs_action {
             true => format!("{name} is being replaced, and the new host has not started yet.{next}"),
             false => format!("{name} was replaced, and the data of its old disks is being rebuilt.{next}"),
@@ -208,7 +211,9 @@ fn check_hosts(overview: &Overview, next: &str) -> Vec<Problem> {
 /// datanodes accounting for them.
 fn check_roles(overview: &Overview, problems: &mut Vec<Problem>) {
     let is_gateway = |role: &HostRole| matches!(role.service.as_str(), "s3" | "fs" | "console");
-    let (mut gateways, mut others, mut restarting) = (Vec::new(), Vec::new(), Vec::new());
+    let mut gateways = Vec::new();
+    let mut others = Vec::new();
+    let mut restarting = Vec::new();
     for host in overview.hosts.iter().filter(|host| is_expected(host) && is_up(host)) {
         let name = &host.name;
         for role in host.roles.iter().filter(|role| !role.is_up && (is_gateway(role) || role.has_never_run)) {

@@ -96,9 +96,12 @@ pub(super) fn assess(
     let with_health = |health: &str| -> Vec<String> {
         members.iter().filter(|member| member.health == health).map(|member| member.address.clone()).collect()
     };
-    let (name, down, lagging) = (kind.name, with_health(UNREACHABLE), with_health("LAGGING"));
+    let name = kind.name;
+    let down = with_health(UNREACHABLE);
+    let lagging = with_health("LAGGING");
     let voters = || best.members.iter().zip(&members).filter(|(member, _)| member.voter);
-    let (total, up) = (voters().count(), voters().filter(|(_, status)| status.health != UNREACHABLE).count());
+    let total = voters().count();
+    let up = voters().filter(|(_, status)| status.health != UNREACHABLE).count();
     let mut obstacle = None;
     if !has_quorum && up <= total / 2 {
         let text = format!(
@@ -148,7 +151,8 @@ pub(super) fn assess(
         is_up: status.health != UNREACHABLE,
         device: groups.iter().find(|group| group.responder == member.id).map_or(0, |group| group.device),
     };
-    let (voters, can_finalize) = (voters().map(locate).collect(), best.layout < best.layout_known);
+    let voters = voters().map(locate).collect();
+    let can_finalize = best.layout < best.layout_known;
     Assessed { status: GroupStatus { has_quorum, members }, obstacle, can_finalize, voters }
 }
 
@@ -213,7 +217,8 @@ fn check_disks<'a>(
     views: &[&Group],
     problems: &mut Vec<Problem>,
 ) {
-    let (mut full, mut nearly_full) = (Vec::new(), Vec::new());
+    let mut full = Vec::new();
+    let mut nearly_full = Vec::new();
     for (member, ManagerStatus { address, disk, .. }) in members {
         let Some(disk) = disk else { continue };
         let view = views.iter().find(|group| group.responder == member.id);

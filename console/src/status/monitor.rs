@@ -82,7 +82,8 @@ impl Monitor {
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             interval.tick().await;
-            let (second, ctx) = (env.clock.now_ms() / 1000, CallContext::new("series", None, step));
+            let second = env.clock.now_ms() / 1000;
+            let ctx = CallContext::new("series", None, step);
             let activity = async { client.scm()?.get_activity(&ctx, GetActivity {}).await }.await;
             let activity = activity.unwrap_or_else(|error: Error| {
                 tracing::debug!(%error, "failed to get the request rates from the SCM");

@@ -48,7 +48,9 @@ impl Problem {
 
     /// Marks the problem as a consequence of another. It stays in the list for programs that look for its code.
     pub(super) const fn attribute_to(&mut self, cause: &'static str) {
-        (self.severity, self.needs_action, self.caused_by) = (Severity::Info, false, Some(cause));
+        self.severity = Severity::Info;
+        self.needs_action = false;
+        self.caused_by = Some(cause);
     }
 }
 

@@ -54,7 +54,8 @@ fn values(rates: &ServiceRates) -> Values {
     let bytes = |rate: f64| Some(rate).filter(|_| rates.service != "om");
     // The sum of no floats is -0.
     let requests = rates.latencies.iter().fold(0.0, |sum, rate| sum + rate);
-    let (p50, p99) = (quantile(&rates.latencies, 0.5), quantile(&rates.latencies, 0.99));
+    let p50 = quantile(&rates.latencies, 0.5);
+    let p99 = quantile(&rates.latencies, 0.99);
     let values = [Some(requests), Some(rates.errors), p50, p99, bytes(rates.bytes_in), bytes(rates.bytes_out)];
     values.map(|value| value.map(|value| value as f32))
 }

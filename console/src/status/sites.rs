@@ -67,7 +67,8 @@ pub struct KeptSnapshot {
 
 impl From<&om::BucketSite> for SiteStatus {
     fn from(site: &om::BucketSite) -> Self {
-        let (role, present) = (site.role.unwrap_or_default(), |text: &String| (!text.is_empty()).then(|| text.clone()));
+        let role = site.role.unwrap_or_default();
+        let present = |text: &String| (!text.is_empty()).then(|| text.clone());
         let states = [
             (!site.error.is_empty(), "failing"),
             (site.is_scanning, "scanning"),
@@ -126,7 +127,8 @@ pub(super) fn assess(status: &om::SiteStatus, problems: &mut Vec<Problem>) -> Ve
     let lags =
         |site: &&SiteStatus| site.role != "destination" && site.lag_seconds > site.interval_seconds + LAG_MAX_SECONDS;
     if let Some((buckets, worst)) = having(lags) {
-        let (side, lag) = (if worst.source.is_some() { "This" } else { "The other" }, duration(worst.lag_seconds));
+        let side = if worst.source.is_some() { "This" } else { "The other" };
+        let lag = duration(worst.lag_seconds);
         problems.push(Code::SiteLagging.with(match worst.source.is_some() && worst.complete_at.is_none() {
             true => format!("This site has had no complete copy of {buckets} for {lag}."),
             false => format!("{side} site lacks up to {lag} of the changes in {buckets}."),

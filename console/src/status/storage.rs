@@ -68,7 +68,8 @@ pub(super) fn report(problems: &mut Vec<Problem>, code: Code, listed: &[String],
 pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> DatanodeTotals {
     let needed = || overview.nodes.iter().filter(|node| is_needed(node));
     let with_health = |health: &str| needed().filter(|node| node.health == health).map(address).collect::<Vec<_>>();
-    let (stale, dead) = (with_health("STALE"), with_health("DEAD"));
+    let stale = with_health("STALE");
+    let dead = with_health("DEAD");
     report(problems, Code::DatanodeDead, &dead, "datanode", "stopped responding long ago");
     report(problems, Code::DatanodeStale, &stale, "datanode", "stopped sending heartbeats");
     let describe = |it: &RefusedDatanode| Some(format!("{} ({})", host_and_port(it.address.as_ref()?), it.reason));
@@ -91,7 +92,8 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
     report(problems, Code::CorruptBlocks, &corrupt, "datanode", "found corrupt blocks in the last day");
     let paused: Vec<String> = overview.nodes.iter().filter(|n| n.operation == "IN_MAINTENANCE").map(address).collect();
     if !paused.is_empty() {
-        let (number, listed) = (count(paused.len() as u64, "datanode"), names(&paused));
+        let number = count(paused.len() as u64, "datanode");
+        let listed = names(&paused);
         let ends = overview.nodes.iter().all(|node| node.operation != "IN_MAINTENANCE" || node.until_ms != 0);
         let end = if ends { "" } else { " It lasts until you run `ozone admin datanode recommission`." };
         let text = format!("{number} went into maintenance: {listed}.{end}");
@@ -166,7 +168,8 @@ pub(super) fn containers(report: &ReplicationReport, problems: &mut Vec<Problem>
 }
 
 pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option<RepairStatus> {
-    let (progress, report) = (overview.repair.as_ref()?, overview.containers.as_ref()?);
+    let progress = overview.repair.as_ref()?;
+    let report = overview.containers.as_ref()?;
     // Unreadable containers are a problem of their own.
     let is_blocker = |wait: &&Wait| wait.needs_admin && wait.reason != "UNREADABLE" && !report.stopped;
     let blocker =
@@ -223,13 +226,15 @@ fn lacks_spare_datanode(overview: &Overview, report: &ReplicationReport) -> bool
 
 pub(super) fn spreading(overview: &Overview) -> Option<SpreadStatus> {
     let progress = overview.tolerance.as_ref()?.spreading.as_ref()?;
-    let (containers_left, bytes_left) = (progress.containers_left, progress.bytes_left);
+    let containers_left = progress.containers_left;
+    let bytes_left = progress.bytes_left;
     Some(SpreadStatus { containers_left, bytes_left, bytes_at_peak: progress.bytes_at_peak.max(bytes_left) })
 }
 
 pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Option<CapacityStatus> {
     let current = overview.capacity.last()?;
-    let (mut nodes, mut full_disks) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut full_disks = Vec::new();
     for node in overview.nodes.iter().filter(|node| has_capacity(node)) {
         let disks = node.volumes.iter().filter(|disk| !disk.failed && !disk.is_draining && disk.capacity > 0);
         let full = disks.filter(|disk| percent_full(disk.capacity, disk.available) >= NEARLY_FULL_PERCENT);
@@ -237,7 +242,8 @@ pub(super) fn capacity(overview: &Overview, problems: &mut Vec<Problem>) -> Opti
         let Space { capacity: total, available, .. } = Space::of(node);
         nodes.extend((total > 0).then(|| FullestDatanode { id: id(node), address: address(node), total, available }));
     }
-    let (percent, full_in_days) = (percent_full(current.capacity, current.available), forecast(&overview.capacity));
+    let percent = percent_full(current.capacity, current.available);
+    let full_in_days = forecast(&overview.capacity);
     if percent >= NEARLY_FULL_PERCENT {
         let code = if percent >= FULL_PERCENT { Code::ClusterFull } else { Code::ClusterNearlyFull };
         problems.push(code.with(format!("The cluster is {percent} % full.")));

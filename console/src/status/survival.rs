@@ -107,7 +107,8 @@ pub(super) fn assess(
 ) -> Survival {
     let locator = Locator::new(overview);
     let [om, scm] = groups.map(|group| of_group(group, &locator));
-    let (data, metadata) = (of_data(overview, state), both(om, scm));
+    let data = of_data(overview, state);
+    let metadata = both(om, scm);
     let overall = both(data, metadata);
     if let Some(overview) = overview.filter(|_| state == DataState::Safe && overall == Some(Margin::default())) {
         problems.push(Code::NoRedundancy.with(explain(overview, data, metadata, space)));

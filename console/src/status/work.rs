@@ -96,7 +96,8 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
     }
 
     let describe = |work: &BucketWork| {
-        let (done, left) = (amount(work, |it| it.done), amount(work, |it| it.left));
+        let done = amount(work, |it| it.done);
+        let left = amount(work, |it| it.left);
         ConversionStatus {
             bucket: name(work),
             replication: work.replication.clone(),

@@ -56,7 +56,8 @@ struct MovableReplica {
 /// more than `threshold`.
 fn find_imbalance(volumes: &[VolumeSpace], threshold: f64) -> Option<(&VolumeSpace, &VolumeSpace)> {
     let by_utilization = |a: &&VolumeSpace, b: &&VolumeSpace| a.utilization(0).total_cmp(&b.utilization(0));
-    let (emptiest, fullest) = (volumes.iter().min_by(by_utilization)?, volumes.iter().max_by(by_utilization)?);
+    let emptiest = volumes.iter().min_by(by_utilization)?;
+    let fullest = volumes.iter().max_by(by_utilization)?;
     let sum = |field: fn(&VolumeSpace) -> u64| volumes.iter().map(field).sum();
     let total =
         VolumeSpace { volume: 0, capacity: sum(|space| space.capacity), available: sum(|space| space.available) };

@@ -163,7 +163,8 @@ pub(super) fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Ar
     if !is_stable {
         return;
     }
-    let (shared, container) = (shared.clone(), replica.id);
+    let shared = shared.clone();
+    let container = replica.id;
     let done: Callback = Box::new(move |ended| match ended {
         Err(error) if is_transient(&error) => shared.schedule_reclaim(container),
         Err(error) => tracing::debug!(%container, %error, "failed to end a sparse segment"),
@@ -270,8 +271,10 @@ pub(crate) fn rewrite(
     candidate: &RewriteCandidate,
     obsolete: &mut Vec<ObsoleteSegment>,
 ) -> Result<(), Error> {
-    let (replica, number) = (&candidate.replica, candidate.number);
-    let (now, live) = (shared.clock.boot(), candidate.segment.row.live);
+    let replica = &candidate.replica;
+    let number = candidate.number;
+    let now = shared.clock.boot();
+    let live = candidate.segment.row.live;
     if volume.ensure_space(now, live).is_err() {
         // Unflushed index rows count as used space, and nothing else flushes them while writes are refused.
         volume.flush_index(now)?;

@@ -76,7 +76,9 @@ impl MaintenanceWorker {
         let sparse = shared.replicas_on(&volume).iter().map(|replica| replica.id).collect();
         let scheduled = ScheduledCompaction::load(&shared, &volume);
         let (closing, deferred) = Default::default();
-        let (obsolete, discarded, probed_at) = (Vec::new(), Vec::new(), shared.clock.boot());
+        let obsolete = Vec::new();
+        let discarded = Vec::new();
+        let probed_at = shared.clock.boot();
         Self {
             shared,
             volume,
@@ -113,7 +115,8 @@ impl MaintenanceWorker {
 
     /// Runs the given tasks and the periodic checks once.
     pub(crate) fn tick(&mut self, tasks: PendingTasks) {
-        let (shared, volume) = (self.shared.clone(), self.volume.clone());
+        let shared = self.shared.clone();
+        let volume = self.volume.clone();
         let now = shared.clock.boot();
         if now.saturating_sub(self.present_at) >= PRESENCE_INTERVAL {
             self.present_at = now;
@@ -164,7 +167,8 @@ impl MaintenanceWorker {
     }
 
     fn check_volume(&mut self) -> Result<(), Error> {
-        let (volume, now) = (&self.volume, self.shared.clock.boot());
+        let volume = &self.volume;
+        let now = self.shared.clock.boot();
         // This also covers corruption that only a read has encountered.
         if volume.index.is_corrupt() {
             return Err(volume.error("the block index is corrupt; `ozone admin datanode disk enable` rebuilds it"));
@@ -188,7 +192,9 @@ impl MaintenanceWorker {
 
     /// Deletes the files of discarded replicas that are due. If the disk is full, the next tick retries.
     fn purge_discarded(&mut self) {
-        let (shared, volume, now_ms) = (&self.shared, &self.volume, self.shared.clock.now_ms());
+        let shared = &self.shared;
+        let volume = &self.volume;
+        let now_ms = self.shared.clock.now_ms();
         self.discarded.retain(|(replica, from_ms)| {
             if is_pending(*from_ms, now_ms) || volume.failure().is_some() {
                 return true;
@@ -199,7 +205,9 @@ impl MaintenanceWorker {
     }
 
     fn reclaim_space(&mut self) {
-        let (shared, volume, now_ms) = (self.shared.clone(), self.volume.clone(), self.shared.clock.now_ms());
+        let shared = self.shared.clone();
+        let volume = self.volume.clone();
+        let now_ms = self.shared.clock.now_ms();
         let is_retry = self.retry_ms.take_if(|retry_ms| !is_pending(*retry_ms, now_ms)).is_some();
         if is_retry {
             self.sparse.append(&mut self.deferred);
@@ -248,9 +256,11 @@ impl MaintenanceWorker {
     /// Rewrites the sparsest segments first, because each one frees space for the next.
     fn rewrite(&mut self, mut candidates: Vec<RewriteCandidate>) {
         candidates.sort_by_key(RewriteCandidate::live_ppm);
-        let (mut copied, mut refused_bytes) = (0, u64::MAX);
+        let mut copied = 0;
+        let mut refused_bytes = u64::MAX;
         for candidate in candidates {
-            let (id, live) = (candidate.replica.id, candidate.segment.row.live);
+            let id = candidate.replica.id;
+            let live = candidate.segment.row.live;
             // Using the reserve stops writes; unless the volume is full, wait for the space of earlier rewrites.
             let must_wait =
                 self.pressure != Pressure::Full && live > self.volume.available() && !self.obsolete.is_empty();

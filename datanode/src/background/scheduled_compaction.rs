@@ -105,7 +105,8 @@ impl ScheduledCompaction {
         volume: &DiskVolume,
         obsolete: &mut Vec<ObsoleteSegment>,
     ) -> Result<(), Error> {
-        let (now, now_ms) = (shared.clock.boot(), shared.clock.now_ms());
+        let now = shared.clock.boot();
+        let now_ms = shared.clock.now_ms();
         self.queue_due_replicas(shared, volume, now_ms / self.slots.length_ms);
         let mut outcome = Ok(());
         if now >= self.paused_until {

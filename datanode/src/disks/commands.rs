@@ -140,7 +140,8 @@ impl Disks {
 
     /// Waits until no earlier volume at `path` has open files.
     fn wait_until_closed(&self, path: &Path) -> Result<()> {
-        let (shared, deadline) = (self.store.shared(), self.env.clock.boot() + BUSY_TIMEOUT);
+        let shared = self.store.shared();
+        let deadline = self.env.clock.boot() + BUSY_TIMEOUT;
         shared.release_failed_volumes();
         while !shared.is_closed(path) {
             if shared.sleep_or_stop(POLL_INTERVAL) || self.env.clock.boot() >= deadline {
@@ -355,7 +356,8 @@ impl Change<'_> {
         let is_configured = is_listed(&self.disks.configured.lock(), self.path());
         self.disks.update_list(|list: &mut DiskList| {
             let entry = list.place(self.path(), id);
-            (entry.intent, entry.media) = (Intent::Use, self.folder.media.or(entry.media));
+            entry.intent = Intent::Use;
+            entry.media = self.folder.media.or(entry.media);
             entry.is_added |= !is_configured;
             entry.mount_point = location::mount_point(self.path());
         })
@@ -363,7 +365,8 @@ impl Change<'_> {
 
     /// Opens the volume `id` in place of the failed volume `old`.
     fn open(mut self, id: DiskVolumeId, old: Option<usize>) -> Result<()> {
-        let (disks, path) = (self.disks, self.folder.path.clone());
+        let disks = self.disks;
+        let path = self.folder.path.clone();
         self.identity.record_volumes(&disks.env, &disks.data, std::iter::once(path.clone()))?;
         let configured = disks.configured.lock().clone();
         let folders = disks.list.lock().folders(&configured);

@@ -121,7 +121,8 @@ fn encode(records: &Records) -> String {
 
 fn parse(bytes: &[u8]) -> Option<Records> {
     let (text, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c\t")?;
-    let (mut lines, mut records) = (text.lines(), Records::new());
+    let mut lines = text.lines();
+    let mut records = Records::new();
     if checksum != format!("{:08x}\n", crc32c(text.as_bytes())) || lines.next()? != HEADER {
         return None;
     }

@@ -116,7 +116,8 @@ impl DiskList {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn save_copy(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
-        let (path, text) = (path.join(FILE), self.encode());
+        let path = path.join(FILE);
+        let text = self.encode();
         let is_current = disk.exists(&path) && disk.read(&path).is_ok_and(|stored| stored == text.as_bytes());
         if is_current { Ok(()) } else { disk.write_atomic(&path, text.as_bytes()) }
     }
@@ -228,7 +229,9 @@ impl DiskList {
     pub fn remove(&mut self, path: &Path) {
         let entry = self.entries.entry(path.to_path_buf()).or_default();
         self.retired.extend(entry.id.take());
-        (entry.intent, entry.is_added, entry.media) = (Intent::Ignore, false, None);
+        entry.intent = Intent::Ignore;
+        entry.is_added = false;
+        entry.media = None;
     }
 
     fn encode(&self) -> String {
@@ -237,9 +240,12 @@ impl DiskList {
         }
         let mut text = format!("{HEADER}\n");
         for (path, entry) in &self.entries {
-            let (intent, source) = (entry.intent.name(), if entry.is_added { "command" } else { "settings" });
-            let (media, id) = (field(entry.media), field(entry.id));
-            let (mount_point, path) = (field(entry.mount_point.as_deref().map(Path::display)), path.display());
+            let intent = entry.intent.name();
+            let source = if entry.is_added { "command" } else { "settings" };
+            let media = field(entry.media);
+            let id = field(entry.id);
+            let mount_point = field(entry.mount_point.as_deref().map(Path::display));
+            let path = path.display();
             text.push_str(&format!("volume\t{intent}\t{source}\t{media}\t{id}\t{mount_point}\t{path}\n"));
         }
         self.retired.iter().for_each(|id| text.push_str(&format!("retired\t{id}\n")));

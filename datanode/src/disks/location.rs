@@ -66,7 +66,8 @@ pub(super) fn check_mounted(list: &DiskList, path: &Path) -> Result<()> {
 
 /// Checks that `path` is not inside a disk volume of any datanode, and that it contains none of the `others`.
 pub(super) fn check_not_nested(disk: &dyn Disk, path: &Path, others: &[PathBuf]) -> Result<()> {
-    let (given, resolved) = (absolute(path), resolve(path));
+    let given = absolute(path);
+    let resolved = resolve(path);
     let overlaps = |other: &PathBuf| *other != given && (other.starts_with(&given) || given.starts_with(other));
     let outer = || resolved.ancestors().skip(1).find(|dir| identity::is_volume(disk, dir)).map(Path::to_path_buf);
     match others.iter().map(|other| absolute(other)).find(overlaps).or_else(outer) {

@@ -29,7 +29,8 @@ impl Disks {
         loop {
             let working = || self.store.shared().volumes().filter(|volume| volume.failure().is_none());
             let own = working().flat_map(|volume| ["om", "scm"].map(|it| volume.path.join(MANAGER_DIRECTORY).join(it)));
-            let (disk, directories) = (self.env.disk.clone(), BTreeSet::from_iter(own.chain(others.iter().cloned())));
+            let disk = self.env.disk.clone();
+            let directories = BTreeSet::from_iter(own.chain(others.iter().cloned()));
             // This is not done on a volume's thread, because a manager's hanging disk would then fail that volume.
             let measured = tokio::task::spawn_blocking(move || {
                 Vec::from_iter(directories.into_iter().filter_map(|directory| find(&*disk, directory)))
@@ -81,7 +82,8 @@ pub(super) fn store_bytes(disk: &dyn Disk, directory: &Path) -> io::Result<Optio
     }
     let mut largest = None;
     for name in disk.list(directory)?.iter().filter(|name| name.split('.').next() == Some("store")) {
-        let (store, mut bytes) = (directory.join(name), 0);
+        let store = directory.join(name);
+        let mut bytes = 0;
         for file in unless_removed(disk.list(&store))? {
             if file.ends_with(".sst") || file.ends_with(".blob") {
                 bytes += unless_removed(disk.open(&store.join(file), false).and_then(|file| file.len()))?;

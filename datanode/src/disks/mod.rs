@@ -103,7 +103,8 @@ impl Disks {
     /// # Errors
     /// Fails if a state file is corrupt or cannot be written, or like [`Store::open`].
     pub fn open(config: &Config, mut identity: Identity, owner: Owner, options: Options, env: &Env) -> Result<Self> {
-        let (configured, reserved_bytes) = (config.volume_folders(), config.reserved.get());
+        let configured = config.volume_folders();
+        let reserved_bytes = config.reserved.get();
         let stored = DiskList::load(&*env.disk, &config.data)?;
         let mut list = stored.clone();
         let is_per_disk = options.datanodes_per_host.is_some();
@@ -162,7 +163,9 @@ impl Disks {
     pub async fn watch(self: Arc<Self>) {
         let store = self.store.clone();
         let _collector = Collector::register(move || collect_metrics(&store));
-        let (mut outages, mut copies, mut identified) = (Outages::default(), BTreeMap::new(), BTreeSet::new());
+        let mut outages = Outages::default();
+        let mut copies = BTreeMap::new();
+        let mut identified = BTreeSet::new();
         loop {
             outages.follow(&self);
             self.update_copies(&mut copies);
@@ -187,7 +190,9 @@ impl Disks {
                 continue;
             }
             // The task must not hold the volume, or its directory would stay locked after the store has closed.
-            let (disk, path, copy) = (volume.disk.clone(), volume.path.clone(), list.clone());
+            let disk = volume.disk.clone();
+            let path = volume.path.clone();
+            let copy = list.clone();
             let write = tokio::task::spawn_blocking(move || {
                 if let Err(error) = copy.save_copy(&*disk, &path) {
                     tracing::warn!(volume = %path.display(), %error, "failed to copy the list of disk volumes");
@@ -202,7 +207,9 @@ impl Disks {
     fn identify_devices(&self, identified: &mut BTreeSet<usize>) {
         let working = self.store.shared().volumes().filter(|volume| volume.failure().is_none());
         for volume in working.filter(|volume| identified.insert(volume.number)) {
-            let (hardware, path, id) = (self.hardware.clone(), volume.path.clone(), volume.id);
+            let hardware = self.hardware.clone();
+            let path = volume.path.clone();
+            let id = volume.id;
             tokio::task::spawn_blocking(move || record_devices(&hardware, &path, id));
         }
     }
@@ -366,7 +373,8 @@ fn log_unlisted(path: &Path) {
 
 /// Returns which volumes the directory `path` may hold at startup.
 fn admission(list: &DiskList, identity: &Identity, path: &Path) -> Admission {
-    let (was_used, retired) = (identity.was_used(path), list.retired.iter().copied().collect());
+    let was_used = identity.was_used(path);
+    let retired = list.retired.iter().copied().collect();
     let is_recorded = list.entries.get(path).is_some_and(|entry| entry.id.is_some());
     if !was_used && !is_recorded {
         let not_new = location::check_mounted(list, path).err().map(|error| error.message);

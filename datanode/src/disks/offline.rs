@@ -117,7 +117,8 @@ pub fn create(data: &Path, paths: &[PathBuf], owner: &Owner, is_new: bool, env: 
     // A corrupt file is reported by the datanode.
     match Identity::find(env, data) {
         Ok(Some(found)) if !found.is_new() && found.datanode != owner.datanode => {
-            let (data, other) = (data.display(), found.datanode);
+            let data = data.display();
+            let other = found.datanode;
             return Err(Error::invalid(format!("`{data}` belongs to datanode {other}; move it aside")));
         }
         Ok(found) if found.as_ref().is_none_or(Identity::is_new) => {}

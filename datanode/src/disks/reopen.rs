@@ -53,7 +53,8 @@ impl Outages {
     pub fn follow(&mut self, disks: &Arc<Disks>) {
         for (number, path) in disks.store.shared().interrupted_volumes() {
             let Some(pause) = self.begin(number, &path, disks.env.clock.boot(), &*disks.env.rng) else { continue };
-            let (disks, volume) = (disks.clone(), path.clone());
+            let disks = disks.clone();
+            let volume = path.clone();
             let work = move || disks.await_return(number, &volume, pause);
             if let Err(error) = std::thread::Builder::new().name("reopen-volume".into()).spawn(work) {
                 tracing::warn!(volume = %path.display(), %error, "failed to start a thread to reopen a disk volume");

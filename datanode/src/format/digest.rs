@@ -49,7 +49,8 @@ impl Digest {
         for (to, from) in self.0.iter_mut().zip(other.0) {
             let (sum, overflowed) = to.overflowing_add(from);
             let (sum, carry_overflowed) = sum.overflowing_add(u64::from(carry));
-            (*to, carry) = (sum, overflowed || carry_overflowed);
+            *to = sum;
+            carry = overflowed || carry_overflowed;
         }
     }
     /// Returns the little-endian encoding, which is used in reports and in the index.

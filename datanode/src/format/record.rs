@@ -112,7 +112,8 @@ impl Header {
         durable_to: u64,
         length: u32,
     ) -> Self {
-        let (block, words) = (container.first_block(), Vec::new());
+        let block = container.first_block();
+        let words = Vec::new();
         Self {
             kind,
             paged: false,

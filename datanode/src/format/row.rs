@@ -135,7 +135,9 @@ impl BlockRow {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (flags, rest) = bytes.split_first()?;
         let mut fields = FieldReader(rest);
-        let (epoch, length, crc) = (fields.u32()?, fields.u32()?, fields.u32()?);
+        let epoch = fields.u32()?;
+        let length = fields.u32()?;
+        let crc = fields.u32()?;
         let layout = if flags & WHOLE != 0 { BlockLayout::Whole(fields.location()?) } else { BlockLayout::Chunks };
         let truncation = match flags & TRUNCATED {
             0 => None,
@@ -249,7 +251,9 @@ impl CountsRow {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
-        let (used, blocks, delete_sequence) = (fields.u64()?, fields.u64()?, fields.u64()?);
+        let used = fields.u64()?;
+        let blocks = fields.u64()?;
+        let delete_sequence = fields.u64()?;
         let (digest, mut fields) = match fields.0.split_first_chunk::<32>() {
             Some((digest, rest)) => (Some(*digest), FieldReader(rest)),
             None => (None, fields),

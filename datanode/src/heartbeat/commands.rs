@@ -243,7 +243,8 @@ impl CommandExecutor {
     ) {
         let executor = self.clone();
         let work = move || {
-            let (id, request) = (command.id, command.request.unwrap_or_default());
+            let id = command.id;
+            let request = command.request.unwrap_or_default();
             let outcome =
                 executor.term.admit(term).and_then(|()| executor.disks.execute(&request, command.may_give_up));
             respond(match outcome {
@@ -328,7 +329,8 @@ impl CommandExecutor {
 
     /// Runs `write`, which blocks on the data directory.
     async fn store_state(self: &Arc<Self>, write: impl FnOnce(&Self) -> Result<()> + Send + 'static) -> Result<()> {
-        let (_storing, executor) = (self.storing.lock().await, self.clone());
+        let _storing = self.storing.lock().await;
+        let executor = self.clone();
         let written = tokio::task::spawn_blocking(move || write(&executor)).await;
         written.map_err(|error| Error::internal(format!("failed to update a state file: {error}")))?
     }

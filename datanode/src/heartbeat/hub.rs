@@ -125,7 +125,8 @@ impl Subscription {
         let mut pending = self.subscriber.pending.lock();
         let replicas = pending.next_report(REPLICAS_MAX, |after, limit| self.hub.store.report_after(after, limit));
         drop(state);
-        let (corrupt, delete_acks) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.delete_acks));
+        let corrupt = std::mem::take(&mut pending.corrupt);
+        let delete_acks = std::mem::take(&mut pending.delete_acks);
         let descriptions = std::mem::take(&mut pending.descriptions);
         let live_blocks = std::mem::take(&mut pending.live_blocks);
         pending.volumes_changed = false;
@@ -178,7 +179,8 @@ impl Subscription {
 
     /// Returns a function that reports the result of a disk command on this stream.
     pub fn disk_result_sender(&self) -> impl FnOnce(wire::DiskResult) + Send + use<> {
-        let (hub, subscriber) = (self.hub.clone(), self.subscriber.clone());
+        let hub = self.hub.clone();
+        let subscriber = self.subscriber.clone();
         move |result| {
             hub.distribute_changes();
             subscriber.pending.lock().disk_results.push(result);

@@ -98,7 +98,8 @@ impl MarkFile {
 }
 
 fn later(current: Option<LogMark>, offered: Option<LogMark>) -> Option<LogMark> {
-    let (current, offered) = (current.unwrap_or_default(), offered.unwrap_or_default());
+    let current = current.unwrap_or_default();
+    let offered = offered.unwrap_or_default();
     Some(if (offered.recovery, offered.sequence) > (current.recovery, current.sequence) { offered } else { current })
 }
 
@@ -122,7 +123,8 @@ fn parse(bytes: &[u8]) -> Option<NodeMarks> {
         let [recovery, term, since_ms, sequence] = numbers(lines.next()?, name)?;
         Some(LogMark { recovery, term, since_ms, sequence })
     };
-    let (scm, om) = (Some(mark("scm")?), Some(mark("om")?));
+    let scm = Some(mark("scm")?);
+    let om = Some(mark("om")?);
     let [container] = numbers(lines.next()?, "container")?;
     let [delete_transaction] = numbers(lines.next()?, "delete-transaction")?;
     Some(NodeMarks { marks: Some(Marks { scm, om, container, delete_transaction }), saves, ..NodeMarks::default() })

@@ -74,7 +74,9 @@ impl PendingReport {
             // Drop the pending changes of this page, because they are older than the state that was just read.
             self.replicas.retain(|id, _| id.get() <= after || last.is_some_and(|last| *id > last));
             self.full_report_cursor = last.map(ContainerId::get);
-            (report.full, report.after, report.up_to) = (true, after, self.full_report_cursor.unwrap_or(0));
+            report.full = true;
+            report.after = after;
+            report.up_to = self.full_report_cursor.unwrap_or(0);
         }
         let rest = self.replicas.keys().nth(limit).copied().map(|first| self.replicas.split_off(&first));
         let changed = std::mem::replace(&mut self.replicas, rest.unwrap_or_default());

@@ -109,7 +109,8 @@ impl Reporter {
                 self.metrics.attempts.increment(1);
                 let (registered, error) = self.run_stream(&address).await;
                 if let Some(registered) = registered {
-                    (instance, backoff) = (registered, Backoff::new(RECONNECT));
+                    instance = registered;
+                    backoff = Backoff::new(RECONNECT);
                 }
                 // When a whole cluster starts at once, the SCM may not be up yet. Do not warn during the first seconds.
                 let is_starting = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
@@ -219,7 +220,8 @@ impl Reporter {
             slot.send(NodeReport { sequence, clock_ms: self.env.clock.now_ms(), ..report });
         };
         let mut next_heartbeat = Instant::now() + heartbeat;
-        let (mut marks, mut has_new_marks) = (self.executor.watch_marks(), false);
+        let mut marks = self.executor.watch_marks();
+        let mut has_new_marks = false;
         loop {
             let due = async {
                 tokio::select! {

@@ -21,7 +21,8 @@ pub(crate) struct Targets {
 impl Targets {
     /// Runs one reconnect loop per address, as one of `tasks`, until `shutdown` is cancelled.
     pub async fn run(self, reporter: Arc<Reporter>, tasks: TaskTracker, shutdown: CancellationToken) {
-        let (targets, mut running) = (Arc::new(self), BTreeMap::<String, DropGuard>::new());
+        let targets = Arc::new(self);
+        let mut running = BTreeMap::<String, DropGuard>::new();
         let mut changes = targets.members.subscribe();
         loop {
             let addresses = targets.members.with_seeds(&targets.seeds);

@@ -419,7 +419,8 @@ impl<'a> Edit<'a> {
 
     /// Applies a `Tombstone` record, which permanently deletes `header.length` blocks starting at `header.block`.
     pub(crate) fn tombstone(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
-        let (first, count) = (header.block, header.length);
+        let first = header.block;
+        let count = header.length;
         let mut to_delete: BTreeMap<BlockId, Option<BlockRow>> =
             self.index.blocks(first, count)?.into_iter().map(|(block, row)| (block, Some(row))).collect();
         let last = BlockId::new(first.get() + u64::from(count) - 1).unwrap_or(first);
@@ -659,7 +660,8 @@ impl<'a> Edit<'a> {
             }
             for (number, (synced, applied)) in &changes.covered {
                 if let Some(segment) = totals.segments.get_mut(number) {
-                    (segment.row.synced, segment.row.applied) = (*synced, *applied);
+                    segment.row.synced = *synced;
+                    segment.row.applied = *applied;
                 }
             }
             for number in changes.live.keys().chain(changes.covered.keys()) {

@@ -55,7 +55,8 @@ pub(super) fn open_replica(
     if !recovery.run()? {
         tracing::warn!(container = %id, "block index is ahead of the segments; rebuilding the replica's rows");
         delete_rows(volume, id)?;
-        (recovery.corruptions, recovery.deferred) = (Vec::new(), DeferredRecords::default());
+        recovery.corruptions = Vec::new();
+        recovery.deferred = DeferredRecords::default();
         if !recovery.run()? {
             return Err(volume.error(format_args!("segments of container {id} changed during recovery")));
         }
@@ -220,7 +221,8 @@ impl Recovery<'_> {
             );
         }
         let Corruption { reason, index_complete } = Corruption::in_index(first.clone());
-        (self.manifest.unhealthy, self.manifest.index_complete) = (reason, index_complete);
+        self.manifest.unhealthy = reason;
+        self.manifest.index_complete = index_complete;
         let saved = self.manifest.save(&*self.volume.disk, &self.replica.dir);
         saved.map_err(|error| self.volume.write_error("quarantine a replica", &error))
     }
@@ -228,7 +230,8 @@ impl Recovery<'_> {
     /// Scans one segment, makes it durable and applies its data records. Returns the segment's end position, or `None`
     /// if the index covers more than the segment contains.
     fn recover_segment(&mut self, number: u32, paged: bool, row: SegmentRow) -> Result<Option<u64>, Error> {
-        let (volume, replica) = (self.volume, self.replica);
+        let volume = self.volume;
+        let replica = self.replica;
         let io_error = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
         let path = replica.segment_path(number, paged);
         let file = volume.disk.open(&path, false).map_err(|error| io_error("open a segment", error))?;

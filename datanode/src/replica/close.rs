@@ -96,9 +96,12 @@ fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica
         );
     }
     let done = on_success(shared, replica, {
-        let (shared, volume, replica) = (shared.clone(), volume.clone(), replica.clone());
+        let shared = shared.clone();
+        let volume = volume.clone();
+        let replica = replica.clone();
         move || {
-            let (scheduler, ended_replica) = (shared.clone(), replica.clone());
+            let scheduler = shared.clone();
+            let ended_replica = replica.clone();
             let ended = on_success(&shared, &replica, move || {
                 scheduler.update_tasks(&ended_replica, |tasks| tasks.ended.insert(ended_replica.id));
             });
@@ -111,7 +114,8 @@ fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica
 /// Ends the replica's segments on both writer threads, one after the other. When `done` is called, all jobs queued
 /// earlier have completed.
 pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Callback) {
-    let (same_volume, same_replica) = (volume.clone(), replica.clone());
+    let same_volume = volume.clone();
+    let same_replica = replica.clone();
     let end_small: Callback = Box::new(move |ended| match ended {
         Ok(()) => push_or_reject(&same_volume.small_queue, Job::End { replica: same_replica, done }),
         Err(error) => done(Err(error)),
@@ -121,7 +125,8 @@ pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, don
 
 /// Returns a callback that runs `next` on success, and returns the replica to Closing on failure.
 fn on_success(shared: &Arc<Shared>, replica: &Arc<Replica>, next: impl FnOnce() + Send + 'static) -> Callback {
-    let (shared, replica) = (shared.clone(), replica.clone());
+    let shared = shared.clone();
+    let replica = replica.clone();
     Box::new(move |outcome| match outcome {
         Ok(()) => next(),
         Err(error) => retry_close(&shared, &replica, &error),

@@ -464,7 +464,8 @@ impl Shared {
     /// that first report on, the SCM notices if the replica is lost.
     pub(crate) fn report_if_resized(&self, replica: &Replica) {
         let totals = replica.totals.lock();
-        let (used, reported) = (totals.counts.used, totals.reported_used);
+        let used = totals.counts.used;
+        let reported = totals.reported_used;
         let should_report = used.abs_diff(reported) >= REPORT_THRESHOLD_BYTES || reported == 0 && used > 0;
         drop(totals);
         if should_report {

@@ -171,7 +171,8 @@ fn end_original_segments(shared: &Arc<Shared>, original: &Arc<Replica>) {
         Ok(_) => return set_next(shared, original, NextStep::EndSegments),
         Err(error) => return set_next(shared, original, NextStep::Abort(CopyError::Original(error))),
     };
-    let (callback_shared, callback_replica) = (shared.clone(), original.clone());
+    let callback_shared = shared.clone();
+    let callback_replica = original.clone();
     let ended = move |ended: Result<(), Error>| {
         set_next(
             &callback_shared,
@@ -198,7 +199,8 @@ fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Resu
     {
         let epoch = original.state.lock().epoch;
         let mut state = copy.state.lock();
-        (state.epoch, state.importing) = (epoch, false);
+        state.epoch = epoch;
+        state.importing = false;
     }
     shared.save_closed(target, copy).map_err(CopyError::Copy)?;
     // The target may have hung for so long that it was taken out of use.
@@ -268,7 +270,9 @@ pub(crate) fn resolve_duplicate(shared: &Arc<Shared>, duplicate: &Arc<Replica>) 
             );
         }
     };
-    let (callback_shared, duplicate, id) = (shared.clone(), duplicate.clone(), duplicate.id);
+    let callback_shared = shared.clone();
+    let id = duplicate.id;
+    let duplicate = duplicate.clone();
     let done = move |outcome: Result<(), Error>| match outcome {
         Ok(()) if is_redundant => {
             // The duplicate may have been registered in the meantime.

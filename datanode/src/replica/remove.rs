@@ -69,7 +69,8 @@ pub(crate) fn advance(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     match removal {
         Removal::NotRequested => {}
         Removal::Requested => {
-            let (shared, ended_replica) = (shared.clone(), replica.clone());
+            let shared = shared.clone();
+            let ended_replica = replica.clone();
             let ended = move |ended| match ended {
                 Ok(()) => shared.update_tasks(&ended_replica, |tasks| tasks.removing.insert(ended_replica.id)),
                 Err(error) => cancel(&shared, &ended_replica, error),

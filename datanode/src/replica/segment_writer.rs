@@ -117,7 +117,8 @@ impl SegmentWriter {
         let volume = self.volume.clone();
         // Track the whole batch as one disk operation, so that a hang in the index is detected too.
         let io_guard = volume.io_tracker.begin();
-        let (mut batches, mut entries) = (BTreeMap::new(), Vec::with_capacity(jobs.len()));
+        let mut batches = BTreeMap::new();
+        let mut entries = Vec::with_capacity(jobs.len());
         for job in jobs {
             self.plan(&mut batches, &mut entries, job);
         }
@@ -199,7 +200,8 @@ impl SegmentWriter {
             self.active.insert(replica.id, segment);
             self.close_idle_files();
         }
-        let (volume, paged) = (&self.volume, self.paged);
+        let volume = &self.volume;
+        let paged = self.paged;
         let segment = self.active.get_mut(&replica.id).ok_or_else(|| Error::internal("active segment not found"))?;
         segment.last_used = tick;
         let file = match &segment.file {
@@ -235,7 +237,8 @@ impl SegmentWriter {
             }
             error
         })?;
-        let (length, zeros) = (head.len() as u64, ZeroFill::default());
+        let length = head.len() as u64;
+        let zeros = ZeroFill::default();
         self.volume.update_segment(replica, number, |segment| segment.file.length = length);
         Ok(ActiveSegment { number, file: Some(file), length, synced: 0, zeros, last_used: self.tick })
     }
@@ -460,7 +463,8 @@ impl SegmentWriter {
             file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))?;
             active.synced = active.length;
         }
-        let (number, length) = (active.number, active.length);
+        let number = active.number;
+        let length = active.length;
         volume.update_segment(replica, number, |segment| segment.file.length = length);
         let end = write_end(&*file, replica.id, number, length).map_err(write_error)?;
         volume.update_segment(replica, number, |segment| (segment.active, segment.file.length) = (false, end));

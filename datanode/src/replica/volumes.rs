@@ -201,7 +201,8 @@ impl Shared {
     /// milliseconds by another node's clock.
     pub(crate) fn has_all_volumes_since(&self, then_ms: u64) -> bool {
         // ORDER: read the time last, because it is reset before a failed volume is retired.
-        let (has_all, since_ms) = (self.has_all_volumes(), self.all_volumes_since_ms.load(Ordering::SeqCst));
+        let has_all = self.has_all_volumes();
+        let since_ms = self.all_volumes_since_ms.load(Ordering::SeqCst);
         // A time in the future comes from a wrong clock, and the true one may precede the loss of a volume.
         let is_future = then_ms > self.clock.now_ms().saturating_add(CLOCK_SKEW_MS);
         has_all && since_ms.saturating_add(CLOCK_SKEW_MS) <= then_ms && (since_ms == 0 || !is_future)
@@ -223,7 +224,8 @@ impl Shared {
     /// Closes the files of all failed volumes, so that their disks can be unmounted or opened again.
     pub(crate) fn release_failed_volumes(&self) {
         for volume in self.volumes().filter(|volume| volume.failure().is_some()) {
-            let (report, io_tracker) = (volume.report(), volume.io_tracker.clone());
+            let report = volume.report();
+            let io_tracker = volume.io_tracker.clone();
             self.release(volume.number, VolumeSlot::Failed { report, has_unknown_replicas: false, io_tracker });
         }
     }

@@ -60,7 +60,8 @@ impl BatchEntry {
         };
         match job {
             Job::Put { block, seen_before, done, .. } => {
-                (entry.callback, entry.seen_before) = (JobCallback::Unit(done), seen_before);
+                entry.callback = JobCallback::Unit(done);
+                entry.seen_before = seen_before;
                 entry.reserved_id = (!seen_before).then_some(block);
             }
             Job::Chunk { open, offset, data, done, .. } => {
@@ -69,13 +70,16 @@ impl BatchEntry {
                 entry.open = Some(open);
             }
             Job::Finish { open, done, .. } => {
-                (entry.callback, entry.finished_block) = (JobCallback::Unit(done), Some(open.id));
+                entry.callback = JobCallback::Unit(done);
+                entry.finished_block = Some(open.id);
             }
             Job::Seal { seal, done, .. } => {
-                (entry.callback, entry.finished_block) = (JobCallback::Length(done), seal.length.map(|_| seal.block));
+                entry.callback = JobCallback::Length(done);
+                entry.finished_block = seal.length.map(|_| seal.block);
             }
             Job::Delete { done, .. } | Job::Discard { done, .. } | Job::End { done, .. } => {
-                (entry.callback, entry.in_flight) = (JobCallback::Unit(done), false);
+                entry.callback = JobCallback::Unit(done);
+                entry.in_flight = false;
             }
         }
         entry
@@ -230,7 +234,8 @@ impl SegmentBatch {
     /// Pads the batch to the next page boundary, because bulk segments are written in whole pages.
     fn fill_page(&mut self) {
         if let Some(length) = fill_length(self.end) {
-            let (replica, position) = (self.replica.id, self.end);
+            let replica = self.replica.id;
+            let position = self.end;
             self.append(
                 &Header::for_segment(Kind::Fill, replica, self.number, position, self.durable_to, length),
                 None,

@@ -185,7 +185,8 @@ impl Replica {
         };
         {
             let mut state = copy.state.lock();
-            (state.phase, state.importing) = (Phase::Closed, true);
+            state.phase = Phase::Closed;
+            state.importing = true;
         }
         copy
     }
@@ -201,7 +202,8 @@ impl Replica {
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_placeholder = self.is_placeholder();
         let state = self.state.lock();
-        let (is_closed, is_healthy) = (state.phase == Phase::Closed, state.corruption.is_none());
+        let is_closed = state.phase == Phase::Closed;
+        let is_healthy = state.corruption.is_none();
         (!is_placeholder, is_closed, state.epoch, is_healthy, self.totals.lock().counts.delete_sequence)
     }
 
@@ -330,7 +332,8 @@ impl State {
 
     /// Records the label that is stored in the replica's directory.
     pub(crate) fn set_label(&mut self, stored: Option<&ReplicaLabel>) {
-        (self.label, self.is_packed) = (label::state(stored), stored.is_some_and(|stored| stored.origin != 0));
+        self.label = label::state(stored);
+        self.is_packed = stored.is_some_and(|stored| stored.origin != 0);
     }
 
     /// Reserves a block id for a write. Returns false if the id was already reserved or deleted.

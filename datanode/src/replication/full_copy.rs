@@ -113,7 +113,8 @@ impl<'a> CopyTask<'a> {
 
     async fn import(&self) -> Result<Option<String>> {
         let container = self.sources[0].container;
-        let (mut next, mut missing) = (Some(0), Vec::new());
+        let mut next = Some(0);
+        let mut missing = Vec::new();
         while let Some(first) = next {
             let page = self.list(first).await?;
             let blocks = page.blocks.into_iter().map(|block| async move {
@@ -139,10 +140,11 @@ impl<'a> CopyTask<'a> {
 
     /// Reads a block from the sources and stores it locally.
     async fn fetch(&self, stored: &StoredBlock) -> Result<()> {
-        let (mut failures, mut incoming) =
-            (Failures { count: 0, is_interrupted: true }, IncomingBlock::new(self.replicator, *stored));
+        let mut failures = Failures { count: 0, is_interrupted: true };
+        let mut incoming = IncomingBlock::new(self.replicator, *stored);
         loop {
-            let ((source, cursor), before) = (self.current_source(), incoming.received);
+            let (source, cursor) = self.current_source();
+            let before = incoming.received;
             let Some(error) = incoming.receive_from(source).await? else { return incoming.finish().await };
             if incoming.received > before {
                 failures.count = 0;

@@ -38,7 +38,8 @@ impl<'a> Listing<'a> {
                 let text = format!("container {}: {} may have lost blocks", self.source.container, self.source.target);
                 return Err(Error::new(ErrorCode::Corrupt, text));
             }
-            (self.page, self.next) = (page.blocks.into(), page.next);
+            self.page = page.blocks.into();
+            self.next = page.next;
         }
         Ok(self.page.front().copied())
     }

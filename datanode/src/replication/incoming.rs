@@ -82,7 +82,8 @@ impl<'a> IncomingBlock<'a> {
         let store = &self.replicator.store;
         let StoredBlock { block, epoch, length, .. } = self.stored;
         let Some(last) = chunks.last() else { return Ok(()) };
-        let (end, durability) = (last.end(), Durability::Memory);
+        let end = last.end();
+        let durability = Durability::Memory;
         if last.data.len() == length as usize && self.is_restore {
             let stored = &self.stored;
             call_store_with_retry(|done| store.restore_whole(stored, last.crcs.clone(), last.data.clone(), done))

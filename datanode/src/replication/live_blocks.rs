@@ -12,7 +12,8 @@ use crate::store::LocalRange;
 
 /// Executes a count command.
 pub(super) async fn count(replicator: &Replicator, command: &CountLiveBlocks) -> Result<LiveBlocks> {
-    let (container, scheme) = (container_id(command.container)?, command.scheme.parse::<Scheme>()?);
+    let container = container_id(command.container)?;
+    let scheme = command.scheme.parse::<Scheme>()?;
     let sources = command.sources.iter().map(|address| replicator.source(container, address));
     let sources = sources.collect::<Result<Vec<_>>>()?;
     let mut groups = match &sources[..] {
@@ -27,7 +28,8 @@ pub(super) async fn count(replicator: &Replicator, command: &CountLiveBlocks) ->
     };
     let deleted: Vec<_> =
         command.deleted.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect();
-    let (mut counted, mut repacked) = (LiveBlocks { id: command.id, ..LiveBlocks::default() }, Group::new(scheme));
+    let mut counted = LiveBlocks { id: command.id, ..LiveBlocks::default() };
+    let mut repacked = Group::new(scheme);
     while let Some(group) = groups.next().await? {
         counted.stored += group.blocks().len() as u64;
         for block in group.blocks().iter().filter(|block| !is_excluded(&deleted, block.local)) {

@@ -66,7 +66,8 @@ pub(super) async fn merge(
             format!("cannot merge into shard {shard} of container {container}: this datanode has shard {local_shard}");
         return Err(Error::invalid(text));
     }
-    let (code, skips_lost) = (scheme.map(|scheme| scheme.code()), command.partial);
+    let code = scheme.map(|scheme| scheme.code());
+    let skips_lost = command.partial;
     let (attempts, added) = Default::default();
     let merge = Merge { replicator, container, code, shard, sources, skips_lost, attempts, added };
     let outcome = merge.run().await;
@@ -89,7 +90,8 @@ pub(super) async fn merge(
 impl Merge<'_> {
     async fn run(&self) -> Result<()> {
         let mut reachable: Vec<usize> = (0..self.sources.len()).collect();
-        let (mut next, mut outcome) = (Some(0), Ok(()));
+        let mut next = Some(0);
+        let mut outcome = Ok(());
         while let Some(first) = next {
             let listed = join_all(reachable.iter().map(|index| self.sources[*index].1.list(first))).await;
             let mut pages = Vec::with_capacity(listed.len());

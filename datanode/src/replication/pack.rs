@@ -51,7 +51,8 @@ struct Packer<'a> {
 
 /// Executes a pack command.
 pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Result<()> {
-    let (container, destination) = (container_id(command.container)?, container_id(command.into)?);
+    let container = container_id(command.container)?;
+    let destination = container_id(command.into)?;
     let scheme: Scheme = command.scheme.parse()?;
     let code = scheme.code();
     let sources = command.sources.iter().map(|address| replicator.source(container, address));
@@ -88,7 +89,8 @@ pub(super) async fn pack(replicator: &Replicator, command: &PackContainer) -> Re
         command.without.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect();
     let listings = sources.iter().map(if is_salvage { Listing::of_remaining } else { Listing::new }).collect();
     let mut groups = Groups::FromBlocks { scheme, listings, excluded: &excluded };
-    let (mut missing, mut next) = (Vec::new(), GroupData::new(scheme));
+    let mut missing = Vec::new();
+    let mut next = GroupData::new(scheme);
     while let Some(listed) = groups.next().await? {
         for block in packer.read_group(&listed).await? {
             match block {

@@ -74,7 +74,10 @@ pub(super) async fn reconstruct_shard(
     command: &ReplicateContainer,
 ) -> Result<()> {
     let scheme: ozone_ec::Scheme = command.scheme.parse()?;
-    let (mut shards, mut deleted, mut last_error, mut has_incomplete_source) = (Vec::new(), Vec::new(), None, false);
+    let mut shards = Vec::new();
+    let mut deleted = Vec::new();
+    let mut last_error = None;
+    let mut has_incomplete_source = false;
     for (number, source) in sources.into_iter().filter(|(number, _)| *number != 0 && *number != target_shard) {
         match source.list_all().await {
             Ok(all) => {
@@ -86,7 +89,8 @@ pub(super) async fn reconstruct_shard(
             Err(error) => last_error = Some(error),
         }
     }
-    let (available, needed) = (shards.len(), scheme.code().data());
+    let available = shards.len();
+    let needed = scheme.code().data();
     if available < needed {
         let text = format!("cannot reconstruct container {container}: {available} shards available, {needed} needed");
         return Err(last_error.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)));
@@ -185,7 +189,8 @@ impl Reconstructor<'_> {
     /// Stores a shard without data or trailer, for a block that is deleted when its grant ends. The SCM may have
     /// counted the block, and would take a replica without it for one that has lost data.
     async fn write_placeholder(&self, stored: StoredBlock) -> Result<()> {
-        let (mut writer, zeros) = (self.open_block(stored)?, Bytes::from_static(&[0; BYTES_PER_CHECKSUM]));
+        let mut writer = self.open_block(stored)?;
+        let zeros = Bytes::from_static(&[0; BYTES_PER_CHECKSUM]);
         if let Err(error) = call_store(|done| writer.append(0, windows(&zeros), zeros, done)).await {
             writer.abandon();
             return Err(error);
@@ -194,7 +199,8 @@ impl Reconstructor<'_> {
     }
 
     async fn reconstruct_block(&self, local: u32) -> Result<()> {
-        let (mut parts, mut unfinished) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut unfinished = None;
         for (shard, stored) in self.shards.iter().filter_map(|shard| Some((shard, shard.blocks.get(&local)?))) {
             match lacks_trailer(&shard.source, self.codec.code(), stored).await {
                 true => unfinished = Some(*stored),
@@ -282,7 +288,8 @@ impl Reconstructor<'_> {
         encoded_trailer: Bytes,
     ) -> Result<()> {
         let length = trailer.layout.shard_length(self.target_index);
-        let (mut offset, mut crc) = (0, 0);
+        let mut offset = 0;
+        let mut crc = 0;
         while offset < length {
             let count = RANGE_BYTES.min(length - offset);
             let decoded = self.decode_range(parts, trailer.layout, offset, count).await?;

@@ -127,7 +127,8 @@ pub(super) async fn reconstruct_shard(
     command: &ReplicateContainer,
 ) -> Result<()> {
     let scheme: Scheme = command.scheme.parse()?;
-    let (data, target_index) = (scheme.code().data(), position as usize - 1);
+    let data = scheme.code().data();
+    let target_index = position as usize - 1;
     let others = sources.into_iter().filter(|(other, _)| *other != 0 && *other != position);
     let others: Vec<_> = others.map(|(other, source)| (other as usize - 1, source)).collect();
     let members = Members::new(container, scheme, others);

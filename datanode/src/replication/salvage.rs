@@ -33,7 +33,9 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Creates a local replica from the union of the blocks of `sources`.
 pub(super) async fn copy(replicator: &Replicator, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
-    let (mut blocks, mut deleted, mut is_complete) = (BTreeMap::<u32, StoredBlock>::new(), Vec::new(), false);
+    let mut blocks = BTreeMap::<u32, StoredBlock>::new();
+    let mut deleted = Vec::new();
+    let mut is_complete = false;
     for source in sources {
         let all = source.list_all().await?;
         for stored in all.blocks {
@@ -112,7 +114,8 @@ impl SalvageTask<'_> {
 
     /// Reads a block and stores it locally. Returns `false` if the sources together do not have all of it.
     async fn fetch(&self, stored: StoredBlock) -> Result<bool> {
-        let (count, first) = (self.sources.len(), stored.block.local() as usize);
+        let count = self.sources.len();
+        let first = stored.block.local() as usize;
         let mut incoming = IncomingBlock::new(self.replicator, stored);
         // Marks the sources that lack the next bytes of the block.
         let mut lacks = vec![false; count];
@@ -125,7 +128,8 @@ impl SalvageTask<'_> {
             else {
                 return Ok(false);
             };
-            let (tracked, before) = (&self.sources[next], incoming.received);
+            let tracked = &self.sources[next];
+            let before = incoming.received;
             let failed = incoming.receive_from(tracked.source).await?;
             if incoming.received > before {
                 lacks.fill(false);

@@ -127,8 +127,9 @@ impl Source<'_> {
     /// Reads a range of a block into memory.
     pub async fn read(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<Bytes> {
         let range = u64::from(offset)..u64::from(offset) + u64::from(length);
-        let (mut chunks, mut read, mut end) =
-            (self.start_read(stored, offset, length).await?, BytesMut::new(), range.start);
+        let mut chunks = self.start_read(stored, offset, length).await?;
+        let mut read = BytesMut::new();
+        let mut end = range.start;
         while end < range.end {
             let chunk = chunks.next().await?;
             end = chunk.offset + chunk.data.len() as u64;
@@ -190,7 +191,8 @@ impl Chunk {
 impl ChunkStream<'_> {
     /// Receives and verifies the next chunk. Reports a corrupt chunk to the source, which then verifies its replica.
     pub async fn next(&mut self) -> Result<Chunk> {
-        let (source, block) = (self.source, self.block);
+        let source = self.source;
+        let block = self.block;
         let next = source.replicator.client.unless_down(&self.connection, self.stream.next());
         let next = timeout(CHUNK_TIMEOUT, next).await;
         let Some((reply, data)) = next.unwrap_or_else(|_| Err(self.stream.time_out()))? else {

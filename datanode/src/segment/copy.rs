@@ -77,7 +77,8 @@ fn copy_segment(
     let direct = copy.volume.disk.open_direct(&path).map_err(write_error)?;
     let length = segment.row.applied;
     let mut bytes = PAYLOADS.take(COPY_BYTES);
-    let (mut at, mut holes) = (0, 0);
+    let mut at = 0;
+    let mut holes = 0;
     while at < length {
         let read =
             read_full(&*from, &mut bytes, at).map_err(|error| CopyError::Original(original.read_error(&error)))?;
@@ -105,7 +106,8 @@ fn copy_segment(
 /// Writes `bytes` at position `at`, leaving holes in place of long runs of zeros. Returns their total size.
 fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<u64> {
     let is_hole = |chunk: &&[u8]| chunk.len() == HOLE_BYTES && chunk.iter().all(|byte| *byte == 0);
-    let (mut from, mut holes) = (0, bytes.len());
+    let mut from = 0;
+    let mut holes = bytes.len();
     while from < bytes.len() {
         let chunks_from = |from: usize| bytes[from..].chunks(HOLE_BYTES);
         from += chunks_from(from).take_while(is_hole).map(<[u8]>::len).sum::<usize>();
@@ -155,7 +157,8 @@ pub(crate) fn copy_rows(original: &RecordReader<'_>, copy: &RecordReader<'_>) ->
         }
     }
     let (from, mut to) = (original.replica.totals.lock(), copy.replica.totals.lock());
-    (to.counts, to.next_segment) = (from.counts, from.next_segment);
+    to.counts = from.counts;
+    to.next_segment = from.next_segment;
     // Refresh the segment rows, because blocks may have been deleted since the segments were copied.
     for (number, segment) in &mut to.segments {
         if let Some(current) = from.segments.get(number) {

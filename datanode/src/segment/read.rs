@@ -488,7 +488,8 @@ impl BlockReader {
         stored_length: u32,
         buffer: Option<&mut [u8]>,
     ) -> Result<ReadChunk, ReadError> {
-        let (page, length) = (DIRECT_ALIGN as u64, stored_length as usize);
+        let page = DIRECT_ALIGN as u64;
+        let length = stored_length as usize;
         let from = location.position / page * page;
         let file = self.volume.files.get_direct(&self.replica, location.segment, true);
         let file = file.map_err(|error| self.record_reader().read_error(&error))?;

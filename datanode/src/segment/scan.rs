@@ -214,7 +214,8 @@ impl ScanReader<'_> {
             let mut bytes = std::mem::take(&mut self.bytes);
             bytes.resize(READ_BYTES.min((self.length - at) as usize), 0);
             self.read(at, &mut bytes)?;
-            (self.bytes, self.start) = (bytes, at);
+            self.bytes = bytes;
+            self.start = at;
         }
         let from = (at - self.start) as usize;
         Ok(self.bytes.get(from..from + count))

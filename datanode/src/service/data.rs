@@ -233,7 +233,8 @@ impl DataService {
         if writer.is_on_rotational_disk() {
             window.widen();
         }
-        let (window_bytes, window) = (window.bytes(), Arc::new(window));
+        let window_bytes = window.bytes();
+        let window = Arc::new(window);
         let writer = OpenBlockWriter { writer, window, _gauge_guard: GaugeGuard(self.metrics.open_blocks.clone()) };
         connection.session.insert(block, claims.max_length, writer);
         Ok(window_bytes)

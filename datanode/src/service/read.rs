@@ -60,14 +60,16 @@ impl DataService {
             plan
         };
         let new_task = || {
-            let (reads, metrics) = (connection.reads.clone(), self.metrics.clone());
+            let reads = connection.reads.clone();
+            let metrics = self.metrics.clone();
             let limiter = read.background.then(|| self.limiter.clone());
             move |plan: ReadPlan, call: PendingCall| ReadTask { plan, call, reads, metrics, limiter }
         };
         let mut plan = match check() {
             Ok((_, Some(plan))) => prepare(plan),
             Ok((range, None)) => {
-                let (lookup, task) = (self.store.clone().read_uncached(range), new_task());
+                let lookup = self.store.clone().read_uncached(range);
+                let task = new_task();
                 self.tasks.spawn(async move {
                     match lookup.await {
                         Ok(plan) => task(prepare(plan), call).run().await,
@@ -105,7 +107,8 @@ impl DataService {
             Ok(block) => block,
             Err(error) => return call.fail(error),
         };
-        let (degraded_reader, metrics) = (self.degraded_reader.clone(), self.metrics.clone());
+        let degraded_reader = self.degraded_reader.clone();
+        let metrics = self.metrics.clone();
         self.tasks.spawn(async move {
             match degraded_reader.read(block, &read).await {
                 Ok((offset, data)) => {

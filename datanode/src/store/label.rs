@@ -128,7 +128,8 @@ impl Store {
         code: Code,
         index: usize,
     ) -> Result<Option<Trailer>, Error> {
-        let (block_length, length) = (u64::from(row.length), Trailer::size(code) as u64);
+        let block_length = u64::from(row.length);
+        let length = Trailer::size(code) as u64;
         let Some(offset) = block_length.checked_sub(length) else { return Ok(None) };
         let mut plan = self.read(Read { block, epoch: row.epoch, block_length, offset, length, shard: 0 })?;
         let mut tail = Vec::new();

@@ -152,7 +152,8 @@ impl Store {
             if large_enough.is_empty() { others } else { large_enough },
         )?;
         let mut state = replica.state.lock();
-        (state.phase, state.importing) = (Phase::Open, true);
+        state.phase = Phase::Open;
+        state.importing = true;
         Ok(())
     }
 

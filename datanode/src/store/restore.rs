@@ -82,7 +82,9 @@ impl Store {
         };
         let queue = if data.len() <= super::SMALL_RECORD_MAX { &volume.small_queue } else { &volume.bulk_queue };
         // `seen_before` makes the writer thread check for a tombstone and an older version.
-        let (durability, known, done) = (Durability::Disk, true, Box::new(done));
+        let durability = Durability::Disk;
+        let known = true;
+        let done = Box::new(done);
         let job = Job::Put { replica, block, epoch, crcs, data, durability, seen_before: known, done };
         // If the queue refused the job, `done` has received the error.
         let _ = pushed(&self.shared, queue.push(job));

@@ -110,7 +110,9 @@ impl Writer {
             }
         };
         volume.record_transfer();
-        let (replica, open, queue) = (self.replica.clone(), self.open.clone(), &volume.bulk_queue);
+        let replica = self.replica.clone();
+        let open = self.open.clone();
+        let queue = &volume.bulk_queue;
         let job = Job::Chunk { replica, open, offset, crcs, block_crc, data, done };
         let queued = if is_held { queue.push_held(self.open.id, job) } else { queue.push(job) };
         pushed(&self.shared, queued).inspect_err(fence)
@@ -177,7 +179,8 @@ impl Writer {
             Ok(volume) => volume,
             Err(error) => return done(Err(error)),
         };
-        let (replica, open) = (self.replica.clone(), self.open.clone());
+        let replica = self.replica.clone();
+        let open = self.open.clone();
         let job = Job::Finish { replica, open, length, done: Box::new(done) };
         // If the queue refused the job, `done` has received the error.
         let _ = submit(&self.shared, &volume.bulk_queue, job);

@@ -58,7 +58,8 @@ impl ClientLatency {
     /// Creates a tracker whose first sample starts at `now`.
     pub fn new(now: Instant) -> Self {
         let waits = || {
-            let (buckets, baseline) = ([0; BUCKETS], VecDeque::new());
+            let buckets = [0; BUCKETS];
+            let baseline = VecDeque::new();
             Mutex::new(WaitStats { since: now, count: 0, buckets, baseline, slow_at: None })
         };
         Self { kinds: [waits(), waits(), waits()], replicated_at: Mutex::new(None) }
@@ -121,7 +122,9 @@ impl WaitStats {
                 self.baseline.pop_front();
             }
         }
-        (self.since, self.count, self.buckets) = (now, 0, [0; BUCKETS]);
+        self.since = now;
+        self.count = 0;
+        self.buckets = [0; BUCKETS];
     }
 }
 

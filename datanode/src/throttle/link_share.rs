@@ -65,7 +65,8 @@ impl LinkShare {
         let yields = now >= self.probe_end && clients > self.capacity / NEGLIGIBLE_DIVISOR;
         let unused = self.capacity.saturating_sub(clients + clients / 2);
         self.limit = yields.then_some(unused.max(clients / 4).max(RATE_MIN));
-        (self.sample_start, self.replicated_bytes) = (Some((now, client_bytes)), 0);
+        self.sample_start = Some((now, client_bytes));
+        self.replicated_bytes = 0;
     }
 }
 

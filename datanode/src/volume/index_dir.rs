@@ -36,7 +36,8 @@ pub(super) fn mark_corrupt(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Opens the index of the volume in `dir`. Replaces a corrupt index with an empty one.
 pub(super) fn open(disk: &dyn Disk, dir: &Path, open_index: &OpenIndex) -> ozone_kvstore::Result<Arc<dyn Store>> {
-    let (index, discarded) = (dir.join(INDEX), dir.join(DISCARDED_INDEX));
+    let index = dir.join(INDEX);
+    let discarded = dir.join(DISCARDED_INDEX);
     let io_error = |source| Error::Io { attempted: format!("discard the corrupt index `{}`", index.display()), source };
     let remove = || if disk.exists(&discarded) { disk.remove_dir_all(&discarded) } else { Ok(()) };
     // ORDER: rename the directory before deleting it, because a partly deleted index could look valid.

@@ -376,7 +376,8 @@ impl DiskVolume {
             0 => String::new(),
             kept => format!(" and the {kept} that stay free for the metadata"),
         };
-        let (path, reserved) = (self.path.display(), self.reserved);
+        let path = self.path.display();
+        let reserved = self.reserved;
         let text = format!(
             "disk volume `{path}` is full: {bytes} bytes needed, {available} available beyond the reserve of \
              {reserved}{managers}"
@@ -458,7 +459,8 @@ impl DiskVolume {
         self.capacity.store(space.capacity, Ordering::Relaxed);
         // Space that the reserve released for deletes is not available for new data.
         let free = if is_low_on_space { 0 } else { space.available.saturating_sub(self.reserved) };
-        let (stores, used) = (*self.manager_stores.lock(), self.used.lock().total);
+        let stores = *self.manager_stores.lock();
+        let used = self.used.lock().total;
         let managers = stores.map(|stores| ManagerSpace::new(stores, used, free)).unwrap_or_default();
         *self.manager_space.lock() = managers;
         let available = free.saturating_sub(managers.kept);

@@ -51,7 +51,8 @@ impl Pressure {
 
     /// Returns the action for a segment. `overhead` is the part of its dead bytes that a rewrite would reproduce.
     pub(crate) fn action(self, segment: &Segment, overhead: u64) -> Action {
-        let (length, live) = (segment.row.applied, segment.row.live);
+        let length = segment.row.applied;
+        let live = segment.row.live;
         if !segment.active && live == 0 {
             return Action::Remove;
         }

@@ -441,7 +441,8 @@ impl BlockWrite {
 
     /// Returns whether the standby may need the next `count` bytes. Stripes start at the last sync.
     fn is_for_standby(&self, count: u64) -> bool {
-        let (head, position) = (self.stripe_head(), self.unsynced().checked_rem(self.layout.stripe).unwrap_or(0));
+        let head = self.stripe_head();
+        let position = self.unsynced().checked_rem(self.layout.stripe).unwrap_or(0);
         let is_in_head = head != 0 && (position < head || position + count > self.layout.stripe);
         is_in_head || self.record == Record::Missing || !self.uses_datanodes
     }

@@ -31,12 +31,13 @@ async fn settle_due(gateway: Arc<Gateway>, due: DueStream) -> StreamResult {
 
 /// Polls until the future is dropped.
 pub(crate) async fn run(gateway: Arc<Gateway>) {
-    let (mut running, mut results) = (JoinSet::new(), Vec::new());
+    let mut running = JoinSet::new();
+    let mut results = Vec::new();
     loop {
         // A gateway that stops would leave its attempts unfinished.
         let limit = if gateway.drain.closing.is_cancelled() { 0 } else { (RUNNING_MAX - running.len()) as u32 };
-        let (ctx, request) =
-            (CallContext::new("streams", None, POLL_TIMEOUT), PollWriteStreams { results: results.clone(), limit });
+        let ctx = CallContext::new("streams", None, POLL_TIMEOUT);
+        let request = PollWriteStreams { results: results.clone(), limit };
         match gateway.fs.client().poll_write_streams(&ctx, request).await {
             Ok(due) => {
                 results.clear();

@@ -37,7 +37,8 @@ pub(super) async fn acknowledge_copies(
     loop {
         let next = packet::read(&mut connection.read, &gateway.memory, connection.stall_timeout);
         let packet = timeout(WRITER_IDLE_TIMEOUT.max(connection.stall_timeout), next).await??;
-        let (header, length) = (packet.header, packet.data.len() as u64);
+        let header = packet.header;
+        let length = packet.data.len() as u64;
         if let Err(error) = packet.verify(&request.requested_checksum) {
             connection.acknowledge([header.seqno], ERROR_CHECKSUM).await?;
             return Err(error);
@@ -60,7 +61,8 @@ pub(super) async fn acknowledge_copies(
 
 /// Waits until the file that `client` is writing has at least `length` bytes.
 async fn await_length(gateway: &Gateway, claims: &BlockClaims, client: &str, length: u64) -> Result<(), Error> {
-    let (deadline, mut pause) = (Instant::now() + gateway.config.request_timeout.duration(), POLL_INTERVAL_MIN);
+    let deadline = Instant::now() + gateway.config.request_timeout.duration();
+    let mut pause = POLL_INTERVAL_MIN;
     while Instant::now() < deadline {
         match gateway.resume(claims, client, 0).await {
             Ok(file) if file.length >= length => return Ok(()),

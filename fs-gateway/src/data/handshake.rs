@@ -129,7 +129,8 @@ impl Connection {
 
 /// Tells the client why its handshake failed. After an invalid token, the client fetches a new one.
 pub(super) async fn send_refusal(connection: &mut Connection, error: &Error) -> io::Result<()> {
-    let (message, access_token_error) = (Some(error.message.clone()), Some(error.code == ErrorCode::InvalidToken));
+    let message = Some(error.message.clone());
+    let access_token_error = Some(error.code == ErrorCode::InvalidToken);
     let refusal = DataTransferSasl { status: ERROR, message, access_token_error, ..DataTransferSasl::default() };
     connection.send_message(&refusal).await
 }

@@ -253,7 +253,8 @@ impl Gateway {
 impl Connection {
     fn new(stream: TcpStream, handle: ConnectionHandle, stall_timeout: Duration) -> io::Result<Self> {
         ozone_rpc::socket::tune(&stream)?;
-        let (local, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let local = stream.local_addr()?.ip();
+        let peer = stream.peer_addr()?.ip();
         let (read, write) = stream.into_split();
         let pacing = Pacing::new();
         let write = Paced::new(StallLimit::for_socket(write, stall_timeout, pacing.clone()), pacing.clone());

@@ -133,7 +133,8 @@ pub(super) fn encode_with_checksums(header: PacketHeader, data: Bytes, crcs: &[u
 
 /// Encodes the part of a packet that precedes the data: lengths, header and checksums.
 fn encode_prefix(header: &PacketHeader, crcs: &[u32]) -> Bytes {
-    let (header_length, checksums_length) = (header.encoded_len(), crcs.len() * CRC_SIZE);
+    let header_length = header.encoded_len();
+    let checksums_length = crcs.len() * CRC_SIZE;
     let mut prefix = BytesMut::with_capacity(4 + 2 + header_length + checksums_length);
     prefix.put_u32((4 + checksums_length) as u32 + header.data_len as u32);
     prefix.put_u16(header_length as u16);

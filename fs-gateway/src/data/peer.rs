@@ -54,7 +54,8 @@ pub(super) async fn connect(address: &str, link: &Link, operation: u8, block: &B
     let mut connection = match link {
         Link::Tls(tls) => {
             ozone_rpc::socket::tune(&socket)?;
-            let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
+            let local = socket.local_addr()?.ip();
+            let peer = socket.peer_addr()?.ip();
             let connected = timeout(CONNECT_TIMEOUT, tls.connect(socket, CertificateRole::FsGateway)).await?;
             Connection::encrypted(
                 connected.map_err(io::Error::other)?,
@@ -83,7 +84,8 @@ pub(super) async fn accept_tls(
     stall_timeout: Duration,
 ) -> io::Result<(Connection, u8)> {
     ozone_rpc::socket::tune(&socket)?;
-    let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
+    let local = socket.local_addr()?.ip();
+    let peer = socket.peer_addr()?.ip();
     let stream = timeout(CONNECT_TIMEOUT, tls.accept(socket, Protocol::Hdfs)).await?.map_err(io::Error::other)?;
     let is_gateway = stream.peer().is_some_and(|subject| subject.role == CertificateRole::FsGateway);
     let mut connection = Connection::encrypted(stream, handle, local, peer, stall_timeout);

@@ -320,7 +320,9 @@ impl PendingAcks {
         self.silent_sync = silent_until.map(|now| (now, self.unsynced));
         // This flush uses up the block's `fsync` call.
         self.has_concurrent_flush |= self.last_is_partial && self.client == ClientKind::Hadoop;
-        (self.last_is_partial, self.flushed_at, self.unsynced) = (false, None, 0);
+        self.last_is_partial = false;
+        self.flushed_at = None;
+        self.unsynced = 0;
         self.take_first(self.packets.len())
     }
 }

@@ -54,7 +54,9 @@ async fn open(
     }
     let is_sequential = range.end == claims.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = claims.start + range.start..claims.start + range.end;
-    let (client, ctx, address) = (gateway.fs.client(), gateway.block_context(claims).with_span(span), claims.address());
+    let client = gateway.fs.client();
+    let ctx = gateway.block_context(claims).with_span(span);
+    let address = claims.address();
     let cache_key =
         (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
     let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());
@@ -175,7 +177,8 @@ pub(super) async fn read_block(
     };
     let info = ReadOpChecksumInfo { checksum: CHECKSUM, chunk_offset: offset };
     let response = BlockOpResponse { status: SUCCESS, read_op_checksum_info: Some(info), ..BlockOpResponse::default() };
-    let (mut position, mut seqno) = (offset, 0);
+    let mut position = offset;
+    let mut seqno = 0;
     let header = |position: u64, seqno, last_packet_in_block| PacketHeader {
         offset_in_block: position as i64,
         seqno,
@@ -211,7 +214,8 @@ pub(super) async fn read_block(
         for crcs in crcs.chunks(PACKET_DATA_MAX / CHECKSUM.bytes_per_checksum as usize) {
             let data = chunk.split_to(chunk.len().min(PACKET_DATA_MAX));
             let packet = packet::encode_with_checksums(header(position, seqno, false), data.clone(), crcs);
-            (position, seqno) = (position + data.len() as u64, seqno + 1);
+            position += data.len() as u64;
+            seqno += 1;
             let mut unsent = std::mem::take(&mut unsent_response).chain(packet);
             match position == offset + len {
                 true => connection.write.write_all_buf(&mut unsent.chain(last_packet(position, seqno))).await?,

@@ -189,7 +189,8 @@ impl Receiver<'_, '_> {
     /// the file continues.
     async fn receive(&mut self) -> io::Result<bool> {
         let packet = self.read_packet().await?;
-        let (header, checksum) = (packet.header, &self.request.requested_checksum);
+        let header = packet.header;
+        let checksum = &self.request.requested_checksum;
         if header.seqno == HEARTBEAT_SEQNO {
             return self.acknowledge(vec![HEARTBEAT_SEQNO]).await.map(|()| false);
         }

@@ -156,7 +156,8 @@ impl Settlement {
             need => {
                 let timeout = if need == Need::DeadGateway { LIVE_TAKEOVER_TIMEOUT } else { TAKEOVER_TIMEOUT };
                 if need.is_last_chance() && stream.gateway != self.gateway {
-                    (self.takeover_deadline, self.is_late) = (None, false);
+                    self.takeover_deadline = None;
+                    self.is_late = false;
                 }
                 self.takeover_deadline.get_or_insert(now + timeout);
                 Action::Ask(RETRY_INTERVAL)

@@ -54,7 +54,8 @@ pub(super) async fn record(
     (block, grant): (Option<u64>, Option<u64>),
     offset: u64,
 ) -> Result<(), Error> {
-    let (block, grant) = (block.unwrap_or_default(), grant.unwrap_or_default());
+    let block = block.unwrap_or_default();
+    let grant = grant.unwrap_or_default();
     let writer = claims.encode_to_vec().into();
     let stream = Some(WriteStream { gateway: address.to_owned(), writer, block, offset });
     let bucket = Some(claims.address());

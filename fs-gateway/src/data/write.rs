@@ -79,7 +79,8 @@ async fn recover<'a>(
         block.record_block(stored.map(|stored| stored.id), None).await?;
     }
     // The data is copied after the response, because that may take longer than the client waits for it.
-    let (acked, mut survived) = (request.min_bytes_rcvd, block.inherit_buffered());
+    let acked = request.min_bytes_rcvd;
+    let mut survived = block.inherit_buffered();
     if survived < acked {
         survived = block.inherit_stored(&found).await.map_err(|error| error.context("pipeline recovery failed"))?;
     }
@@ -137,7 +138,8 @@ pub(super) async fn write_block(
         block.standby = Some(Standby::new(claims.standby.clone(), request.header.base_header.clone(), link));
     }
     block.machine.connect(client, block.standby.is_some());
-    let (requests, kept_alive_at) = (&mut stream.receiver, Instant::now());
+    let requests = &mut stream.receiver;
+    let kept_alive_at = Instant::now();
     let mut receiver = Receiver { connection, gateway, request: &request, block: &mut block, requests, kept_alive_at };
     let received = receiver.run().await;
     let mut kept_alive_at = receiver.kept_alive_at;
@@ -158,7 +160,8 @@ pub(super) async fn write_block(
     if let Err(error) = &outcome {
         tracing::warn!(%error, "failed to write a block for an HDFS client");
         // ORDER: record the reason before the client learns of the failure.
-        let (ctx, bucket) = (gateway.block_context(&claims), claims.address());
+        let ctx = gateway.block_context(&claims);
+        let bucket = claims.address();
         if let Some(cause) = cause(error)
             && let Some(error) = Box::pin(gateway.reason_to_stop(&ctx, &bucket, (lease, claims.inode), cause)).await
         {

@@ -126,7 +126,8 @@ pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> HdfsResult<Void
         1..QUOTA_DONT_SET => Ok(Some(quota)),
         _ => Err(HdfsError::new(Exception::IllegalArgument, format!("{src}: a quota must be at least 1"))),
     };
-    let (quota_names, quota_bytes) = (convert_quota(namespace_quota)?, convert_quota(storagespace_quota)?);
+    let quota_names = convert_quota(namespace_quota)?;
+    let quota_bytes = convert_quota(storagespace_quota)?;
     if path.is_empty() {
         let update = UpdateBucket { address: Some(bucket), quota_names, quota_bytes, ..UpdateBucket::default() };
         call.fs.client().update_bucket(&call.ctx, update).await?;

@@ -37,7 +37,8 @@ pub(crate) fn from_hdfs_acl_entry(entry: hadoop::AclEntry) -> HdfsResult<AclEntr
     let kind = kind.ok_or_else(|| {
         HdfsError::new(Exception::IllegalArgument, format!("invalid ACL entry type {}", entry.r#type))
     })?;
-    let (is_default, permissions) = (entry.scope == 1, entry.permissions as u8 & 7);
+    let is_default = entry.scope == 1;
+    let permissions = entry.permissions as u8 & 7;
     Ok(AclEntry { is_default, kind, name: entry.name.unwrap_or_default(), rights: permissions })
 }
 

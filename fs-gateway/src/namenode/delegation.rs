@@ -38,7 +38,8 @@ pub async fn get_login(call: &Call) -> HdfsResult<GetDelegationTokenResponse> {
 async fn issue(call: &Call, request: IssueToken) -> HdfsResult<GetDelegationTokenResponse> {
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
     // The client sets the service to the address under which it knows this gateway.
-    let (kind, service) = (HDFS_KIND.into(), String::new());
+    let kind = HDFS_KIND.into();
+    let service = String::new();
     let token = Token { identifier: issued.identifier, password: issued.password, kind, service };
     Ok(GetDelegationTokenResponse { token: Some(token) })
 }

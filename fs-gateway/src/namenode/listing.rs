@@ -121,7 +121,8 @@ async fn located_entries(
         }
         Ok::<_, HdfsError>(hadoop::FileStatus { locations, ..to_hdfs_status(status) })
     };
-    let (mut located, mut blocks) = (Vec::with_capacity(inodes.len()), 0);
+    let mut located = Vec::with_capacity(inodes.len());
+    let mut blocks = 0;
     let mut stored = stored.unwrap_or_default().into_iter();
     let entries = futures::stream::iter(inodes).map(|status| entry(status, stored.next()));
     let mut entries = entries.buffered(CONCURRENT_LOOKUPS_MAX);
@@ -182,7 +183,9 @@ pub async fn batched_listing(call: &Call, request: GetBatchedListingRequest) -> 
             .filter(|position| position.paths_md5 == paths_md5)
             .ok_or_else(|| invalid("startAfter is not from a batched listing of these paths".into()))?,
     };
-    let (mut listings, mut limit, mut blocks) = (Vec::new(), PAGE_SIZE, 0);
+    let mut listings = Vec::new();
+    let mut limit = PAGE_SIZE;
+    let mut blocks = 0;
     while let Some(src) = paths.get(position.index as usize).filter(|_| limit > 0 && blocks < BLOCKS_MAX) {
         let mut listing = BatchedDirectoryListing { parent_idx: position.index, ..BatchedDirectoryListing::default() };
         let missing = || HdfsError::new(Exception::FileNotFound, format!("Path {src} does not exist"));

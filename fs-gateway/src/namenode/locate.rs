@@ -81,7 +81,8 @@ impl Call {
         offset: u64,
         length: u64,
     ) -> LocatedBlocks {
-        let (size, end) = (block_size(file), offset.saturating_add(length).min(file.length));
+        let size = block_size(file);
+        let end = offset.saturating_add(length).min(file.length);
         let block = |index: u64, is_read| {
             self.block(location, file, index * size..file.length.min((index + 1) * size), stored, is_read)
         };

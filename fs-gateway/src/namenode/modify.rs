@@ -194,13 +194,15 @@ pub async fn set_permission(call: &Call, request: SetPermissionRequest) -> HdfsR
 
 pub async fn set_owner(call: &Call, request: SetOwnerRequest) -> HdfsResult<Void> {
     let non_empty = |name: Option<String>| name.filter(|name| !name.is_empty());
-    let (owner, group) = (non_empty(request.username), non_empty(request.groupname));
+    let owner = non_empty(request.username);
+    let group = non_empty(request.groupname);
     set(call, &request.src, "set owner for", SetAttributes { owner, group, ..SetAttributes::default() }).await
 }
 
 pub async fn set_times(call: &Call, request: SetTimesRequest) -> HdfsResult<Void> {
     let if_set = |time: u64| (time != u64::MAX).then_some(time);
-    let (modified_ms, accessed_ms) = (if_set(request.mtime), if_set(request.atime));
+    let modified_ms = if_set(request.mtime);
+    let accessed_ms = if_set(request.atime);
     set(call, &request.src, "set times for", SetAttributes { modified_ms, accessed_ms, ..SetAttributes::default() })
         .await
 }

@@ -54,7 +54,8 @@ pub async fn storage_policies(_: &Call, _: Void) -> HdfsResult<GetStoragePolicie
 }
 
 pub(super) fn ec_policy(scheme: Scheme) -> EcPolicy {
-    let (code, cell_kib) = (scheme.code(), scheme.cell_size() >> 10);
+    let code = scheme.code();
+    let cell_kib = scheme.cell_size() >> 10;
     let (codec, predefined) = match code {
         Code::Rs6_3 => ("rs", 1),
         Code::Rs3_2 => ("rs", 2),

@@ -148,7 +148,9 @@ pub async fn open_files(call: &Call, request: ListOpenFilesRequest) -> HdfsResul
             format!("{src}: open files are listed only within a bucket"),
         ));
     };
-    let (root, mut lease_after, mut entries) = (bucket_path(call, &bucket)?, request.id, Vec::new());
+    let root = bucket_path(call, &bucket)?;
+    let mut lease_after = request.id;
+    let mut entries = Vec::new();
     // No open file blocks a decommission.
     let mut has_more = request.types.is_empty() || request.types.contains(&ALL_OPEN_FILES);
     // An empty page would end the client's listing.

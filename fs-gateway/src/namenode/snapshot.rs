@@ -131,7 +131,8 @@ pub async fn list_snapshottable(call: &Call, _: Void) -> HdfsResult<Snapshottabl
     let ResolvedPath::In(bucket, _) = call.resolve("/").await? else {
         return Ok(SnapshottableDirectoriesResponse { list: None });
     };
-    let (mut directories, mut start) = (Vec::new(), 0);
+    let mut directories = Vec::new();
+    let mut start = 0;
     while directories.len() < ENTRIES_MAX {
         let page_request = ListSnapshottable { bucket: Some(bucket.clone()), start };
         let page = call.fs.client().list_snapshottable(&call.ctx, page_request).await?;

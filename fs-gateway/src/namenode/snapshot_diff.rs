@@ -132,7 +132,9 @@ async fn entries(
     (request, earlier): (DiffSnapshots, &str),
     is_reversed: bool,
 ) -> Result<Vec<SnapshotDiffEntry>, Error> {
-    let (mut changes, mut memory, mut turn) = (Vec::new(), 0, None);
+    let mut changes = Vec::new();
+    let mut memory = 0;
+    let mut turn = None;
     let mut pages = call.fs.client().diff_pages(request.clone());
     while let Some(page) = pages.next(&call.renewed_context()).await? {
         memory += page.iter().map(memory_of).sum::<u64>();

@@ -164,7 +164,8 @@ impl Walk<'_> {
         let mut pending = vec![(top.clone(), scheme, bytes::Bytes::new())];
         while let Some((directory, scheme, after)) = pending.pop() {
             let page = call.fs.list_inodes(&call.renewed_context(), &directory, &after, LIST_LIMIT_MAX).await;
-            let ((entries, more), mut files) = (self.tolerate(page)?, Vec::new());
+            let (entries, more) = self.tolerate(page)?;
+            let mut files = Vec::new();
             pending.extend(entries.last().filter(|_| more).map(|last| (directory.clone(), scheme, last.name.clone())));
             for entry in entries {
                 let location = directory.join(&entry.name)?;

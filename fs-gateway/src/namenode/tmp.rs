@@ -54,7 +54,9 @@ async fn is_trusted_owner(call: &Call, user: String) -> Result<bool, Error> {
 
 /// Returns the location of a path that [`contains`] accepts.
 pub(super) async fn resolve(call: &Call, literal: ResolvedPath) -> Result<ResolvedPath, Error> {
-    let (own, fs, ctx) = (own_root(call), &call.fs, &call.ctx);
+    let own = own_root(call);
+    let fs = &call.fs;
+    let ctx = &call.ctx;
     if let ResolvedPath::In(address, _) = &own
         && is_trusted(call, address).await? == Some(false)
     {
@@ -83,7 +85,8 @@ pub(super) async fn resolve(call: &Call, literal: ResolvedPath) -> Result<Resolv
 
 /// Returns up to `limit` visible and trusted buckets after the name `after` that are no user's own.
 async fn other_buckets(call: &Call, after: &[u8], limit: usize) -> Result<Vec<Inode>, Error> {
-    let (start_after, mut found) = (String::from_utf8_lossy(after).into_owned(), Vec::new());
+    let start_after = String::from_utf8_lossy(after).into_owned();
+    let mut found = Vec::new();
     let mut request = ListBuckets { volume: VOLUME.into(), start_after, limit: LIST_LIMIT_MAX, ..Default::default() };
     loop {
         let page = match call.fs.client().list_buckets(&call.ctx, request.clone()).await {

@@ -39,7 +39,8 @@ const SHOULD_REPLICATE: u32 = 0x80;
 
 pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatusResponse> {
     refuse_if_closing(call)?;
-    let (ec_policy, storage_policy) = (request.ec_policy_name().to_owned(), request.storage_policy().to_owned());
+    let ec_policy = request.ec_policy_name().to_owned();
+    let storage_policy = request.storage_policy().to_owned();
     let CreateRequest { src, masked, client_name, create_flag, create_parent, block_size, unmasked, .. } = request;
     let location = call.resolve_for_write("create", &src).await?;
     let coding = (!ec_policy.is_empty()).then(|| policies::parse_ec_policy(&ec_policy)).transpose()?;
@@ -92,7 +93,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns the status of an open file for its writer. The file ID is the lease, which survives renames. The replication
 /// is 1, so that the writer does not request a replacement for a failed gateway.
 fn open_file_status(status: Inode) -> crate::hadoop::FileStatus {
-    let (lease, status) = (status.lease, to_unnamed_hdfs_status(status));
+    let lease = status.lease;
+    let status = to_unnamed_hdfs_status(status);
     crate::hadoop::FileStatus {
         file_id: Some(lease),
         block_replication: Some(1),
@@ -116,7 +118,8 @@ pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendRes
     if let Ok(status) = call.fs.status(&call.ctx, &location).await {
         call.settle_for_read(&location, status.lease).await?;
     }
-    let (fs, mode) = (&call.fs, OpenMode::Append.into());
+    let fs = &call.fs;
+    let mode = OpenMode::Append.into();
     let request = OpenFile { bucket: Some(bucket.clone()), path, holder, mode, call: call.id, ..OpenFile::default() };
     let opened = fs.client().open_file(&call.renewed_context(), request).await;
     let opened = opened.map_err(|error| HdfsError::of_append(error, &src))?;
@@ -305,7 +308,8 @@ pub async fn abandon_block(_: &Call, _: Void) -> HdfsResult<Void> {
 /// Handles the call that follows the first flush of a block. If that flush ended with a full packet, the gateway that
 /// writes the block could not recognize it (`data/pending_acks.rs`).
 pub async fn fsync(call: &Call, request: FsyncRequest) -> HdfsResult<Void> {
-    let (lease, flushed) = (request.file_id(), u64::try_from(request.last_block_length()).unwrap_or(0));
+    let lease = request.file_id();
+    let flushed = u64::try_from(request.last_block_length()).unwrap_or(0);
     check_writer(call, lease)?;
     if may_be_hidden_flush(flushed)
         && is_hadoop_client(&request.client_name)
@@ -330,7 +334,8 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> HdfsResult<Bool>
             status => held_lease(call, &location, &status, &src, &client_name).await?,
         },
     };
-    let (end, groups) = (last.map_or(0, block_end), call.gateway.group_commit.client(&call.user, &client_name));
+    let end = last.map_or(0, block_end);
+    let groups = call.gateway.group_commit.client(&call.user, &client_name);
     groups.record_close(end);
     if call.gateway.closed_leases.get(&lease).is_some() {
         return Ok(Bool { result: true });
@@ -383,7 +388,8 @@ pub async fn recover_lease(call: &Call, request: Src) -> HdfsResult<Bool> {
     let need =
         if call.require(&location, &request.src, WRITE).await.is_ok() { Need::LeaseRecovery } else { Need::Read };
     Box::pin(settle(&call.gateway, &call.ctx, &bucket, status.lease, need)).await?;
-    let (recover, ctx) = (RecoverLease { bucket: Some(bucket), path }, call.renewed_context());
+    let recover = RecoverLease { bucket: Some(bucket), path };
+    let ctx = call.renewed_context();
     call.fs.client().recover_lease(&ctx, recover).await.map_err(|error| HdfsError::with_path(error, &request.src))?;
     // If the file was renamed in the meantime, its writer still holds the lease.
     if let Ok(current) = call.fs.status(&ctx, &location).await

@@ -127,7 +127,8 @@ impl Login {
         let message: RpcSasl =
             frame::decode_next(&mut message).map_err(|error| denied(format!("SASL: malformed message: {error}")))?;
         let method = message.auths.first().map(|chosen| chosen.method.as_str());
-        let (token, acceptor) = (message.token.clone().unwrap_or_default(), self.gateway.kerberos.clone());
+        let token = message.token.clone().unwrap_or_default();
+        let acceptor = self.gateway.kerberos.clone();
         match (std::mem::replace(&mut self.state, State::Failed), message.state, method, acceptor) {
             (State::New, NEGOTIATE, ..) => Ok(self.offer()),
             (State::Offered(challenge), INITIATE, Some(TOKEN), _) => self.verify_token(challenge, &token).await,

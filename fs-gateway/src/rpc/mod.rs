@@ -104,7 +104,8 @@ async fn run_calls(
 ) -> io::Result<()> {
     let mut running = FuturesUnordered::new();
     let outcome = async {
-        let (mut calls, mut is_open) = (pin!(calls), true);
+        let mut calls = pin!(calls);
+        let mut is_open = true;
         loop {
             // The order lets each step take all that is ready before the next one begins.
             tokio::select! {

@@ -76,7 +76,8 @@ pub(super) struct Receiver {
 
 impl Receiver {
     pub fn new(stream: OwnedReadHalf, gateway: &Arc<Gateway>, peer: IpAddr) -> Self {
-        let (stream, login) = (ProtectedReader::buffered(stream), Login::new(gateway.clone(), peer));
+        let stream = ProtectedReader::buffered(stream);
+        let login = Login::new(gateway.clone(), peer);
         Self { stream, gateway: gateway.clone(), login, is_authenticated: false }
     }
 

@@ -88,7 +88,8 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
             length += response.len();
             length <= JOINED_MAX
         };
-        let (responses, deadline) = (self.queued.iter().take_while(fits).count(), Instant::now() + self.stall_timeout);
+        let responses = self.queued.iter().take_while(fits).count();
+        let deadline = Instant::now() + self.stall_timeout;
         if responses > 1 {
             let mut joined = Vec::with_capacity(length.min(JOINED_MAX));
             for response in self.queued.drain(..responses) {

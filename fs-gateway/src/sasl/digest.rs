@@ -79,7 +79,8 @@ impl Challenge {
         // Some clients take the first level, so the strongest comes first.
         let offered = Protection::ALL.into_iter().rev().filter(|level| self.levels.contains(level));
         let qop = offered.map(qop_of).collect::<Vec<_>>().join(",");
-        let (realm, nonce) = (self.service.realm, &self.nonce);
+        let realm = self.service.realm;
+        let nonce = &self.nonce;
         let mut text = format!(r#"realm="{realm}",nonce="{nonce}",qop="{qop}",charset=utf-8,algorithm=md5-sess"#);
         if self.levels.contains(&Protection::Privacy) {
             text += &format!(r#",cipher="{}""#, Cipher::ALL.map(Cipher::name).join(","));
@@ -112,7 +113,8 @@ impl Challenge {
         let response =
             Response { username, has_authzid: false, cnonce: nonce(rng), level, cipher, digest: String::new() };
         let Digests { session_key, client, server } = self.digests(&response, &BASE64_STANDARD.encode(password));
-        let (Service { protocol, realm }, Response { username, cnonce, .. }) = (self.service, &response);
+        let Service { protocol, realm } = self.service;
+        let Response { username, cnonce, .. } = &response;
         let mut text = format!(r#"username="{username}",realm="{realm}",nonce="{}",nc=00000001,"#, self.nonce);
         text +=
             &format!(r#"cnonce="{cnonce}",digest-uri="{protocol}/{realm}",response={client},qop={}"#, qop_of(level));
@@ -123,12 +125,14 @@ impl Challenge {
     }
 
     fn digests(&self, response: &Response, password: &str) -> Digests {
-        let (Service { protocol, realm }, nonce) = (self.service, &self.nonce);
+        let Service { protocol, realm } = self.service;
+        let nonce = &self.nonce;
         let Response { username, cnonce, level, .. } = response;
         let secret = md5(format!("{username}:{realm}:{password}").as_bytes());
         let authzid = if response.has_authzid { format!(":{username}") } else { String::new() };
         let session_key = md5(&[&secret[..], format!(":{nonce}:{cnonce}{authzid}").as_bytes()].concat());
-        let (a1, qop) = (hex::encode(session_key), qop_of(*level));
+        let a1 = hex::encode(session_key);
+        let qop = qop_of(*level);
         let suffix = if *level == Protection::Authentication { "" } else { ":00000000000000000000000000000000" };
         let digest = |method: &str| {
             let a2 = hex::encode(md5(format!("{method}:{protocol}/{realm}{suffix}").as_bytes()));
@@ -156,7 +160,9 @@ impl Response {
             return Err(refusal("the authorization identity is not the client's own"));
         }
         let mut take = |name: &str| values.remove(name).ok_or_else(malformed);
-        let (username, cnonce, digest) = (take("username")?, take("cnonce")?, take("response")?);
+        let username = take("username")?;
+        let cnonce = take("cnonce")?;
+        let digest = take("response")?;
         Ok(Self { username, has_authzid: authzid.is_some(), cnonce, level, cipher, digest })
     }
 
@@ -219,7 +225,8 @@ fn split_value(text: &str) -> Option<(String, &str)> {
         let (value, rest) = text.split_once(',').unwrap_or((text, ""));
         return Some((value.trim_end().to_owned(), rest));
     };
-    let (mut value, mut characters) = (String::new(), quoted.chars());
+    let mut value = String::new();
+    let mut characters = quoted.chars();
     loop {
         match characters.next()? {
             '"' => return Some((value, characters.as_str())),

@@ -38,7 +38,8 @@ impl Negotiation {
     /// Also returns the first challenge.
     pub fn start(accepted: Accepted, levels: &[Protection]) -> Result<(Self, Vec<u8>), Error> {
         let Accepted { user, client, reply, context } = accepted;
-        let (principal, context) = (client.to_string(), Arc::new(Mutex::new(context)));
+        let principal = client.to_string();
+        let context = Arc::new(Mutex::new(context));
         let mut negotiation = Self { user, principal, context, levels: levels.to_vec(), has_offered: false };
         let challenge = if reply.is_empty() { negotiation.offer()? } else { reply };
         Ok((negotiation, challenge))

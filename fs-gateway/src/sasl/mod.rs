@@ -51,7 +51,8 @@ fn check_level(chosen: Protection, accepted: &[Protection]) -> Result<(), Error>
     if accepted.contains(&chosen) {
         return Ok(());
     }
-    let (chosen, accepted) = (chosen.name(), level_names(accepted));
+    let chosen = chosen.name();
+    let accepted = level_names(accepted);
     Err(refusal(format!("no common protection level: the client chose {chosen}, but the server accepts {accepted}")))
 }
 

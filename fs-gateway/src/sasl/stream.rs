@@ -106,7 +106,8 @@ pub(crate) struct TokenReader {
 impl TokenReader {
     /// Large tokens are charged to `memory`.
     pub fn new(layer: Box<dyn Unwrap>, memory: Memory) -> Self {
-        let (part, message) = (vec![0; LENGTH_SIZE], Bytes::new());
+        let part = vec![0; LENGTH_SIZE];
+        let message = Bytes::new();
         Self { layer, memory, part, filled: 0, is_token: false, message, _reservation: None, failure: None }
     }
 
@@ -137,7 +138,8 @@ impl TokenReader {
         }
         buffer.put_slice(&self.message.split_to(self.message.len().min(buffer.remaining())));
         if self.message.is_empty() {
-            (self.message, self._reservation) = (Bytes::new(), None);
+            self.message = Bytes::new();
+            self._reservation = None;
         }
         Poll::Ready(Ok(()))
     }
@@ -153,7 +155,9 @@ impl TokenReader {
             self._reservation = self.reserve(length)?;
             length
         };
-        (self.part, self.filled, self.is_token) = (vec![0; next_size], 0, !self.is_token);
+        self.part = vec![0; next_size];
+        self.filled = 0;
+        self.is_token = !self.is_token;
         Ok(())
     }
 

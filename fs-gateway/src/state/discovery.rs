@@ -40,7 +40,9 @@ pub(crate) async fn run(gateway: &Gateway, address: String) {
     let Ok(scm) = gateway.fs.client().scm() else { return };
     let levels = level_names(&gateway.config.data_transfer_protection);
     let pool = format!("loopback={} protection={levels}", is_loopback(host_of(&address)));
-    let (mut peers, mut interval, warnings) = (Peers::default(), INTERVAL_AT_START, RateLimit::every_ms(300_000));
+    let mut peers = Peers::default();
+    let mut interval = INTERVAL_AT_START;
+    let warnings = RateLimit::every_ms(300_000);
     loop {
         let draining = gateway.drain.requested.is_cancelled();
         let request = AnnounceGateway {

@@ -174,7 +174,8 @@ async fn write_body(mut writer: FileWriter, req: WebRequest, mut flow: Flow) -> 
         writer.await_placement().await?;
         flow = req.upload_flow().await?;
     }
-    let (unsynced_max, mut unsynced) = (req.call.gateway.config.unsynced_max.as_usize(), 0);
+    let unsynced_max = req.call.gateway.config.unsynced_max.as_usize();
+    let mut unsynced = 0;
     let mut body = req.body.into_inner();
     while let Some(bytes) = flow.receive_for(&mut writer, next_chunk(&mut body)).await?? {
         flow.received(bytes.len());

@@ -306,7 +306,8 @@ async fn dispatch(
         ["forwarded", "via", "x-forwarded-for", "x-forwarded-host"].iter().any(|name| head.headers.contains_key(*name));
     let is_direct = !is_proxied && gateway.topology.own_web_address(is_encrypted).is_some_and(|own| own == host);
     // The name is one of `OPERATIONS`, so the label is bounded.
-    let (seconds, started) = (metrics::histogram!("ozone_fs_webhdfs_seconds", "op" => name.clone()), Instant::now());
+    let seconds = metrics::histogram!("ozone_fs_webhdfs_seconds", "op" => name.clone());
+    let started = Instant::now();
     let request = WebRequest { call, operation: name, path, parameters, url, is_direct, body: Mutex::new(body) };
     request.check_root()?;
     let reply = handler(request).await;

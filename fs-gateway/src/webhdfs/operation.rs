@@ -436,7 +436,8 @@ async fn set_permission(req: WebRequest) -> HdfsResult<Reply> {
 
 async fn set_owner(req: WebRequest) -> HdfsResult<Reply> {
     let non_empty = |name| req.parameters.text(name).map(str::to_owned).filter(|name| !name.is_empty());
-    let (username, groupname) = (non_empty("owner"), non_empty("group"));
+    let username = non_empty("owner");
+    let groupname = non_empty("group");
     if username.is_none() && groupname.is_none() {
         return Err(HdfsError::new(Exception::IllegalArgument, "Both owner and group are empty."));
     }
@@ -452,13 +453,15 @@ async fn set_replication(req: WebRequest) -> HdfsResult<Reply> {
 
 async fn set_times(req: WebRequest) -> HdfsResult<Reply> {
     let time = |name| Ok::<_, HdfsError>(req.parameters.value::<i64>(name)?.unwrap_or(-1) as u64);
-    let (mtime, atime) = (time("modificationtime")?, time("accesstime")?);
+    let mtime = time("modificationtime")?;
+    let atime = time("accesstime")?;
     modify::set_times(&req.call, SetTimesRequest { src: req.path.clone(), mtime, atime }).await.map(empty_reply)
 }
 
 async fn set_quota(req: WebRequest) -> HdfsResult<Reply> {
     let quota = |name| Ok::<_, HdfsError>(req.parameters.value::<i64>(name)?.unwrap_or(i64::MAX) as u64);
-    let (namespace_quota, storagespace_quota) = (quota("namespacequota")?, quota("storagespacequota")?);
+    let namespace_quota = quota("namespacequota")?;
+    let storagespace_quota = quota("storagespacequota")?;
     let request = SetQuotaRequest { path: req.path.clone(), namespace_quota, storagespace_quota, storage_type: None };
     admin::set_quota(&req.call, request).await.map(empty_reply)
 }

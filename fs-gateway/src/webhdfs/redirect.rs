@@ -66,12 +66,14 @@ impl WebRequest {
 
     /// Returns the redirect of an `OPEN`, or `None` if this gateway should send the data now.
     pub(super) async fn redirect_read(&self) -> HdfsResult<Option<Reply>> {
-        let (parameters, call) = (&self.parameters, &self.call);
+        let parameters = &self.parameters;
+        let call = &self.call;
         let wants_url = parameters.flag("noredirect")?;
         let length = parameters.value("length")?.unwrap_or(LOCATED_BYTES).min(LOCATED_BYTES);
         let mut other = None;
         if self.may_leave() && !parameters.flag("data")? && length >= REDIRECTED_READ_MIN {
-            let (location, offset) = (call.resolve(&self.path).await?, parameters.value("offset")?.unwrap_or(0));
+            let location = call.resolve(&self.path).await?;
+            let offset = parameters.value("offset")?.unwrap_or(0);
             let found = Box::pin(call.fs.locate_range(&call.ctx, &location, offset, length)).await;
             let found = found.map_err(|error| HdfsError::with_path(error, &self.path))?;
             let info = found.info.unwrap_or_default();

@@ -77,7 +77,8 @@ impl<'a> Signer<'a> {
 
     fn verify(&self, text: &str, target: Option<Target<'_>>, origin: Origin) -> Result<Caller, &'static str> {
         let (claims, mac) = text.rsplit_once("&s=").ok_or(MALFORMED)?;
-        let (signed, mac) = (signed_bytes(claims, target), hex::decode(mac).map_err(|_| MALFORMED)?);
+        let signed = signed_bytes(claims, target);
+        let mac = hex::decode(mac).map_err(|_| MALFORMED)?;
         if !self.keys.all(Purpose::HdfsToken).iter().any(|key| hmac::verify(key.hmac(), &signed, &mac).is_ok()) {
             return Err("was not issued by this cluster for this request");
         }
@@ -88,7 +89,8 @@ impl<'a> Signer<'a> {
         if self.now_ms >= field("e=")?.parse::<u64>().map_err(|_| MALFORMED)? {
             return Err("has expired");
         }
-        let (user, authenticated) = (field("u=")?, field("p=")?);
+        let user = field("u=")?;
+        let authenticated = field("p=")?;
         let caller = Caller::kerberos(origin, &user).map_err(|_| MALFORMED)?;
         Ok(Caller { real_user: (authenticated != user).then(|| authenticated.into()), ..caller })
     }

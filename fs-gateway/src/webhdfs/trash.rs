@@ -43,7 +43,8 @@ pub(super) async fn root(req: WebRequest) -> HdfsResult<Reply> {
 
 /// Handles `GETTRASHROOTS`: lists the existing trash roots that the caller may see, in all buckets.
 pub(super) async fn roots(req: WebRequest) -> HdfsResult<Reply> {
-    let (call, all_users) = (&req.call, req.parameters.flag("allusers")?);
+    let call = &req.call;
+    let all_users = req.parameters.flag("allusers")?;
     let fs_root = call.resolve("/").await?;
     let mut found = Vec::new();
     if fs_root != ResolvedPath::Top {

@@ -35,7 +35,9 @@ const ONE: u32 = 1 << 31;
 
 /// Returns the product of two polynomials modulo [`POLYNOMIAL`].
 const fn multiply(a: u32, b: u32) -> u32 {
-    let (mut product, mut b, mut bit) = (0, b, 32);
+    let mut product = 0;
+    let mut b = b;
+    let mut bit = 32;
     while bit > 0 {
         bit -= 1;
         // Use masks instead of branches, because the bits are unpredictable.
@@ -58,7 +60,8 @@ const POWERS: [u32; 64] = {
 
 /// Returns x^(8 · length), the factor that shifts a CRC by `length` bytes.
 const fn shift(length: u64) -> u32 {
-    let (mut power, mut rest) = (ONE, length);
+    let mut power = ONE;
+    let mut rest = length;
     while rest > 0 {
         power = multiply(power, POWERS[rest.trailing_zeros() as usize]);
         rest &= rest - 1;

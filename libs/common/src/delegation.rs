@@ -85,8 +85,12 @@ impl Identifier {
 
     fn decode_with_real_user(bytes: &[u8]) -> Result<(Self, String)> {
         let input = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("unknown version"))?;
-        let (owner, renewer, real_user) = (take_text(input)?, take_text(input)?, take_text(input)?);
-        let (issued_ms, expires_max_ms, sequence) = (take_number(input)?, take_number(input)?, take_number(input)?);
+        let owner = take_text(input)?;
+        let renewer = take_text(input)?;
+        let real_user = take_text(input)?;
+        let issued_ms = take_number(input)?;
+        let expires_max_ms = take_number(input)?;
+        let sequence = take_number(input)?;
         Ok((Self { owner, renewer, issued_ms, expires_max_ms, sequence }, real_user))
     }
 }
@@ -135,7 +139,8 @@ impl Token {
     }
 
     fn decode_from(input: &mut &[u8]) -> Result<Self> {
-        let (identifier, password) = (take_bytes(input)?, take_bytes(input)?);
+        let identifier = take_bytes(input)?;
+        let password = take_bytes(input)?;
         Ok(Self { identifier, password, kind: take_text(input)?, service: take_text(input)? })
     }
 }

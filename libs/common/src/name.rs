@@ -152,7 +152,9 @@ pub fn split_trash(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let is_slash = |byte: &u8| *byte == b'/';
     if let Some(rest) = path.strip_prefix(b"user/") {
         let mut parts = rest.splitn(4, is_slash);
-        let (home, trash, original) = (parts.next()?, parts.next()?, parts.nth(1)?);
+        let home = parts.next()?;
+        let trash = parts.next()?;
+        let original = parts.nth(1)?;
         return (trash == b".Trash").then_some((home, original));
     }
     let mut parts = path.strip_prefix(b".Trash/")?.splitn(3, is_slash);

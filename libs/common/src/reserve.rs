@@ -43,7 +43,10 @@ pub struct Reserve {
 impl Reserve {
     /// Creates a reserve of `bytes` in `directory`, reusing the file of an earlier run. A size of 0 disables it.
     pub fn new(disk: Arc<dyn Disk>, directory: PathBuf, bytes: u64) -> Self {
-        let (working_bytes, reserved_bytes, spare_bytes, next_check) = (0, 0, 0, Duration::ZERO);
+        let working_bytes = 0;
+        let reserved_bytes = 0;
+        let spare_bytes = 0;
+        let next_check = Duration::ZERO;
         let mut reserve = Self {
             disk,
             directory,
@@ -152,7 +155,8 @@ impl Reserve {
         let low_on_space = self.reserved_bytes < target || available < target;
         if low_on_space != self.low_on_space {
             self.low_on_space = low_on_space;
-            let (path, bytes) = (self.directory.display(), target);
+            let path = self.directory.display();
+            let bytes = target;
             match low_on_space {
                 true => {
                     tracing::warn!(%path, available, bytes, "the disk is full; accepting only writes that free space")
@@ -218,7 +222,8 @@ impl Reserve {
     }
 
     fn release(&mut self, bytes: u64) -> bool {
-        let (path, remaining) = (self.directory.display(), self.reserved_bytes.saturating_sub(bytes));
+        let path = self.directory.display();
+        let remaining = self.reserved_bytes.saturating_sub(bytes);
         if remaining == self.reserved_bytes {
             return false;
         }

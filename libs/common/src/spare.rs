@@ -32,7 +32,8 @@ pub fn keep(disk: &dyn Disk, directory: &Path) {
 /// # Errors
 /// Returns the error of the last call.
 pub fn with<E>(disk: &dyn Disk, directory: &Path, write: impl Fn() -> Result<(), E>) -> Result<(), E> {
-    let (path, mut written) = (directory.join(FILE), write());
+    let path = directory.join(FILE);
+    let mut written = write();
     if !disk.exists(&path) {
         return written;
     }

@@ -27,9 +27,11 @@ pub struct Utc {
 impl Utc {
     /// Converts milliseconds since the Unix epoch to a date and time, using Hinnant's `civil_from_days` algorithm.
     pub const fn from_ms(ms: u64) -> Self {
-        let (days, ms) = (ms / 86_400_000, ms % 86_400_000);
+        let days = ms / 86_400_000;
+        let ms = ms % 86_400_000;
         let shifted = days + 719_468; // days since 0000-03-01
-        let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+        let era = shifted / 146_097;
+        let day_of_era = shifted % 146_097;
         let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
         let month = (5 * day_of_year + 2) / 153; // March is month 0
@@ -63,7 +65,8 @@ impl Utc {
             return None;
         }
         let year = year - (month <= 2) as u64; // years start in March
-        let (era, year_of_era) = (year / 400, year % 400);
+        let era = year / 400;
+        let year_of_era = year % 400;
         let day_of_year = (153 * ((month as u64 + 9) % 12) + 2) / 5 + day as u64 - 1;
         let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
         let days = era * 146_097 + day_of_era - 719_468;

@@ -138,7 +138,8 @@ impl Timeline {
         let head = self.head(view)?;
         let mut next = Mark { sequence: stamp.sequence, ..head };
         if head.sequence == 0 || head.term != stamp.term {
-            (next.term, next.since_ms) = (stamp.term, stamp.now_ms);
+            next.term = stamp.term;
+            next.since_ms = stamp.now_ms;
         }
         if head.sequence != 0 && head.term != stamp.term {
             let mut past: PastRuns = read_row(view, self.0, PAST)?;

@@ -98,7 +98,8 @@ impl Codec {
         outputs: &[&mut [u8]],
     ) -> Result<()> {
         let lengths = inputs.iter().map(|shard| shard.len()).chain(outputs.iter().map(|shard| shard.len()));
-        let (mut seen, mut first) = (0_u32, None);
+        let mut seen = 0_u32;
+        let mut first = None;
         for (index, length) in indexes.zip(lengths) {
             if index >= self.code.shards() {
                 return Err(Error::invalid(format!("{} has no shard {index}: shard indexes start at 0", self.code)));

@@ -79,7 +79,8 @@ impl Group {
 
     /// Returns the blocks of a column with their offsets in that column. Columns are numbered from 0.
     pub fn column_blocks(&self, column: usize) -> impl Iterator<Item = (u32, PackedBlock)> {
-        let (code, mut end) = (self.scheme.code(), 0);
+        let code = self.scheme.code();
+        let mut end = 0;
         let in_column = self.blocks.iter().filter(move |block| code.column(block.local) == column);
         in_column.map(move |block| {
             end += block.length;

@@ -47,7 +47,8 @@ impl Layout {
 
     /// Returns the length of a shard in bytes, excluding its trailer.
     pub fn shard_length(self, shard: usize) -> u64 {
-        let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
+        let stripe = self.scheme.stripe_size() as u64;
+        let cell = self.scheme.cell_size() as u64;
         // Parity is as long as the first cell of the stripe.
         let start_in_stripe = if shard < self.scheme.code().data() { shard as u64 * cell } else { 0 };
         let last_cell = (self.length % stripe).saturating_sub(start_in_stripe).min(cell);
@@ -62,7 +63,8 @@ impl Layout {
     /// Returns the rest of the cell that contains byte `offset` of the block. The result is empty at the end of the
     /// block.
     pub fn cell(self, offset: u64) -> Cell {
-        let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
+        let stripe = self.scheme.stripe_size() as u64;
+        let cell = self.scheme.cell_size() as u64;
         let in_stripe = offset % stripe;
         Cell {
             shard: (in_stripe / cell) as usize,

@@ -54,7 +54,8 @@ impl Stripe {
         }
         self.allocate();
         while !bytes.is_empty() {
-            let (cell, offset) = (self.written / self.cell_size, self.written % self.cell_size);
+            let cell = self.written / self.cell_size;
+            let offset = self.written % self.cell_size;
             let (chunk, rest) = bytes.split_at(bytes.len().min(self.cell_size - offset));
             let mut parity: Vec<&mut [u8]> =
                 self.parity.iter_mut().map(|parity| &mut parity[offset..][..chunk.len()]).collect();

@@ -51,7 +51,8 @@ impl FrameDecryptor {
     /// # Errors
     /// Those of [`Self::decrypt_next`], and `Corrupt` if `stored` is too short.
     pub fn decrypt_all(mut self, stored: Bytes) -> Result<Bytes, Error> {
-        let (mut stored, mut plaintext) = (Some(stored), Vec::new());
+        let mut stored = Some(stored);
+        let mut plaintext = Vec::new();
         while self.remaining > 0 {
             match self.decrypt_next()? {
                 Some(bytes) => plaintext.extend_from_slice(&bytes),

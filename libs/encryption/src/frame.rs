@@ -43,7 +43,8 @@ impl FrameKey {
     /// Like [`FrameKey::new`], but returns the key's bytes. They reveal neither the data key nor any other frame key.
     pub fn derive(data_key: &DataKey, salt: &[u8], context: &str) -> Bytes {
         let secret = Salt::new(HKDF_SHA256, salt).extract(data_key.bytes());
-        let (info, mut key) = ([HKDF_INFO, context.as_bytes()], vec![0; AES_256_GCM.key_len()]);
+        let info = [HKDF_INFO, context.as_bytes()];
+        let mut key = vec![0; AES_256_GCM.key_len()];
         let filled = secret.expand(&info, &AES_256_GCM).and_then(|output| output.fill(&mut key));
         filled.expect("one key is within HKDF's output limit");
         key.into()

@@ -32,7 +32,8 @@ pub(crate) struct Overlap {
 /// Returns each segment with its offsets in the plaintext and in the stored data.
 pub fn with_offsets(segments: &[Segment]) -> impl Iterator<Item = (&Segment, u64, u64)> {
     segments.iter().scan((0, 0), |next, segment| {
-        let (offset, stored_offset) = (segment.offset.max(next.0), segment.stored_offset.max(next.1));
+        let offset = segment.offset.max(next.0);
+        let stored_offset = segment.stored_offset.max(next.1);
         *next = (offset + segment.length, stored_offset + stored_length(segment.length));
         Some((segment, offset, stored_offset))
     })

@@ -106,13 +106,15 @@ impl Acceptor {
         if token[0] != INITIAL_TOKEN_TAG {
             return Err(Error::new(NO_TICKET));
         }
-        let (credential, mut context) = (self.credential(mechanism)?, Context::new()?);
+        let credential = self.credential(mechanism)?;
+        let mut context = Context::new()?;
         let step = context.accept(&credential, token).map_err(|error| error.context("the ticket was refused"))?;
         if !step.is_complete {
             return Err(Error::new(NO_TICKET));
         }
         let (client, server) = context.names()?;
-        let (client, server): (Principal, Principal) = (client.parse()?, server.parse()?);
+        let client: Principal = client.parse()?;
+        let server: Principal = server.parse()?;
         let user = self.check_names(&client, &server).map_err(|error| error.with_client(&client))?;
         Ok(Accepted { user, client, reply: step.token, context })
     }

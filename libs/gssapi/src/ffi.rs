@@ -252,7 +252,8 @@ impl Name {
 
     fn import(text: &str, name_type: &'static Oid) -> Result<Self, Error> {
         let library = Library::get()?;
-        let (mut name, mut minor) = (Self { library, handle: null_mut() }, 0);
+        let mut name = Self { library, handle: null_mut() };
+        let mut minor = 0;
         let text = Input::new(text.as_bytes());
         // SAFETY: All pointers are valid.
         let major = unsafe { (library.gss_import_name)(&mut minor, &text, name_type, &mut name.handle) };
@@ -260,7 +261,8 @@ impl Name {
     }
 
     fn display(&self) -> Result<String, Error> {
-        let (mut text, mut minor) = (Output::new(self.library), 0);
+        let mut text = Output::new(self.library);
+        let mut minor = 0;
         // SAFETY: The library refuses a null name, and the name type is optional.
         let major = unsafe { (self.library.gss_display_name)(&mut minor, self.handle, &mut text.raw, null_mut()) };
         self.library.check(major, minor)?;
@@ -294,7 +296,8 @@ impl Credential {
         store: &[(&CStr, CString)],
     ) -> Result<Self, Error> {
         let library = Library::get()?;
-        let (mut credential, mut minor) = (Self { library, mechanism, handle: null_mut() }, 0);
+        let mut credential = Self { library, mechanism, handle: null_mut() };
+        let mut minor = 0;
         let mechanisms = OidSet { count: mechanism.oids().len(), elements: mechanism.oids().as_ptr() };
         let pairs: Vec<_> = store.iter().map(|(key, value)| [key.as_ptr(), value.as_ptr()]).collect();
         let store = Store { count: pairs.len() as u32, elements: pairs.as_ptr() };
@@ -354,7 +357,8 @@ impl Context {
 
     /// Performs a client's step. `reply` is the server's token, or empty in the first step.
     pub(crate) fn initiate(&mut self, credential: &Credential, server: &Name, reply: &[u8]) -> Result<Step, Error> {
-        let (mut token, mut minor) = (Output::new(self.library), 0);
+        let mut token = Output::new(self.library);
+        let mut minor = 0;
         let mechanism = credential.mechanism.oids().last().map_or(null(), std::ptr::from_ref);
         let input = Input::new(reply);
         // SAFETY: The handles are live. The channel bindings, the input and the outputs that are null are optional.
@@ -380,7 +384,8 @@ impl Context {
 
     /// Performs a server's step. Credentials that the client forwards are discarded.
     pub(crate) fn accept(&mut self, credential: &Credential, token: &[u8]) -> Result<Step, Error> {
-        let (mut reply, mut minor) = (Output::new(self.library), 0);
+        let mut reply = Output::new(self.library);
+        let mut minor = 0;
         // SAFETY: The handles are live. The channel bindings and the outputs that are null are optional.
         let major = unsafe {
             (self.library.gss_accept_sec_context)(
@@ -410,7 +415,9 @@ impl Context {
     /// Returns the names of the client and the server.
     pub(crate) fn names(&self) -> Result<(String, String), Error> {
         let empty = || Name { library: self.library, handle: null_mut() };
-        let (mut client, mut server, mut minor) = (empty(), empty(), 0);
+        let mut client = empty();
+        let mut server = empty();
+        let mut minor = 0;
         // SAFETY: The library refuses a null context, and the outputs that are null are optional.
         let major = unsafe {
             (self.library.gss_inquire_context)(
@@ -434,8 +441,11 @@ impl Context {
     /// # Errors
     /// Fails if the library cannot provide that protection.
     pub fn wrap(&mut self, data: &[u8], encrypt: bool) -> Result<Vec<u8>, Error> {
-        let (mut token, mut encrypted, mut minor) = (Output::new(self.library), 0, 0);
-        let (wrap, data) = (self.library.gss_wrap, Input::new(data));
+        let mut token = Output::new(self.library);
+        let mut encrypted = 0;
+        let mut minor = 0;
+        let wrap = self.library.gss_wrap;
+        let data = Input::new(data);
         // SAFETY: The context is live, and all pointers are valid.
         let major = unsafe { wrap(&mut minor, self.handle, encrypt.into(), 0, &data, &mut encrypted, &mut token.raw) };
         self.library.check(major, minor)?;
@@ -450,10 +460,13 @@ impl Context {
     /// # Errors
     /// Fails if the message was altered, replayed or reordered.
     pub fn unwrap(&mut self, token: &[u8]) -> Result<Unwrapped, Error> {
-        let (mut data, mut encrypted, mut minor) = (Output::new(self.library), 0, 0);
+        let mut data = Output::new(self.library);
+        let mut encrypted = 0;
+        let mut minor = 0;
         // MIT's library rearranges the token in place, although RFC 2744 declares it read-only.
         let mut copy = token.to_vec();
-        let (unwrap, mut token) = (self.library.gss_unwrap, RawOutput { length: copy.len(), value: copy.as_mut_ptr() });
+        let unwrap = self.library.gss_unwrap;
+        let mut token = RawOutput { length: copy.len(), value: copy.as_mut_ptr() };
         // SAFETY: The context is live, `copy` is writable and outlives the call, and the last output is optional.
         let major = unsafe { unwrap(&mut minor, self.handle, &mut token, &mut data.raw, &mut encrypted, null_mut()) };
         self.library.check(major, minor)?;

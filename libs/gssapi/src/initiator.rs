@@ -61,7 +61,8 @@ impl Initiator {
         credentials: &ClientCredentials,
     ) -> Result<(Self, Vec<u8>), Error> {
         let server = if service.contains('/') { Name::principal(service) } else { Name::host_based(service) }?;
-        let (credential, mut context) = (credentials.acquire(mechanism)?, Context::new()?);
+        let credential = credentials.acquire(mechanism)?;
+        let mut context = Context::new()?;
         let step = context.initiate(&credential, &server, &[]);
         let step = step.map_err(|error| error.context(format_args!("cannot get a Kerberos ticket for {service}")))?;
         Ok((Self { context, credential, server }, step.token))

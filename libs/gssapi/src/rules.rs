@@ -68,7 +68,8 @@ enum Part {
 impl NameRules {
     /// Parses rules that are separated by white space.
     pub fn parse(text: &str, default_realm: &str) -> Result<Self, Error> {
-        let (mut rest, mut rules) = (text.trim(), Vec::new());
+        let mut rest = text.trim();
+        let mut rules = Vec::new();
         while !rest.is_empty() {
             let Some(parts) = RULE_SYNTAX.captures(rest) else {
                 return Err(Error::new(format!("invalid rule at `{}`", rest.lines().next().unwrap_or_default())));
@@ -157,7 +158,8 @@ impl Template {
     /// Parses a template whose references must be less than `values`.
     fn parse(text: &str, values: usize) -> Result<Self, Error> {
         let invalid = || Error::new(format!("`{text}` may refer only to $0 to ${}", values - 1));
-        let (mut characters, mut parts) = (text.chars(), Vec::new());
+        let mut characters = text.chars();
+        let mut parts = Vec::new();
         while let Some(character) = characters.next() {
             parts.push(match character {
                 '$' => {

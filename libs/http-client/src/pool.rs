@@ -86,7 +86,8 @@ impl Pool {
     /// # Errors
     /// Fails if the server is unreachable, untrusted or stalled, or if the request's body fails.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Chunks>, Error> {
-        let (progress, limit) = (Arc::new(Notify::new()), self.stall_timeout);
+        let progress = Arc::new(Notify::new());
+        let limit = self.stall_timeout;
         let sent = progress.clone();
         let request = request.map(|body| match body {
             Body::Whole(bytes) => Full::new(bytes).map_err(|never| match never {}).boxed_unsync(),

@@ -124,7 +124,8 @@ fn without_reserved(path: &[u8]) -> &[u8] {
 /// Returns `path`, and each path from which it results by appending digits to one component. Both O3 and Hadoop append
 /// a number to a name that already exists in the trash.
 fn without_suffixes(path: &[u8]) -> Vec<Vec<u8>> {
-    let (mut paths, mut start) = (vec![path.to_vec()], 0);
+    let mut paths = vec![path.to_vec()];
+    let mut start = 0;
     for component in path.split(|byte| *byte == b'/') {
         let end = start + component.len();
         let digits = component.iter().skip(1).rev().take_while(|byte| byte.is_ascii_digit()).count();

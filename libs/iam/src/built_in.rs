@@ -35,7 +35,8 @@ const POLICIES: [(&str, &[&str]); 3] = [
 pub fn built_in_policy(name: &str) -> Option<String> {
     let (_, actions) = POLICIES.iter().find(|(known, _)| *known == name)?;
     let actions: Vec<String> = actions.iter().map(|action| format!("\n    \"s3:{action}\"")).collect();
-    let (allow, actions) = (r#""Effect": "Allow", "Resource": "arn:aws:s3:::*""#, actions.join(","));
+    let allow = r#""Effect": "Allow", "Resource": "arn:aws:s3:::*""#;
+    let actions = actions.join(",");
     Some(format!("{{\"Version\": \"2012-10-17\", \"Statement\": [{{{allow}, \"Action\": [{actions}\n]}}]}}\n"))
 }
 

@@ -100,7 +100,8 @@ impl Cidr {
     }
 
     fn contains(self, address: IpAddr) -> bool {
-        let ((network, network_width), (other, width)) = (bits_and_width(self.address), bits_and_width(address));
+        let (network, network_width) = bits_and_width(self.address);
+        let (other, width) = bits_and_width(address);
         network_width == width && (network ^ other).checked_shr(network_width - self.prefix_length).unwrap_or(0) == 0
     }
 

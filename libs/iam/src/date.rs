@@ -23,9 +23,13 @@ pub(crate) fn parse_date(text: &str) -> Option<f64> {
     let (time, decimals) = time.split_once(['.', ',']).unwrap_or((time, ""));
     let fraction: f64 = format!("0.{decimals}").parse().ok()?;
     let mut date = date.splitn(3, '-');
-    let (year, month, day) = (date.next()?.parse().ok()?, date.next()?.parse().ok()?, date.next()?.parse().ok()?);
+    let year = date.next()?.parse().ok()?;
+    let month = date.next()?.parse().ok()?;
+    let day = date.next()?.parse().ok()?;
     let mut time = time.splitn(3, ':').map(|part| part.parse::<u8>().ok());
-    let (hour, minute, second) = (time.next()??, time.next()??, time.next().unwrap_or(Some(0))?);
+    let hour = time.next()??;
+    let minute = time.next()??;
+    let second = time.next().unwrap_or(Some(0))?;
     let local_ms = Utc { year, month, day, hour, minute, second, millisecond: 0 }.to_ms()?;
     Some(local_ms as f64 / 1000.0 + fraction - f64::from(parse_zone(zone.trim_start())?))
 }
@@ -50,7 +54,9 @@ pub fn parse_zone(zone: &str) -> Option<i32> {
 /// Rejects a number of seconds that looks like a year, a date without hyphens, or a number of milliseconds.
 pub(crate) fn reject_ambiguous(seconds: f64) -> Result<(), PolicyError> {
     let number = seconds as u64;
-    let (year, month, day) = (number / 10_000, (number / 100 % 100) as u8, (number % 100) as u8);
+    let year = number / 10_000;
+    let month = (number / 100 % 100) as u8;
+    let day = (number % 100) as u8;
     let as_date = Utc { year, month, day, hour: 0, minute: 0, second: 0, millisecond: 0 };
     let other_meaning = match number {
         1970..=9999 => "a year",

@@ -263,7 +263,8 @@ impl<'a> Evaluator<'a> {
     /// Returns whether the bucket belongs to another account than the caller, whose identity policies then grant
     /// nothing. A link in `s3v` stays in the account, because that is how other volumes are exposed through S3.
     pub fn is_cross_account(&self) -> bool {
-        let (Scope { addressed_volume, volume, .. }, home) = (self.scope, self.caller.volume);
+        let Scope { addressed_volume, volume, .. } = self.scope;
+        let home = self.caller.volume;
         volume != home && !(home == S3_VOLUME && addressed_volume == home)
     }
 
@@ -284,7 +285,8 @@ impl<'a> Evaluator<'a> {
     /// Returns whether a move of the key or directory `from`, to a key that starts with `to`, may bring it under an
     /// `Allow` with which the caller can read it or change its ACL.
     pub fn may_reveal(&self, from: &[u8], to: &[u8], context: &dyn RequestContext) -> bool {
-        let (resource, to) = (self.resource(Some(from)), self.resource(Some(to)));
+        let resource = self.resource(Some(from));
+        let to = self.resource(Some(to));
         let context = Context::new(self, context);
         let granting = Self { caller: Caller { session: None, restrictions: &[], ..self.caller }, ..*self };
         REVEALING.into_iter().any(|action| {

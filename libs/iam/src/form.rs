@@ -41,7 +41,9 @@ impl Operand {
 /// Removes the two extensions of JSON that POST policies have: a comma before a closing bracket, as in the examples of
 /// the API Reference, and the escapes `\$` and `\v`.
 fn to_strict_json(text: &str) -> String {
-    let (mut json, mut characters, mut in_string) = (String::with_capacity(text.len()), text.chars(), false);
+    let mut json = String::with_capacity(text.len());
+    let mut characters = text.chars();
+    let mut in_string = false;
     while let Some(character) = characters.next() {
         match character {
             '\\' if in_string => match characters.next() {
@@ -97,7 +99,8 @@ impl FormPolicy {
         let expires_at_secs = date::parse_date(&document.expiration).filter(|_| document.expiration.contains('T'));
         let expires_at_secs = expires_at_secs
             .ok_or_else(|| PolicyError::new("the expiration must be a time such as 2026-01-31T12:00:00.000Z"))?;
-        let (mut rules, mut length_range) = (Vec::new(), None);
+        let mut rules = Vec::new();
+        let mut length_range = None;
         for condition in document.conditions {
             match condition {
                 Condition::Equals(fields) if fields.0.is_empty() => {

@@ -69,7 +69,8 @@ fn tokenize(pattern: &[u8], wildcards: bool) -> Vec<Token> {
 /// an earlier one could.
 fn match_tokens(pattern: &[Token], text: &[u8], case: Case) -> bool {
     let same = |a: u8, b: u8| a == b || case == Case::Insensitive && a.eq_ignore_ascii_case(&b);
-    let (mut pattern_pos, mut text_pos) = (0, 0);
+    let mut pattern_pos = 0;
+    let mut text_pos = 0;
     let mut backtrack = None;
     while let Some(&byte) = text.get(text_pos) {
         match pattern.get(pattern_pos) {
@@ -83,7 +84,8 @@ fn match_tokens(pattern: &[Token], text: &[u8], case: Case) -> bool {
             }
             _ => {
                 let Some((after_star, from)) = backtrack else { return false };
-                (pattern_pos, text_pos) = (after_star, from + 1);
+                pattern_pos = after_star;
+                text_pos = from + 1;
                 backtrack = Some((after_star, text_pos));
             }
         }

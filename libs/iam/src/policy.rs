@@ -317,7 +317,8 @@ impl Statement {
                 "Allow cannot be used with NotPrincipal: it would grant access to everyone else",
             ));
         }
-        let (mut principals, restricts) = (Principals::default(), self.restricts(is_negated));
+        let mut principals = Principals::default();
+        let restricts = self.restricts(is_negated);
         match element {
             document::Principal::Wildcard => principals.everyone = true,
             document::Principal::Named(kinds) => {
@@ -334,7 +335,8 @@ impl Statement {
                 }
             }
         }
-        (self.principals, self.not_principal) = (Some(principals), is_negated);
+        self.principals = Some(principals);
+        self.not_principal = is_negated;
         Ok(())
     }
 

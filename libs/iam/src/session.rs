@@ -89,7 +89,8 @@ impl SessionKey {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (salt, ciphertext) = bytes.split_at_checked(SALT_LEN)?;
         keys.all(Purpose::Session).iter().cloned().map(Self).find_map(|key| {
-            let (nonce, mut buffer) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), ciphertext.to_vec());
+            let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
+            let mut buffer = ciphertext.to_vec();
             let plaintext = key.token_key(salt).open_in_place(nonce, Aad::empty(), &mut buffer).ok()?;
             Some((key, SessionClaims::decode(&*plaintext).ok()?))
         })

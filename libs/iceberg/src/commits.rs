@@ -45,7 +45,8 @@ fn undecided(error: Error) -> Error {
 impl<W: Warehouse> Entry<'_, W> {
     /// Returns the pointer for `metadata`, without its file. Older files stay in the locations of `old`.
     fn describe(&self, metadata: &impl Metadata, old: Option<&Pointer>) -> Result<Pointer> {
-        let (name, uuid) = (self.warehouse.name(), metadata.uuid().to_owned());
+        let name = self.warehouse.name();
+        let uuid = metadata.uuid().to_owned();
         let mut locations =
             old.filter(|old| old.kind == Kind::Table).map_or_else(BTreeSet::new, |it| it.locations.clone());
         let others = [METADATA_PATH, "write.data.path"].map(|name| metadata.properties().get(name).map(String::as_str));
@@ -72,7 +73,8 @@ impl<W: Warehouse> Entry<'_, W> {
 
     /// Writes a metadata file, and returns it with the pointer that would make it current.
     async fn write(&self, metadata: &impl Metadata, old: Option<&Pointer>) -> Result<(Pointer, Bytes)> {
-        let (mut pointer, file) = (self.describe(metadata, old)?, Bytes::from(serde_json::to_vec(metadata)?));
+        let mut pointer = self.describe(metadata, old)?;
+        let file = Bytes::from(serde_json::to_vec(metadata)?);
         // The next commit must be able to read it.
         parsed_size(&file)?;
         let directory = match metadata.properties().get(METADATA_PATH) {

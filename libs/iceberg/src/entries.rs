@@ -98,7 +98,8 @@ impl<W: Warehouse> Entry<'_, W> {
         if self.kind == Kind::View {
             return Ok(json!({}));
         }
-        let (name, locations) = (self.warehouse.name(), Vec::from_iter(pointer.locations.iter().take(LOCATIONS_MAX)));
+        let name = self.warehouse.name();
+        let locations = Vec::from_iter(pointer.locations.iter().take(LOCATIONS_MAX));
         let paths = locations.iter().map(|url| path_of(name, url)).collect::<Result<Vec<_>>>()?;
         let Some(mut config) = self.warehouse.vend(&paths).await? else {
             return Ok(json!({ "storage-credentials": [] }));
@@ -132,7 +133,8 @@ impl<W: Warehouse> Entry<'_, W> {
 
     pub async fn remove(&self, purges: bool) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
-            let (pointer, id) = (self.pointer().await?, self.id);
+            let pointer = self.pointer().await?;
+            let id = self.id;
             let own = pointer.own_location.as_ref().filter(|_| purges && pointer.locations.len() == 1);
             let own = own.filter(|url| pointer.uuid.len() == 36 && url.ends_with(&pointer.uuid));
             let purged = own.map(|url| path_of(self.warehouse.name(), url)).transpose()?;

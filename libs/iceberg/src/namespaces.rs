@@ -96,7 +96,8 @@ pub(crate) async fn load(warehouse: &impl Warehouse, namespace: &Namespace) -> R
 }
 
 pub(crate) async fn change(warehouse: &impl Warehouse, namespace: &Namespace, change: Change) -> Result<Value> {
-    let (removals, updates) = (change.removals.unwrap_or_default(), change.updates.unwrap_or_default());
+    let removals = change.removals.unwrap_or_default();
+    let updates = change.updates.unwrap_or_default();
     if let Some(name) = removals.iter().find(|name| updates.contains_key(*name)) {
         return Err(ErrorKind::UnprocessableEntity.with(format_args!("the property `{name}` is both set and removed")));
     }
@@ -104,7 +105,8 @@ pub(crate) async fn change(warehouse: &impl Warehouse, namespace: &Namespace, ch
         let (mut properties, etag) = read(warehouse, namespace).await?;
         let (removed, missing): (Vec<_>, Vec<_>) = removals.iter().partition(|name| properties.remove(*name).is_some());
         properties.extend(updates.clone());
-        let (key, data) = (namespace.directory() + PROPERTIES, encode(&properties)?);
+        let key = namespace.directory() + PROPERTIES;
+        let data = encode(&properties)?;
         let is_stored = match &etag {
             Some(etag) => has_won(warehouse.put(&key, data, Condition::Unchanged(etag)).await)?,
             None => insert(warehouse, namespace, &key, data).await?,
@@ -117,7 +119,8 @@ pub(crate) async fn change(warehouse: &impl Warehouse, namespace: &Namespace, ch
 }
 
 pub(crate) async fn remove(warehouse: &impl Warehouse, namespace: &Namespace) -> Result<()> {
-    let (directory, (properties, etag)) = (namespace.directory(), read(warehouse, namespace).await?);
+    let directory = namespace.directory();
+    let (properties, etag) = read(warehouse, namespace).await?;
     let key = format!("{directory}{PROPERTIES}");
     if let Some(name) = warehouse.list(&directory, "", 3).await?.names.iter().find(|name| *name != PROPERTIES) {
         return Err(

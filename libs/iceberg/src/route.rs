@@ -115,7 +115,8 @@ impl Route {
         let Some(&(op, name, _, pattern)) = ROUTES.iter().find(|route| route.2 == method && matches(route.3)) else {
             return Err(ErrorKind::UnsupportedOperation.with(format_args!("{method} {path} is not implemented")));
         };
-        let (mut warehouse, mut id) = (String::new(), Identifier::default());
+        let mut warehouse = String::new();
+        let mut id = Identifier::default();
         for (own, given) in pattern.split('/').zip(path.split('/')) {
             match own {
                 "{prefix}" => warehouse = decode(given)?,
@@ -140,13 +141,16 @@ impl Route {
     /// # Errors
     /// The error for the client.
     pub async fn serve(self, warehouse: &impl Warehouse, call: &Call<'_>) -> Result<Vec<u8>> {
-        let (Self { op, kind, mut id, .. }, body) = (self, call.body);
+        let Self { op, kind, mut id, .. } = self;
+        let body = call.body;
         let _reservation = warehouse.reserve(parsed_size(body)?)?;
         if matches!(op, Op::CreateTable | Op::CreateView | Op::RegisterTable | Op::RegisterView) {
             id.name = from_slice::<Named>(body)?.name;
             id.check()?;
         }
-        let (entry, namespace, empty) = (Entry { warehouse, id: &id, kind }, &id.namespace, |()| Vec::new());
+        let entry = Entry { warehouse, id: &id, kind };
+        let namespace = &id.namespace;
+        let empty = |()| Vec::new();
         match op {
             Op::ListNamespaces => Ok(to_vec(&namespaces::list(warehouse, call).await?)?),
             Op::CreateNamespace => Ok(to_vec(&namespaces::create(warehouse, from_slice(body)?).await?)?),

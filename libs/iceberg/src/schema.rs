@@ -43,7 +43,8 @@ impl Schema {
 
     /// Returns the types of the primitive fields outside of lists and maps, by their IDs.
     pub fn column_types(&self) -> BTreeMap<i64, &str> {
-        let (mut types, mut structs) = (BTreeMap::new(), vec![&self.root]);
+        let mut types = BTreeMap::new();
+        let mut structs = vec![&self.root];
         while let Some(nested) = structs.pop() {
             for field in nested.get("fields").and_then(Value::as_array).into_iter().flatten() {
                 types.extend(field["id"].as_i64().zip(field["type"].as_str()));
@@ -130,8 +131,10 @@ fn check_primitive(text: &str, version: u8) -> Result<()> {
 
 /// Readers refuse a table whose transform does not fit its column, but they ignore an unknown transform.
 pub(crate) fn check_transform(transform: &str, column: &str) -> Result<()> {
-    let ((name, parameters), (source, _)) = (split(transform), split(column));
-    let (has_size, is_opaque) = (matches!(parameters[..], [Some(1..)]), is_in("variant geometry geography", &source));
+    let (name, parameters) = split(transform);
+    let (source, _) = split(column);
+    let has_size = matches!(parameters[..], [Some(1..)]);
+    let is_opaque = is_in("variant geometry geography", &source);
     let fits = match &*name {
         "identity" => !is_opaque,
         "bucket" => has_size && !is_opaque && !is_in("boolean float double", &source),

@@ -159,8 +159,10 @@ impl Metadata for View {
 
     fn update(&mut self, updates: &[Update], _: Option<&str>, now_ms: i64) -> Result<Vec<String>> {
         check_count(updates.len())?;
-        let (mut added_schema, mut added_version) = (None, None);
-        let (old_current, old_count) = (self.current_version_id, self.versions.len());
+        let mut added_schema = None;
+        let mut added_version = None;
+        let old_current = self.current_version_id;
+        let old_count = self.versions.len();
         for update in updates.iter().cloned() {
             match update {
                 Update::AssignUuid { uuid } => ensure!(uuid == self.view_uuid, "the UUID of a view cannot change"),

@@ -50,13 +50,15 @@ impl CredentialCache {
     /// Returns the credentials. If the files have become invalid, such as during a renewal, returns the previous ones.
     pub async fn get(&self) -> Arc<Credentials> {
         {
-            let (now, mut current) = (self.env.clock.boot(), self.current.lock());
+            let now = self.env.clock.boot();
+            let mut current = self.current.lock();
             if now < current.1 + RELOAD_INTERVAL {
                 return current.0.clone();
             }
             current.1 = now;
         }
-        let (files, disk) = (self.files.clone(), self.env.disk.clone());
+        let files = self.files.clone();
+        let disk = self.env.disk.clone();
         let reloaded = spawn_blocking(move || read(&files, &*disk)).await;
         match reloaded.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()))) {
             Ok(credentials) => self.current.lock().0 = Arc::new(credentials),

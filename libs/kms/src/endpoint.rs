@@ -98,7 +98,8 @@ impl Endpoint {
         if host.is_empty() || address.contains([';', ',']) {
             return Err(invalid());
         }
-        let (is_https, files) = (scheme == "https", CredentialFiles::new(settings)?);
+        let is_https = scheme == "https";
+        let files = CredentialFiles::new(settings)?;
         if !is_https && has_tls_files(settings) {
             return Err(Error::invalid(
                 "s3.kms: must be an `https://` URL, because a CA file or client certificate is set",

@@ -184,7 +184,8 @@ impl HadoopKms {
             }
             response = self.exchange("", resource, body).await?;
         }
-        let (status, body) = (response.status(), response.into_body());
+        let status = response.status();
+        let body = response.into_body();
         let text = || String::from_utf8_lossy(&body);
         let summary = || format!("{status}: {:.300}", text().split_whitespace().collect::<Vec<_>>().join(" "));
         // Hadoop's KMS wraps the denial of a generate request in an internal error.

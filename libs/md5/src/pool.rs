@@ -87,7 +87,8 @@ impl Pool {
         if number < queue.due_before {
             return 0;
         }
-        (queue.due_before, queue.due_count) = (queue.next_number, queue.job_count);
+        queue.due_before = queue.next_number;
+        queue.due_count = queue.job_count;
         let missing = queue.due_count.div_ceil(lanes::width()).saturating_sub(queue.workers);
         queue.workers += missing;
         missing

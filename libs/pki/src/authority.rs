@@ -59,7 +59,8 @@ impl Authority {
         id.copy_from_slice(&hmac::sign(&secret, b"ozone bootstrap cluster ID").as_ref()[..16]);
         let seed = hmac::sign(&secret, b"ozone bootstrap root key");
         let key = PrivateKey::from_pkcs8([&ED25519_PREFIX[..], seed.as_ref()].concat());
-        let (cluster, pair) = (ClusterId::from_bytes(id), key.key_pair()?);
+        let cluster = ClusterId::from_bytes(id);
+        let pair = key.key_pair()?;
         let mut params = root_params(cluster, &pair, DERIVED_VALIDITY_MS.0, DERIVED_VALIDITY_MS.1)?;
         params.serial_number = Some(vec![1_u8].into());
         let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;

@@ -110,7 +110,8 @@ impl Connections {
             }
         }
         let Some((network, mut idle)) = idle.into_iter().max_by_key(|(_, idle)| idle.len()) else { return false };
-        let (now, grace) = (Instant::now(), Duration::from_millis(self.max as u64).min(GRACE_MAX));
+        let now = Instant::now();
+        let grace = Duration::from_millis(self.max as u64).min(GRACE_MAX);
         idle.retain(|(since, _)| *since + grace <= now);
         idle.sort_by_key(|(since, _)| *since);
         for (_, handle) in idle.into_iter().take(self.max.div_ceil(BATCH_DIVISOR)) {
@@ -120,7 +121,8 @@ impl Connections {
             handle.0.waker.wake();
             metrics::counter!("ozone_rpc_connections_evicted_total", "server" => self.server).increment(1);
             if let Some(suppressed) = WARNINGS.pass() {
-                let (server, limit) = (self.server, self.max);
+                let server = self.server;
+                let limit = self.max;
                 tracing::warn!(server, limit, peer = %network, suppressed, "closed an idle connection to make room");
             }
         }

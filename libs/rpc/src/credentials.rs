@@ -27,7 +27,8 @@ enum Proof {
 
 impl From<ClusterSecret> for Credentials {
     fn from(secret: ClusterSecret) -> Self {
-        let (cluster, keys) = (secret.cluster, KeyRing::from_secret(&secret));
+        let cluster = secret.cluster;
+        let keys = KeyRing::from_secret(&secret);
         Self { cluster, keys, proof: Proof::Secret(secret), membership: Membership::default() }
     }
 }

@@ -198,7 +198,8 @@ async fn open(socket: TcpStream, slot: Admission, tls: Option<Tls>, limits: Limi
     if stream.peer().is_some() {
         slot.handle.set_authenticated();
     }
-    let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
+    let idle_timeout = limits.idle_timeout;
+    let timer = Box::pin(sleep(limits.idle_timeout));
     Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, slot })
 }
 
@@ -235,7 +236,8 @@ impl Requests {
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut counts = self.0.0.lock();
-        (counts.open, counts.has_ended) = (counts.open - 1, true);
+        counts.open -= 1;
+        counts.has_ended = true;
     }
 }
 
@@ -378,7 +380,8 @@ impl Service<http::Request<Body>> for LimitedService {
         };
         let has_certificate =
             request.extensions().get::<ConnectionInfo>().is_some_and(|info| info.certificate.is_some());
-        let (limits, is_anonymous) = (self.limits, self.requires_tls && !has_certificate);
+        let limits = self.limits;
+        let is_anonymous = self.requires_tls && !has_certificate;
         let first = FirstMessage {
             prefix: Vec::with_capacity(PREFIX_LENGTH),
             received: 0,

@@ -39,7 +39,8 @@ pub fn discard_rest(body: impl HttpBody<Data = Bytes, Error: Into<BoxError>> + S
 pub async fn announce_close(State(draining): State<CancellationToken>, request: Request, next: Next) -> Response {
     let (mut response, is_read);
     if request.body().is_end_stream() {
-        (response, is_read) = (next.run(request).await, true);
+        response = next.run(request).await;
+        is_read = true;
     } else {
         let has_ended = Arc::new(AtomicBool::new(false));
         let is_sending = !request.headers().contains_key(header::EXPECT);

@@ -141,7 +141,8 @@ impl LoginThrottle {
         }
         if let Some(connection) = own_connection() {
             if has_failed {
-                let (subject, mut tables) = (Subject::Connection(connection.id()), self.tables.lock());
+                let subject = Subject::Connection(connection.id());
+                let mut tables = self.tables.lock();
                 self.count_failure(&mut tables, subject);
                 if !self.wait(&mut tables, subject).is_zero() {
                     *connection.login() = None;

@@ -55,7 +55,8 @@ pub(crate) fn unacknowledged_bytes(stream: &TcpStream) -> io::Result<usize> {
 /// Limits the unsent bytes that the kernel queues for a connection; 0 restores the system's default.
 #[expect(unsafe_code, reason = "neither std nor rustix wraps TCP_NOTSENT_LOWAT")]
 pub(crate) fn limit_unsent_bytes(stream: &TcpStream, bytes: u32) -> io::Result<()> {
-    let (value, size) = ((&raw const bytes).cast(), size_of::<u32>() as libc::socklen_t);
+    let value = (&raw const bytes).cast();
+    let size = size_of::<u32>() as libc::socklen_t;
     // SAFETY: the descriptor is open while `stream` is borrowed, and `value` points to `size` readable bytes.
     let status =
         unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, size) };

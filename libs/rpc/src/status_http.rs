@@ -79,7 +79,8 @@ async fn serve_connection(stream: TcpStream, handle: ConnectionHandle, router: R
     let address = stream.peer_addr().ok().map(|peer| peer.ip());
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(address);
-        let (open, response) = (handle.open_request(), router.call(request));
+        let open = handle.open_request();
+        let response = router.call(request);
         async move {
             let _open = open;
             response.await

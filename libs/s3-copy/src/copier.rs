@@ -321,7 +321,8 @@ impl<'a> Item<'a> {
         if let Some(name) = original.immutable_difference(&copy, self.version.copy_id.is_some() || self.is_foreign())? {
             return Err(Error::invalid(format_args!("the copy differs in {name}")));
         }
-        let (tags, mut changes) = (Tags::read(self.original(Method::GET)).await?, Vec::new());
+        let tags = Tags::read(self.original(Method::GET)).await?;
+        let mut changes = Vec::new();
         let may_have_tags = copy.has_tags() || self.is_foreign();
         if tags != if may_have_tags { Tags::read(self.duplicate(Method::GET)).await? } else { Tags::default() } {
             changes.push(("tagging", tags.to_document()));

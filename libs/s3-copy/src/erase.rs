@@ -67,7 +67,8 @@ impl Copier {
             let is_current = |copy: &&Version| !copy.is_marker && target.last() == Some(copy);
             candidates.retain(|copy| self.options.mode == Mode::Verify && is_current(copy));
         }
-        let (mut deleted, mut has_stayed) = (HashSet::new(), false);
+        let mut deleted = HashSet::new();
+        let mut has_stayed = false;
         for version in candidates {
             // Deleting the marker would bring back a version that has stayed.
             if version.is_marker && has_stayed {
@@ -97,7 +98,8 @@ impl Copier {
     /// For site replication, hides the copies of the versions that `work` has erased, or with `deletes` deletes them.
     /// Returns the versions whose deletion the destination has refused.
     pub async fn erase_copies(&self, work: &om::SiteKey, deletes: bool) -> Result<Kept> {
-        let (key, times) = (&work.key[..], HashSet::<_>::from_iter(work.erased_ms.iter().copied()));
+        let key = &work.key[..];
+        let times = HashSet::<_>::from_iter(work.erased_ms.iter().copied());
         // ORDER: the source is listed last, so that it has each version that was copied and has not been erased.
         let target = Listing::of_key(&self.target, self.target_kind, key).await?;
         let source = Listing::of_key(&self.source, self.source_kind, key).await?;
@@ -125,7 +127,8 @@ impl Copier {
         let source: Vec<_> =
             source.into_iter().filter(|it| it.id != NULL || target.iter().any(|copy| it.matches(copy))).collect();
         for version in surplus(&source, &target) {
-            let (item, is_erased) = (Item { copier: self, key, version }, times.contains(&version.modified_ms));
+            let item = Item { copier: self, key, version };
+            let is_erased = times.contains(&version.modified_ms);
             let hides = match is_erased && deletes {
                 true => is_refused(version, item.erase(true).await.map(drop))?,
                 false => is_erased || work.hides_surplus,

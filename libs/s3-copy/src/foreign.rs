@@ -71,7 +71,9 @@ impl Copier {
         target: &mut Vec<Version>,
         changed: usize,
     ) -> Result<bool> {
-        let (originals, mut origins, mut end) = (Originals::new(source), Vec::new(), source.len());
+        let originals = Originals::new(source);
+        let mut origins = Vec::new();
+        let mut end = source.len();
         for copy in target.iter().rev() {
             // A late duplicate hides the newer versions below it, which are therefore copied again.
             let origin = originals.find(&self.target, key, copy, end).await?;
@@ -94,7 +96,8 @@ impl Copier {
         (source, target): (&[Version], &'v [Version]),
         times: &HashSet<u64>,
     ) -> Result<Vec<&'v Version>> {
-        let (originals, mut erased) = (Originals::new(source), Vec::new());
+        let originals = Originals::new(source);
+        let mut erased = Vec::new();
         for copy in target {
             let Origin { index, modified_ms, .. } = originals.find(&self.target, key, copy, source.len()).await?;
             erased.extend((index.is_none() && modified_ms.is_some_and(|ms| times.contains(&ms))).then_some(copy));
@@ -111,7 +114,9 @@ impl Copier {
         if target.iter().all(|version| own.contains(&label(version))) {
             return Ok(());
         }
-        let (mut distinct, mut origins, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut distinct = Vec::new();
+        let mut origins = Vec::new();
+        let mut seen = HashSet::new();
         for copy in source.iter() {
             let origin = originals.find(&self.source, key, copy, target.len()).await?;
             // A timeout can leave a version twice.

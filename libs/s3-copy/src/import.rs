@@ -139,7 +139,9 @@ async fn copy_keys(copier: &Arc<Copier>) -> Result<()> {
     let mut originals = Listing::new(&copier.source, copier.source_kind, &options.prefix);
     let mut copies = Listing::new(&copier.target, copier.target_kind, &options.prefix);
     let mut tasks = Tasks { running: JoinSet::new(), versions: 0, jobs: options.jobs };
-    let (mut next_copy, mut highest, mut is_permitted) = (copies.next().await?, Vec::new(), false);
+    let mut next_copy = copies.next().await?;
+    let mut highest = Vec::new();
+    let mut is_permitted = false;
     loop {
         let original = originals.next().await?;
         if options.deletes && original.is_none() && highest.is_empty() && next_copy.is_some() {

@@ -154,7 +154,8 @@ impl<'a> Listing<'a> {
     }
 
     async fn read_page(&mut self, entries: usize) -> Result<()> {
-        let (request, (key, position)) = (self.bucket.request(Method::GET), &self.pages.next);
+        let request = self.bucket.request(Method::GET);
+        let (key, position) = &self.pages.next;
         let request = match self.kind {
             Kind::Objects => request.query("list-type", "2").optional_query("continuation-token", position),
             _ => request
@@ -182,7 +183,8 @@ impl Pages {
             true => percent_decode_str(&text.replace('+', " ")).collect(),
             false => text.into_bytes(),
         };
-        let (previous, mut is_truncated) = (std::mem::take(&mut self.next), None);
+        let previous = std::mem::take(&mut self.next);
+        let mut is_truncated = None;
         let mut last_key = self.unfinished.as_ref().map(|(key, _)| key.clone()).unwrap_or_default();
         self.ready.extend(self.unfinished.take());
         for element in elements {
@@ -264,7 +266,8 @@ pub(crate) async fn buckets(store: &Store) -> Result<Vec<(String, String)>> {
         #[serde(default)]
         bucket_region: String,
     }
-    let (mut names, mut token) = (Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut token = String::new();
     loop {
         // Amazon lists the regions, and more than 10,000 buckets, only with a limit.
         let request = store.request(Method::GET).query("max-buckets", PAGE_MAX.to_string());

@@ -177,7 +177,8 @@ impl Metadata {
 
     /// Returns the headers that create an equal object, apart from its lock and checksum.
     pub fn to_headers(&self, tags: &Tags, options: &Options) -> Result<HeaderMap> {
-        let (mut headers, kms_key) = (self.stored()?, options.kms_key.as_deref());
+        let mut headers = self.stored()?;
+        let kms_key = options.kms_key.as_deref();
         let class = options.storage_class.as_deref().or(text(&self.0, STORAGE_CLASS));
         if let Some(class) = class.filter(|class| STORAGE_CLASSES.contains(class)) {
             headers.insert(STORAGE_CLASS, value(class)?);

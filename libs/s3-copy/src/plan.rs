@@ -41,7 +41,8 @@ impl Conflict {
 /// Returns the steps in order. Both histories start with the oldest version.
 pub(crate) fn plan<'a>(source: &'a [Version], mut target: &'a [Version]) -> Vec<Step<'a>> {
     let by_id = |versions: &'a [Version]| versions.iter().map(|it| (&*it.id, it)).collect::<HashMap<_, _>>();
-    let (originals, copies) = (by_id(source), by_id(target));
+    let originals = by_id(source);
+    let copies = by_id(target);
     let is_copied = |version: &Version| copies.get(&*version.id).is_some_and(|copy| version.matches(copy));
     let (old, new) = source.split_at(source.iter().rposition(is_copied).map_or(0, |newest| newest + 1));
     let mut steps = Vec::new();

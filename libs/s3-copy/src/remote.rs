@@ -170,7 +170,8 @@ impl Remote {
         let message = Bytes::from(step.encode_to_vec());
         let post = bucket.request(Method::POST).query(replica::MIRROR_RESOURCE, "");
         let post = post.header(replica::MIRROR_STEP, &replica::describe_step(&message))?;
-        let (length, body) = (message.len() as u64 + length, stream::iter([Ok(message)]).chain(data).boxed());
+        let length = message.len() as u64 + length;
+        let body = stream::iter([Ok(message)]).chain(data).boxed();
         let response = post.upload(length, Body::Stream(self.limits.pace(body))).await?;
         if !response.headers().contains_key(replica::SUPPORTED) {
             return Err(Error::Unsupported);

@@ -100,7 +100,8 @@ impl Remote {
             true => Box::pin(copier.erase_copies(work, rule.sends_deletes)).await?,
             false => Kept::new(),
         };
-        let (skips_markers, uploaded) = (rule.skips_markers, Vec::new());
+        let skips_markers = rule.skips_markers;
+        let uploaded = Vec::new();
         Replication { copier, work, skips_markers, has_compared: false, kept, uploaded }.run().await
     }
 }
@@ -113,9 +114,11 @@ fn log(Finding { outcome, bucket, key, version, detail }: Finding<'_>) {
 
 impl Replication<'_> {
     async fn run(mut self) -> Result<Kept> {
-        let (mut replans, mut newest) = (0, None);
+        let mut replans = 0;
+        let mut newest = None;
         loop {
-            let (mut tails, kept) = (self.tails().await?, self.kept.len());
+            let mut tails = self.tails().await?;
+            let kept = self.kept.len();
             // Later versions are left to the next lease, so that the work on a busy key ends.
             let newest = newest.get_or_insert_with(|| tails.source.last().map(|version| version.id.clone()));
             if let Some(last) = tails.source.iter().position(|version| Some(&version.id) == newest.as_ref()) {
@@ -136,7 +139,8 @@ impl Replication<'_> {
     }
 
     async fn tails(&self) -> Result<Tails> {
-        let (copier, key) = (&self.copier, &self.work.key[..]);
+        let copier = &self.copier;
+        let key = &self.work.key[..];
         for count in WINDOWS {
             let ((mut source, mut is_whole), (mut target, is_target_whole)) = tokio::try_join!(
                 Listing::newest(&copier.source, copier.source_kind, key, count),
@@ -193,9 +197,12 @@ impl Replication<'_> {
     async fn run_plan(&mut self, Tails { source, target, changed }: &Tails) -> Result<bool> {
         let item = |version| Item { copier: &self.copier, key: &self.work.key, version };
         let is_changed = |version: &Version| source.iter().take(*changed).all(|older| older.id != version.id);
-        let (is_foreign, mut is_final) = (self.copier.is_foreign(), true);
-        let (mut latest, mut failure) = (target.last(), None);
-        let (compares, known) = (!self.has_compared, self.kept.len());
+        let is_foreign = self.copier.is_foreign();
+        let mut is_final = true;
+        let mut latest = target.last();
+        let mut failure = None;
+        let compares = !self.has_compared;
+        let known = self.kept.len();
         for step in plan(source, target) {
             match step {
                 Step::Compare(copy) if compares && is_changed(copy) => match item(copy).compare().await {
@@ -237,7 +244,8 @@ impl Replication<'_> {
                     match item(version).copy(latest.map_or("", |latest| &latest.id)).await {
                         Ok(()) => {
                             self.uploaded.extend((is_foreign && !version.is_marker).then(|| version.id.clone()));
-                            (latest, is_final) = (Some(version), is_final && (!is_foreign || hides_nothing));
+                            latest = Some(version);
+                            is_final = is_final && (!is_foreign || hides_nothing);
                         }
                         Err(error @ Error::Unreadable(_)) => self.kept.push((version.id.clone(), error.to_string())),
                         Err(error) => return Err(error),

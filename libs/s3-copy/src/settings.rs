@@ -95,7 +95,8 @@ fn add_json(values: &mut BTreeSet<(String, String)>, path: &str, json: &Value) {
 fn add_xml(values: &mut BTreeSet<(String, String)>, text: &str) -> Result<()> {
     // The name and the text of each open element. The text of a child is added to its parent's, so that a tag's value
     // stays with its key.
-    let (mut reader, mut open) = (Reader::from_str(text), Vec::<(String, String, BTreeSet<String>)>::new());
+    let mut reader = Reader::from_str(text);
+    let mut open = Vec::<(String, String, BTreeSet<String>)>::new();
     loop {
         match (reader.read_event().map_err(Error::invalid)?, open.last_mut()) {
             (Event::Start(tag), _) => open.push((tag.local_name().as_ref().to_owned(), String::new(), BTreeSet::new())),

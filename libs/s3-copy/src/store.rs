@@ -135,7 +135,8 @@ impl Store {
     }
 
     fn with(endpoint: String, region: &str, transport: Transport, env: Env) -> Self {
-        let (region, has_responded) = (region.to_owned(), AtomicBool::new(false));
+        let region = region.to_owned();
+        let has_responded = AtomicBool::new(false);
         Self {
             endpoint,
             retry_time: RETRY_TIME,
@@ -177,7 +178,8 @@ impl Store {
     /// Repeats `attempt` while its error is transient.
     pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
         let policy = BackoffPolicy { initial: Duration::from_millis(100), max: RETRY_TIME / 12, ..Default::default() };
-        let (mut backoff, mut first_failure) = (Backoff::new(policy), None);
+        let mut backoff = Backoff::new(policy);
+        let mut first_failure = None;
         loop {
             match attempt().await {
                 Err(error)
@@ -300,7 +302,8 @@ impl Request<'_> {
         let hash = signature::sha256_hex(&body);
         let attempt = || async {
             let (head, chunks) = self.clone().send(Body::Whole(body.clone()), &hash).await?.into_parts();
-            let (response, is_post) = (self.store.collect(chunks).await?, self.method == Method::POST);
+            let response = self.store.collect(chunks).await?;
+            let is_post = self.method == Method::POST;
             // S3 sends the status of a completion before it knows the outcome.
             if is_post && parse::<Failure>(&response).is_ok() {
                 let response = Response::from_parts(head, stream::iter([Ok(response)]).boxed());
@@ -312,7 +315,8 @@ impl Request<'_> {
     }
 
     async fn send(self, body: Body, payload_hash: &str) -> Result<Response<Chunks>> {
-        let (store, method) = (self.store, self.method.clone());
+        let store = self.store;
+        let method = self.method.clone();
         let resource = self.query.iter().find(|(_, value)| value.is_empty()).map(|(name, _)| *name);
         let is_replica_write = self.headers.contains_key(replica::VERSION_ID);
         let response = self.exchange(body, payload_hash).await?;
@@ -331,7 +335,8 @@ impl Request<'_> {
         let Self { store, method, bucket, key, query, headers } = self;
         let query = signature::canonical_query(query);
         let mut request = http::Request::new(body);
-        (*request.method_mut(), *request.headers_mut()) = (method, headers);
+        *request.method_mut() = method;
+        *request.headers_mut() = headers;
         let address = Address { bucket: &bucket, key: &key, query: &query };
         let response = match &store.transport {
             Transport::Local(handler) => {
@@ -381,7 +386,8 @@ impl Network {
         let lacks_port = self.scheme == "http" && (host.ends_with(']') || !host.contains(':'));
         let endpoint = format!("{}://{host}{}", self.scheme, if lacks_port { ":80" } else { "" });
         *request.uri_mut() = address.uri(&endpoint, &path)?;
-        let (method, credentials) = (request.method().clone(), self.keys.as_ref().map(|keys| keys.current()));
+        let method = request.method().clone();
+        let credentials = self.keys.as_ref().map(|keys| keys.current());
         let headers = request.headers_mut();
         headers.insert(HOST, value(&host)?);
         if self.pays {

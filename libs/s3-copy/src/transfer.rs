@@ -80,7 +80,8 @@ impl<'a> Item<'a> {
 
     /// Returns `None` if the version is copied with one PUT.
     async fn parts(self) -> Result<Option<Parts>> {
-        let (size, count) = (self.version.size, self.version.storable_etag().map_or(0, |(_, parts)| parts));
+        let size = self.version.size;
+        let count = self.version.storable_etag().map_or(0, |(_, parts)| parts);
         if count != 0 && size != 0 {
             // The last number shows both that the source serves parts, and that their numbers have no gaps.
             let last = match self.pinned(Method::HEAD)?.query("partNumber", count.to_string()).fetch().await {
@@ -107,7 +108,8 @@ impl<'a> Item<'a> {
             "InvalidObjectState" | "InvalidRequest" => Error::Unreadable(error.into()),
             _ => error,
         };
-        let ((head, chunks), report) = (get.open().await.map_err(unreadable)?.into_parts(), self.copier.report.clone());
+        let (head, chunks) = get.open().await.map_err(unreadable)?.into_parts();
+        let report = self.copier.report.clone();
         let counted = self.copier.limits.pace(chunks).inspect_ok(move |chunk| report.add_bytes(chunk.len() as u64));
         Ok((Metadata(head.headers), counted.boxed()))
     }
@@ -159,7 +161,8 @@ impl<'a> Item<'a> {
     /// Reads data of this site an additional time, and returns its `Content-MD5`. Under object lock, Amazon takes no
     /// upload without a digest.
     async fn content_md5(self, get: Request<'_>) -> Result<HeaderValue> {
-        let (mut chunks, mut md5) = (get.open().await?.into_body(), ozone_md5::Context::default());
+        let mut chunks = get.open().await?.into_body();
+        let mut md5 = ozone_md5::Context::default();
         while let Some(chunk) = chunks.try_next().await.map_err(|it| self.copier.source.store.connection_error(it))? {
             md5.update(&chunk);
         }
@@ -251,7 +254,8 @@ impl<'a> Item<'a> {
 
     async fn copy_in_parts(self, parts: Parts, after: &str) -> Result<Metadata> {
         let head = self.pinned(Method::HEAD)?.header(CHECKSUM_MODE, "ENABLED")?.fetch().await?;
-        let (metadata, tags) = (Metadata(head.into_parts().0.headers), Tags::read(self.original(Method::GET)).await?);
+        let metadata = Metadata(head.into_parts().0.headers);
+        let tags = Tags::read(self.original(Method::GET)).await?;
         self.check_encryption(&metadata).await?;
         let headers = self.headers(&metadata, &tags).await?;
         let mut create = self.copier.target.object(Method::POST, self.key).query("uploads", "").headers(headers);
@@ -275,10 +279,13 @@ impl<'a> Item<'a> {
     }
 
     async fn upload(self, upload: &str, parts: Parts, metadata: &Metadata, after: &str) -> Result<()> {
-        let (Parts::Original(count) | Parts::Ranges(count), checksum) = (parts, self.kept_checksum(metadata, parts));
+        let (Parts::Original(count) | Parts::Ranges(count)) = parts;
+        let checksum = self.kept_checksum(metadata, parts);
         let copy = move |number| self.copier.target.store.retry(move || self.copy_part(upload, parts, number));
         let mut copied = stream::iter(1..=count).map(copy).buffered(self.copier.options.jobs).boxed();
-        let (mut list, mut digests, mut end) = (String::new(), Vec::new(), 0);
+        let mut list = String::new();
+        let mut digests = Vec::new();
+        let mut end = 0;
         while let Some(Part { length, start, headers }) = copied.try_next().await? {
             if start.is_some_and(|start| start != end) || end + length > self.version.size {
                 return Err(Error::invalid("the source's parts do not follow each other"));
@@ -323,7 +330,8 @@ impl<'a> Item<'a> {
 
     async fn copy_part(self, upload: &str, parts: Parts, number: u32) -> Result<Part> {
         let _slot = self.copier.limits.transfer_slot().await?;
-        let (get, size) = (self.pinned(Method::GET)?, self.version.size);
+        let get = self.pinned(Method::GET)?;
+        let size = self.version.size;
         let get = match parts {
             Parts::Original(_) => get.query("partNumber", number.to_string()),
             Parts::Ranges(count) => {

@@ -48,7 +48,8 @@ impl Remote {
         if copies.is_empty() {
             copies.extend(foreign::unlisted_latest(bucket, key).await?);
         }
-        let (labels, count) = (&Originals::new(&history), history.len());
+        let labels = &Originals::new(&history);
+        let count = history.len();
         let find =
             |copy: Version| async move { labels.find(bucket, key, &copy, count).await.map(|origin| origin.index) };
         let is_deleted = copies.last().is_none_or(|latest| latest.is_marker);

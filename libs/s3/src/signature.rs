@@ -133,7 +133,9 @@ impl PresignedGet<'_> {
     pub fn sign(&self) -> String {
         let Self { host, path, region, access_key, secret, now_ms, .. } = *self;
         let signer = Signer { region, access_key, secret, now_ms };
-        let (date, credential, expires) = (signer.date(), signer.credential(), self.expires_seconds.to_string());
+        let date = signer.date();
+        let credential = signer.credential();
+        let expires = self.expires_seconds.to_string();
         let mut parameters = vec![
             ("X-Amz-Algorithm", ALGORITHM),
             ("X-Amz-Credential", credential.as_str()),

@@ -39,7 +39,8 @@ impl DataDigests {
 
     /// Records the digests in the metadata of a new object.
     pub fn describe(&self, meta: &mut om::ObjectMeta) {
-        (meta.etag_md5, meta.checksum) = (Bytes::copy_from_slice(&self.md5), Some(self.checksum.to_om()));
+        meta.etag_md5 = Bytes::copy_from_slice(&self.md5);
+        meta.checksum = Some(self.checksum.to_om());
     }
 
     /// Adds the digests to the commit of a part.

@@ -96,7 +96,9 @@ impl RotatingFile {
         if !self.path.exists() {
             // The file was removed externally, or the previous rotation failed after renaming it. Recreate it without
             // shifting the older files.
-            (self.file, self.length, self.is_torn) = (Some(open_append(&self.path)?), 0, false);
+            self.file = Some(open_append(&self.path)?);
+            self.length = 0;
+            self.is_torn = false;
             return Ok(());
         }
         let numbered = |n: u32| PathBuf::from(format!("{}.{n}", self.path.display()));
@@ -110,7 +112,9 @@ impl RotatingFile {
         std::fs::rename(&self.path, numbered(1))?;
         // The new file inherits the mode, so that read access given to a log collector's group survives rotation.
         let permissions = self.file()?.metadata()?.permissions();
-        (self.file, self.length, self.is_torn) = (Some(open_append(&self.path)?), 0, false);
+        self.file = Some(open_append(&self.path)?);
+        self.length = 0;
+        self.is_torn = false;
         if let Err(error) = self.file()?.set_permissions(permissions) {
             // Use stderr, because `tracing` may be writing to this file.
             let path = self.path.display();

@@ -28,7 +28,9 @@ impl LogFilter {
     /// # Errors
     /// Returns the reason if the filter is malformed, has an unknown level, or names only unknown modules.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (mut directives, mut warnings, mut has_default) = (Vec::new(), Vec::new(), false);
+        let mut directives = Vec::new();
+        let mut warnings = Vec::new();
+        let mut has_default = false;
         // With a default level, an unknown word cannot silence the log, so it need not stop the role.
         let names_a_level = text.split(',').any(|directive| parse_level(directive.trim()).is_some());
         for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
@@ -39,7 +41,8 @@ impl LogFilter {
                 directives.push(level.to_string());
             } else {
                 let (target, level) = directive.split_once('=').unwrap_or((directive, "trace"));
-                let (target, level) = (target.trim().replace('-', "_"), level.trim());
+                let target = target.trim().replace('-', "_");
+                let level = level.trim();
                 let level = if level.is_empty() { "trace" } else { level };
                 let level = parse_level(level).ok_or_else(|| unknown_level(level))?;
                 if !is_known_target(&target) {

@@ -45,7 +45,8 @@ fn render<'a>(level: Level, target: &str, message: &str, fields: impl Iterator<I
     let write = |line: &mut String| {
         write!(line, "{LINE_START}\"")?;
         SystemTime.format_time(&mut Writer::new(line))?;
-        let (target, message) = (Value::from(target), Value::from(message));
+        let target = Value::from(target);
+        let message = Value::from(message);
         write!(line, r#"","level":"{level}","target":{target},"message":{message},"fields":{{"#)?;
         for (index, (name, value)) in fields.enumerate() {
             write!(line, "{}{}:{value}", if index == 0 { "" } else { "," }, Value::from(name))?;

@@ -27,7 +27,8 @@ const BATCH_DELAY_MS: u64 = 1000;
 
 /// Returns the grants that have expired at `now_ms`, and the time of the next expiry. Has no side effects.
 pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<GrantId>, Option<u64>)> {
-    let (mut expired, mut next) = (Vec::new(), None::<u64>);
+    let mut expired = Vec::new();
+    let mut next = None::<u64>;
     for entry in view.scan(grant::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (key, value) = entry?;
         let row: GrantRow = decode(grant::TABLE, value)?;
@@ -50,7 +51,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();
-    let (view, started) = (om.log.view(), om.env.clock.boot());
+    let view = om.log.view();
+    let started = om.env.clock.boot();
     let (grants, next) = tokio::task::spawn_blocking(move || plan(&view, now_ms))
         .await
         .map_err(|error| Error::internal(format!("the scan for expired grants was interrupted: {error}")))?

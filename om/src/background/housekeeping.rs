@@ -201,11 +201,14 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     if !om.can_run_background_work().await {
         return Ok(idle);
     }
-    let (time, view, config) = (om.time(), om.log.view(), om.config.clone());
+    let time = om.time();
+    let view = om.log.view();
+    let config = om.config.clone();
     let planned = tokio::task::spawn_blocking(move || (plan(&view, &config, time, &mut pass), pass)).await;
     let (commands, pass) =
         planned.map_err(|error| Error::internal(format!("the housekeeping scan was interrupted: {error}")))?;
-    let (commands, is_complete) = (commands?, pass == Pass::END);
+    let commands = commands?;
+    let is_complete = pass == Pass::END;
     if !is_complete {
         *progress.lock() = pass;
     }

@@ -130,7 +130,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         let wait_for_hold = hold_remaining_ms.filter(|ms| *ms > 0).map(Step::After);
         return Ok(wait_until_due.or(wait_for_hold).unwrap_or(Step::Idle));
     }
-    let (from, through, blocks) = (plan.from, plan.through, plan.blocks);
+    let from = plan.from;
+    let through = plan.through;
+    let blocks = plan.blocks;
     om.admit_deletes().await?;
     let deletes = scm::QueueDeletes { om_sequence: through, containers: plan.containers, marks: None };
     let op = scm_request::Op::QueueDeletes(deletes);

@@ -99,7 +99,8 @@ async fn prefetch<L: Log>(om: &Om<L>, commands: &[Command]) -> Result<(), Error>
     let mut reads = Vec::new();
     for command in commands {
         if let Command::ExpireEntries { entries, .. } = command {
-            let (view, entries) = (om.log.view(), entries.clone());
+            let view = om.log.view();
+            let entries = entries.clone();
             reads.push(async move {
                 let read = tokio::task::spawn_blocking(move || plan::prefetch(&view, &entries)).await;
                 let interrupted = |error| Error::internal(format!("the read of expired rows was interrupted: {error}"));

@@ -86,7 +86,8 @@ fn plan(
     table: Table,
     after: &[u8],
 ) -> Result<(Vec<ReencryptedRow>, Option<Bytes>), CoreError> {
-    let (current, mut rows) = (cipher.current_key_id()?, Vec::new());
+    let current = cipher.current_key_id()?;
+    let mut rows = Vec::new();
     for (index, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
         let (key, before) = entry?;
         match reencrypt(cipher, current, table, before.clone()) {
@@ -126,6 +127,7 @@ fn reencrypt(cipher: &SecretCipher, current: u32, table: Table, value: Bytes) ->
         return Ok(None);
     }
     let password = cipher.reveal(row.password.clone(), &row.encrypted)?;
-    let (encrypted, digest) = (cipher.encrypt(&password)?, delegation::password_digest(&password));
+    let encrypted = cipher.encrypt(&password)?;
+    let digest = delegation::password_digest(&password);
     Ok(Some(encode(&TokenRow { password: Bytes::new(), encrypted, digest, ..row })))
 }

@@ -66,8 +66,11 @@ async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error>
         };
         Site::all(view)?.into_iter().map(describe).collect::<Result<BTreeMap<_, _>, _>>()
     });
-    let (all, cluster) = (read.await?, cluster()?.filter(|pair| pair.role.sends()));
-    let (now, mut running, mut sites) = (om.env.clock.boot(), running.lock(), om.sites());
+    let all = read.await?;
+    let cluster = cluster()?.filter(|pair| pair.role.sends());
+    let now = om.env.clock.boot();
+    let mut running = running.lock();
+    let mut sites = om.sites();
     running.retain(|_, task| !task.is_finished());
     sites.buckets.retain(|id, _| all.contains_key(id));
     let remotes: BTreeSet<_> = all.values().filter_map(|(_, _, it, _)| Some(&it.as_ref()?.0.remote.name)).collect();
@@ -146,7 +149,8 @@ async fn advance<L: Log>(om: Arc<Om<L>>, id: BucketId) {
 }
 
 async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: u64) {
-    let (id, bucket) = (site.id, &site.address);
+    let id = site.id;
+    let bucket = &site.address;
     let check = async {
         let rules = om.read_blocking(move |view| Site::at_revision(view, id, revision)?.rules(view)).await?;
         let mut probe = om.probe(&site, &rules, remote.clone(), false).await;
@@ -166,7 +170,8 @@ async fn probe<L: Log>(om: Arc<Om<L>>, site: Site, remote: RemoteRow, revision: 
         Err(error) if error.code == ErrorCode::KeyChanged => return,
         Err(error) => Probe { obstacle: Some(error.message), ..Default::default() },
     };
-    let (obstacle, mut sites) = (probe.obstacle.clone().filter(|_| site.role.sends()), om.sites());
+    let obstacle = probe.obstacle.clone().filter(|_| site.role.sends());
+    let mut sites = om.sites();
     let tracked = sites.buckets.entry(id).or_default();
     let interval = if obstacle.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
     tracked.next_probe = om.env.clock.boot() + if probe.has_wrong_secret { LOGIN_INTERVAL } else { interval };

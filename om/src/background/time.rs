@@ -26,7 +26,8 @@ pub(crate) type RepairState = Mutex<Option<(u64, i64)>>;
 
 /// Runs the time comparison and the timestamp repair until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    let (repaired, unused_waker) = (RepairState::default(), Notify::new());
+    let repaired = RepairState::default();
+    let unused_waker = Notify::new();
     let comparison =
         run("time comparison with the SCM", &unused_waker, shutdown.clone(), || compare_with_scm_time(&om));
     let repair = run("repair of future timestamps", &unused_waker, shutdown.clone(), || repair(&om, &repaired));
@@ -50,7 +51,8 @@ async fn compare_with_scm_time<L: Log>(om: &Om<L>) -> Result<Step, Error> {
 /// Repairs future timestamps in all rows if the group's time has moved back and this leader has not repaired them
 /// since.
 pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &RepairState) -> Result<Step, Error> {
-    let (state, time) = (om.log.state(), om.time());
+    let state = om.log.state();
+    let time = om.time();
     let offset = time.now_ms as i64 - om.env.clock.boot().as_millis() as i64;
     let is_done =
         |(term, repaired_offset): &(u64, i64)| *term == state.term && repaired_offset.abs_diff(offset) <= SLACK_MS;
@@ -64,7 +66,8 @@ pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &RepairState) -> Result
     for table in TABLES {
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
-            let (view, now_ms) = (om.log.view(), om.now_ms());
+            let view = om.log.view();
+            let now_ms = om.now_ms();
             let planned = tokio::task::spawn_blocking(move || plan(&view, table, &after, now_ms, lifetimes))
                 .await
                 .map_err(|error| Error::internal(format!("the scan for future timestamps was interrupted: {error}")))?

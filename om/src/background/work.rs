@@ -63,7 +63,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         }
         return Ok(after(POLL));
     }
-    let (term, now) = (om.log.state().term, om.env.clock.boot());
+    let term = om.log.state().term;
+    let now = om.env.clock.boot();
     let layout = om.log.layout()?;
     let search_at = match progress.searched {
         Some((searched_in, next)) if searched_in == term && now < next => next,

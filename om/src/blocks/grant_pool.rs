@@ -179,8 +179,10 @@ impl GrantPool {
         misses: metrics::Counter,
         size: metrics::Gauge,
     ) -> Self {
-        let (pools, fetching) = (Mutex::default(), tokio::sync::Mutex::new(()));
-        let (checking, sizes) = (tokio::sync::Mutex::new(()), BlockSizes::default());
+        let pools = Mutex::default();
+        let fetching = tokio::sync::Mutex::new(());
+        let checking = tokio::sync::Mutex::new(());
+        let sizes = BlockSizes::default();
         Self { scm, locations, clock, settings, pools, fetching, checking, sizes, misses, size }
     }
 
@@ -332,7 +334,8 @@ impl GrantPool {
         let mut new = Vec::with_capacity(response.ranges.len());
         for range in response.ranges {
             let container = container_id(range.container)?;
-            let (replication, members) = (request.replication, range.replicas.iter().cloned().map(Arc::new).collect());
+            let replication = request.replication;
+            let members = range.replicas.iter().cloned().map(Arc::new).collect();
             let location =
                 Location { replication, members, non_members: Vec::new(), epoch: range.epoch, packed_into: None };
             self.locations.insert(container, location);
@@ -345,7 +348,8 @@ impl GrantPool {
         if pool.ranges.is_empty() {
             pool.check_at_ms = self.now_ms().saturating_add(CHECK_INTERVAL_MS);
         }
-        (pool.stripe_width, pool.fetched) = (new.len(), new.iter().map(|pooled| pooled.range.count).sum());
+        pool.stripe_width = new.len();
+        pool.fetched = new.iter().map(|pooled| pooled.range.count).sum();
         if class.large {
             pool.locality.record_fetch(new.iter().flat_map(|pooled| &pooled.range.replicas), expires_ms, self.now_ms());
         }
@@ -369,7 +373,9 @@ impl GrantPool {
         let mut ranges: Vec<GrantRange> = Vec::new();
         let run_min = if request.class().large { 1 } else { SMALL_RUN_MIN };
         let stripe_width = pool.stripe_width.min(STRIPE_MAX).min((request.count / run_min) as usize).max(1);
-        let (mut allocated, mut visited, is_suitable) = (0, 0, pool.filter(request, preferences));
+        let mut allocated = 0;
+        let mut visited = 0;
+        let is_suitable = pool.filter(request, preferences);
         for pooled in &mut pool.ranges {
             visited += 1;
             if !is_suitable(&pooled.range) || ranges.iter().any(|range| range.container == pooled.container.get()) {

@@ -279,7 +279,8 @@ impl LocationCache {
     /// Queues expired entries for a refresh. Returns the whole queue if a request may be sent now, and otherwise
     /// nothing. An entry for which the queue has no space is queued when it expires again.
     fn batch_expired(&self, ids: Vec<u64>) -> Vec<u64> {
-        let (now_ms, mut expired) = (self.now_ms(), self.expired.lock());
+        let now_ms = self.now_ms();
+        let mut expired = self.expired.lock();
         let space = REQUEST_CONTAINERS_MAX - expired.containers.len();
         expired.containers.extend(ids.into_iter().take(space));
         if now_ms < expired.next_request_ms {

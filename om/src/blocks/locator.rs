@@ -51,7 +51,8 @@ pub(super) async fn locate(scm: &dyn Scm, ids: &[u64], leader_wait: Duration, li
     let sessions = scm.members();
     let query = |member| list(member, scm_request::Op::LocateContainers(request.clone()));
     let mut members: FuturesUnordered<_> = sessions.iter().map(|member| query(&**member)).collect();
-    let (mut containers, mut missing) = (Vec::new(), ids.iter().copied().collect::<BTreeSet<u64>>());
+    let mut containers = Vec::new();
+    let mut missing = ids.iter().copied().collect::<BTreeSet<u64>>();
     while leader_error.is_none() || !members.is_empty() {
         if leader_error.is_some() {
             deadline = deadline.min(Instant::now() + AFTER_LEADER_ERROR_WAIT);

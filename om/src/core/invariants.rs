@@ -207,7 +207,8 @@ impl Checker {
     /// Adds an entry of `directory` to the usage of that directory and all its ancestors. Entries below a detached
     /// directory are not counted anywhere.
     fn add_usage(&mut self, bucket: u64, directory: u64, entry: &UsageRow) {
-        let (mut ancestors, mut current) = (vec![0], directory);
+        let mut ancestors = vec![0];
+        let mut current = directory;
         while current != 0 {
             if self.detached.contains(&(bucket, current)) {
                 return;
@@ -224,7 +225,8 @@ impl Checker {
     }
 
     fn check_event_queues(&mut self, view: &dyn Read) -> Result<()> {
-        let (mut stored, mut counted) = (BTreeMap::new(), BTreeMap::new());
+        let mut stored = BTreeMap::new();
+        let mut counted = BTreeMap::new();
         for (row_key, value) in rows(view, event::QUEUES)? {
             stored.insert(row_key.to_vec(), decode::<event::QueueRow>(event::QUEUES, value)?.length);
         }
@@ -269,7 +271,8 @@ impl Checker {
         let is_fully_reclaimed = rows(view, snapshot::DELETED)?.is_empty();
         for (row_key, row_value) in rows(view, past::TABLE)? {
             let (id, _) = split_u64(past::TABLE, &row_key)?;
-            let (bucket, (name, _)) = (BucketId(id), past::split(&row_key)?);
+            let bucket = BucketId(id);
+            let (name, _) = past::split(&row_key)?;
             let name = format!("past key {:?} of bucket {bucket}", String::from_utf8_lossy(&name));
             let past: PastRow = decode(past::TABLE, row_value)?;
             let latest = snapshot::latest_before(view, bucket, past.removed)?;
@@ -310,7 +313,8 @@ impl Checker {
             if last < sequence || recorded_name.as_deref() != Some(name) {
                 self.violations.push(format!("bucket does not record snapshot sequence {sequence} of {scope:?}"));
             }
-            let (prefix, mut snapshot_bytes) = (snapshot::held_key(scope.bucket, sequence, &[]), 0);
+            let prefix = snapshot::held_key(scope.bucket, sequence, &[]);
+            let mut snapshot_bytes = 0;
             for held in view.scan_prefix(snapshot::HELD, &prefix, std::ops::Bound::Unbounded)? {
                 let past: Option<PastRow> = crate::tables::get(view, past::TABLE, &held?.0[prefix.len()..])?;
                 snapshot_bytes += past.unwrap_or_default().owned_data()?.map_or(0, |row| row.replicated_bytes());
@@ -322,10 +326,12 @@ impl Checker {
 
     /// Checks noncurrent versions and delete markers.
     fn check_versions(&mut self, view: &dyn Read) -> Result<()> {
-        let (mut previous_key, mut foreign) = (None, BTreeMap::new());
+        let mut previous_key = None;
+        let mut foreign = BTreeMap::new();
         for (row_key, row_value) in rows(view, version::TABLE)? {
             let (id, _) = split_u64(version::TABLE, &row_key)?;
-            let (bucket, (key, generation)) = (BucketId(id), past::split(&row_key)?);
+            let bucket = BucketId(id);
+            let (key, generation) = past::split(&row_key)?;
             let version: VersionRow = decode(version::TABLE, row_value)?;
             let is_marker = version.is_marker();
             let row = version.into_row();
@@ -381,7 +387,8 @@ impl Checker {
 
     /// Checks that open files and lease rows match each other, and that each lease holder counts its open files.
     fn check_leases(&mut self, view: &dyn Read) -> Result<()> {
-        let (mut open, mut files) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
+        let mut open = BTreeMap::new();
+        let mut files = BTreeMap::<String, u64>::new();
         for (row_key, row_value) in rows(view, open::TABLE)? {
             let row: OpenRow = decode(open::TABLE, row_value)?;
             *files.entry(row.holder).or_default() += 1;
@@ -398,7 +405,8 @@ impl Checker {
             open.into_keys().map(|(bucket, lease)| format!("lease {lease} in bucket {bucket} belongs to no key")),
         );
         for (row_key, row_value) in rows(view, open::HOLDERS)? {
-            let (name, row) = (String::from_utf8_lossy(&row_key), decode::<HolderRow>(open::HOLDERS, row_value)?);
+            let name = String::from_utf8_lossy(&row_key);
+            let row = decode::<HolderRow>(open::HOLDERS, row_value)?;
             if files.remove(&*name) != Some(row.files) {
                 self.violations.push(format!("lease holder {name} has a wrong open file counter of {}", row.files));
             }
@@ -516,7 +524,8 @@ impl Checker {
     }
 
     fn check_pins(&mut self, view: &dyn Read) -> Result<()> {
-        let (windows, holds) = (pinned::windows(view)?, hold::all(view)?);
+        let windows = pinned::windows(view)?;
+        let holds = hold::all(view)?;
         let has_hold = |window: &pinned::Window| holds.iter().any(|(_, hold)| hold.from_sequence == window.from);
         if !windows.iter().all(has_hold) || !windows.is_sorted_by(|a, b| a.from < b.from) {
             self.violations.push(format!("the windows {windows:?} are out of order or do not match {holds:?}"));
@@ -548,10 +557,13 @@ impl Checker {
             let id = (bucket.get(), directory.get());
             let row = without_statistics(decode(usage::TABLE, row_value)?);
             let mut counted = self.usage.remove(&id).unwrap_or_default();
-            (counted.entries_changed_ms, counted.children) = (row.entries_changed_ms, row.children);
+            counted.entries_changed_ms = row.entries_changed_ms;
+            counted.children = row.children;
             if self.parents.contains_key(&id) {
-                (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
-                (counted.admin_quota_bytes, counted.admin_quota_names) = (row.admin_quota_bytes, row.admin_quota_names);
+                counted.quota_bytes = row.quota_bytes;
+                counted.quota_names = row.quota_names;
+                counted.admin_quota_bytes = row.admin_quota_bytes;
+                counted.admin_quota_names = row.admin_quota_names;
             }
             // Entries below a detached directory are not counted. Their usage rows are freed with the directory.
             if row != counted && !self.is_detached(id) {
@@ -624,9 +636,11 @@ impl Checker {
     }
 
     fn check_identities(&mut self, view: &dyn Read) -> Result<()> {
-        let (mut attached, mut pairs) = (BTreeMap::<String, u64>::new(), BTreeMap::<(String, String), u32>::new());
+        let mut attached = BTreeMap::<String, u64>::new();
+        let mut pairs = BTreeMap::<(String, String), u32>::new();
         for (row_key, row_value) in rows(view, identity::TABLE)? {
-            let (name, row) = (identity::name(&row_key)?, decode::<IdentityRow>(identity::TABLE, row_value)?);
+            let name = identity::name(&row_key)?;
+            let row = decode::<IdentityRow>(identity::TABLE, row_value)?;
             for policy in row.policies {
                 *attached.entry(policy).or_default() += 1;
             }
@@ -641,8 +655,8 @@ impl Checker {
             .extend(one_sided.map(|((group, user), _)| format!("membership of {user} in group {group} is one-sided")));
         for (row_key, row_value) in rows(view, identity::POLICIES)? {
             let name = String::from_utf8_lossy(&row_key).into_owned();
-            let (recorded, found) =
-                (decode::<PolicyRow>(identity::POLICIES, row_value)?.attached, attached.remove(&name));
+            let recorded = decode::<PolicyRow>(identity::POLICIES, row_value)?.attached;
+            let found = attached.remove(&name);
             if recorded != found.unwrap_or(0) {
                 self.violations.push(format!("policy {name} records {recorded} attachments, but has {found:?}"));
             }
@@ -653,7 +667,8 @@ impl Checker {
 
     fn check_volumes_and_buckets(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, volume::USAGE)? {
-            let (name, row) = (String::from_utf8_lossy(&row_key), decode::<VolumeUsageRow>(volume::USAGE, row_value)?);
+            let name = String::from_utf8_lossy(&row_key);
+            let row = decode::<VolumeUsageRow>(volume::USAGE, row_value)?;
             let counted = match super::buckets::quota::compute_volume_bytes(view, &name) {
                 Ok(counted) => counted,
                 Err(super::CoreError::Store(error)) => return Err(error),
@@ -664,8 +679,10 @@ impl Checker {
             }
         }
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-        let (mut ids, mut with_settings) = (BTreeSet::new(), BTreeSet::new());
-        let (mut count, shards) = (0, ShardMap::read(view)?.version());
+        let mut ids = BTreeSet::new();
+        let mut with_settings = BTreeSet::new();
+        let mut count = 0;
+        let shards = ShardMap::read(view)?.version();
         for (row_key, row_value) in rows(view, bucket::TABLE)? {
             let (volume_name, name) = bucket::split(&row_key)?;
             let row: BucketRow = decode(bucket::TABLE, row_value)?;
@@ -745,7 +762,8 @@ pub fn check_no_leaked_blocks(view: &dyn Read, granted: &BTreeSet<u64>, purged: 
     checker.check_delete_queue(view)?;
     let mut violations = checker.violations;
     for block in granted {
-        let (is_referenced, is_purged) = (checker.owners.contains_key(block), purged.contains(block));
+        let is_referenced = checker.owners.contains_key(block);
+        let is_purged = purged.contains(block);
         if is_referenced == is_purged {
             violations
                 .push(format!("block {block:#x} must be either referenced ({is_referenced}) or purged ({is_purged})"));

@@ -438,7 +438,8 @@ impl<'a> Tx<'a> {
     /// Like [`Self::free_directory`], but frees no blocks before `not_before_ms`, and records `removed` as the sequence
     /// number of the command that deleted the directory.
     pub fn free_directory_at(&mut self, bucket: BucketId, directory: DirectoryId, not_before_ms: u64, removed: u64) {
-        let (bucket, directory) = (bucket.get(), directory.get());
+        let bucket = bucket.get();
+        let directory = directory.get();
         let row = DeletedDirectoryRow { not_before_ms, bucket, directory, removed, ..Default::default() };
         let key = deleted::parts_key(self.stamp.sequence, self.freed_directories);
         self.batch.put(deleted::DIRECTORIES, key.to_vec(), encode(&row));

@@ -165,7 +165,9 @@ impl<L: Log> Check<'_, L> {
         self.report(FsckPhase::Namespace);
         let references = job.references(selection.clone(), job.limits.memory).await?;
         self.progress.keys = references.keys;
-        let (mut candidates, mut size, mut next) = (BTreeMap::new(), 0, 0);
+        let mut candidates = BTreeMap::new();
+        let mut size = 0;
+        let mut next = 0;
         let unreferenced = Referenced::default();
         while next < references.end && size <= job.limits.memory {
             self.report(FsckPhase::Containers);
@@ -236,7 +238,8 @@ impl<L: Log> Check<'_, L> {
 
     /// Removes the candidates that concurrent changes explain.
     async fn confirm(&self, candidates: &mut BTreeMap<u64, ContainerFindings>) -> Result<(), Error> {
-        let (job, mut selection) = (self.job, Selection::only(candidates.keys().copied()));
+        let job = self.job;
+        let mut selection = Selection::only(candidates.keys().copied());
         while !selection.is_empty() {
             // ORDER: this scan follows the listing. A block that is still needed was needed throughout, and a listed
             // block that has no reference now can never get one.
@@ -269,7 +272,8 @@ impl<L: Log> Check<'_, L> {
         if found.is_empty() {
             return self.set_recheck(id, false);
         }
-        let (summary, totals) = (found.summary(id), &mut self.totals);
+        let summary = found.summary(id);
+        let totals = &mut self.totals;
         totals.containers_with_findings += 1;
         totals.lost_blocks += summary.lost_blocks;
         totals.unavailable_blocks += summary.unavailable_blocks;
@@ -322,7 +326,8 @@ impl<L: Log> Check<'_, L> {
     }
 
     async fn finish(mut self) -> Result<(), Error> {
-        let (om, run) = (self.job.om, self.job.run);
+        let om = self.job.om;
+        let run = self.job.run;
         let findings = Arc::new(std::mem::take(&mut self.findings));
         if findings.containers.values().any(|found| !found.damage.is_empty()) {
             let damaged = findings.clone();
@@ -332,11 +337,15 @@ impl<L: Log> Check<'_, L> {
         if is_saved && run.scope.is_empty() {
             self.store_progress(None).await;
         }
-        let (totals, truncated) = (self.totals(), self.is_truncated || findings.usage.is_truncated());
+        let totals = self.totals();
+        let truncated = self.is_truncated || findings.usage.is_truncated();
         *run.findings.lock() = findings;
         run.update(|status| {
-            (status.totals, status.truncated, status.finished_ms) = (Some(totals), truncated, om.now_ms());
-            (status.containers, status.counters) = (self.containers, self.counters);
+            status.totals = Some(totals);
+            status.truncated = truncated;
+            status.finished_ms = om.now_ms();
+            status.containers = self.containers;
+            status.counters = self.counters;
         });
         Ok(())
     }
@@ -397,10 +406,12 @@ fn recount_buckets(view: &dyn Read, after: &[u8], errors: &mut UsageErrors) -> R
 }
 
 fn count_keys(view: &dyn Read, findings: &Findings) -> Result<u64, CoreError> {
-    let (mut count, mut cursor) = (0, Bytes::new());
+    let mut count = 0;
+    let mut cursor = Bytes::new();
     loop {
         let page = keys::page(view, None, &cursor, &|block| findings.state(block))?;
-        (count, cursor) = (count + page.keys.len() as u64, page.cursor);
+        count += page.keys.len() as u64;
+        cursor = page.cursor;
         if cursor.is_empty() {
             return Ok(count);
         }

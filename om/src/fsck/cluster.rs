@@ -69,7 +69,8 @@ impl DatanodeClient {
     }
 
     async fn list_page(&self, node: &NodeAddress, container: ContainerId, first: u32) -> Result<BlockList, Error> {
-        let (datanode, started) = (datanode_id(&node.datanode)?, Instant::now());
+        let datanode = datanode_id(&node.datanode)?;
+        let started = Instant::now();
         if let Some((_, error)) = self.down.lock().get(&datanode).filter(|(until, _)| started < *until) {
             return Err(error.clone());
         }
@@ -256,7 +257,9 @@ impl Record {
             });
         }
         let listed = join_all(lists).await;
-        let (mut replicas, mut causes, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut replicas = Vec::new();
+        let mut causes = Vec::new();
+        let mut bytes = 0;
         for ((node, shard, is_member), listed) in sources.into_iter().zip(listed) {
             let is_quarantined = reported(node).is_some_and(|replica| replica.state == "UNHEALTHY");
             let name = format!("{}:{}", node.host, node.data_port);
@@ -305,7 +308,9 @@ async fn list_replica(
     container: ContainerId,
     measured: &LocalSet,
 ) -> Result<(Listing, u64), Error> {
-    let (mut listing, mut bytes, mut first) = (Listing { is_complete: true, ..Listing::default() }, 0, 0);
+    let mut listing = Listing { is_complete: true, ..Listing::default() };
+    let mut bytes = 0;
+    let mut first = 0;
     loop {
         let page = datanodes.list(node, container, first).await?;
         for block in &page.blocks {

@@ -59,7 +59,8 @@ impl<L: Log> Job<'_, L> {
     ) -> Result<T, Error> {
         self.om.log.read_barrier().await?;
         let guard = StopOnDrop(Arc::default());
-        let (view, is_stopped) = (self.om.log.view(), guard.0.clone());
+        let view = self.om.log.view();
+        let is_stopped = guard.0.clone();
         let task = self.om.tasks.spawn_blocking(move || scan(&Stoppable { view: &view, is_stopped: &is_stopped }));
         Ok(task.await.map_err(|error| Error::internal(format!("a scan was interrupted: {error}")))??)
     }

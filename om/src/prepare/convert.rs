@@ -254,8 +254,10 @@ pub fn origin(number: i32) -> Result<EventType, Error> {
 pub fn object_metadata(meta: Option<om::ObjectMeta>) -> Result<ObjectMetadata, Error> {
     let meta = meta.unwrap_or_default();
     check_metadata(&meta)?;
-    let (etag_md5, etag_parts) = (md5(meta.etag_md5.clone())?, meta.etag_parts);
-    let (checksum, replication) = (checksum(meta.checksum.clone())?, replication(&meta.replication)?);
+    let etag_md5 = md5(meta.etag_md5.clone())?;
+    let etag_parts = meta.etag_parts;
+    let checksum = checksum(meta.checksum.clone())?;
+    let replication = replication(&meta.replication)?;
     let (content_type, meta) = pack_meta(meta);
     Ok(ObjectMetadata { etag_md5, etag_parts, checksum, content_type, meta, replication, ..ObjectMetadata::default() })
 }
@@ -264,7 +266,8 @@ pub fn object_metadata(meta: Option<om::ObjectMeta>) -> Result<ObjectMetadata, E
 pub fn upload_metadata(meta: Option<om::ObjectMeta>) -> Result<ObjectMetadata, Error> {
     let meta = meta.unwrap_or_default();
     check_metadata(&meta)?;
-    let (checksum, replication) = (checksum_kind(meta.checksum.as_ref())?, replication(&meta.replication)?);
+    let checksum = checksum_kind(meta.checksum.as_ref())?;
+    let replication = replication(&meta.replication)?;
     let (content_type, meta) = pack_meta(meta);
     Ok(ObjectMetadata { checksum, content_type, meta, replication, ..ObjectMetadata::default() })
 }

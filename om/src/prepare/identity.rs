@@ -107,7 +107,8 @@ impl Identity {
         claimed: Option<CallOrigin>,
         admins: &[String],
     ) -> Self {
-        let (peer, kind) = (&*call.peer, PeerKind::of(&call.peer));
+        let peer = &*call.peer;
+        let kind = PeerKind::of(&call.peer);
         // An unauthenticated client can act only as its session's user, regardless of the user in the call.
         let user = if peer.authenticated { call.user.clone() } else { peer.user.clone() };
         let is_gateway =

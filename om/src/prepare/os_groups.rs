@@ -55,7 +55,10 @@ impl OsGroups {
         if let Some(groups) = self.cached(user) {
             return Ok(groups);
         }
-        let (name, lookup, users, now) = (user.to_owned(), self.lookup, self.users.clone(), self.clock.boot());
+        let name = user.to_owned();
+        let lookup = self.lookup;
+        let users = self.users.clone();
+        let now = self.clock.boot();
         let task = tokio::task::spawn_blocking(move || -> io::Result<Vec<String>> {
             let _permit = permit;
             let groups = lookup(&name)?;
@@ -107,7 +110,8 @@ fn find_entry<T>(lookup: impl FnOnce() -> Option<T>) -> io::Result<Option<T>> {
 /// Returns the IDs of a user's groups. `uzers::get_user_groups` would omit every group whose lookup fails.
 #[expect(unsafe_code, reason = "calls getgrouplist")]
 fn group_ids(user: &str, primary: libc::gid_t) -> io::Result<Vec<libc::gid_t>> {
-    let (user, mut ids) = (CString::new(user)?, vec![0; GROUPS_MAX]);
+    let user = CString::new(user)?;
+    let mut ids = vec![0; GROUPS_MAX];
     let mut count = GROUPS_MAX as libc::c_int;
     errno::set_errno(errno::Errno(0));
     // SAFETY: `user` ends with a NUL, and the function writes at most `count` IDs, for which `ids` has room.

@@ -54,7 +54,8 @@ impl Principal {
         let has_policies = !documents.is_empty() || is_federated_name(user);
         let groups = Vec::from_iter(BTreeSet::from_iter(external_groups.iter().chain(&row.memberships).cloned()));
         let member = tenant::tenant_of(user).filter(|_| row.role != 0).and_then(|tenant| {
-            let (name, qualified_name) = (plain_name(user, tenant)?.to_owned(), user.to_owned());
+            let name = plain_name(user, tenant)?.to_owned();
+            let qualified_name = user.to_owned();
             Some(Arc::new(Member { tenant: tenant.to_owned(), name, qualified_name, groups: groups.clone() }))
         });
         Ok(Self {

@@ -130,8 +130,10 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
     if is_invalid {
         return Err(Error::invalid(format!("`{}` has an invalid size, time or name", entry.path.escape_ascii())));
     }
-    let (mut meta, mut attributes) = (entry.meta.unwrap_or_default(), entry.attributes.unwrap_or_default());
-    let (is_encrypted, crc_format) = (meta.encryption.take().is_some(), attributes.crc_format);
+    let mut meta = entry.meta.unwrap_or_default();
+    let mut attributes = entry.attributes.unwrap_or_default();
+    let is_encrypted = meta.encryption.take().is_some();
+    let crc_format = attributes.crc_format;
     let mut extended: Vec<_> = attributes.extended.drain().map(|(name, value)| ExtendedRow { name, value }).collect();
     extended.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let metadata = convert::object_metadata(Some(om::ObjectMeta { lock: None, ..meta }))?;

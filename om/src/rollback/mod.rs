@@ -282,7 +282,8 @@ impl<L: Log> Om<L> {
     /// Logs a checkpoint if one is due, exchanges marks with the SCM and updates the verdict.
     async fn compare(&self, exchange: &mut Exchange) -> Result<(), Error> {
         let stored = marks::scm(&self.log.view()).map_err(|error| store(&error))?;
-        let (seen, state) = (self.fence.scm.raise(stored), self.log.state());
+        let seen = self.fence.scm.raise(stored);
+        let state = self.log.state();
         if state.leader && self.fence.behind_reason().is_none() && (state.applied > exchange.covered || seen != stored)
         {
             exchange.is_recorded = false;
@@ -310,7 +311,8 @@ impl<L: Log> Om<L> {
         // ORDER: the barrier follows the SCM's response, so the rows contain every mark that this group's history has
         // sent to the SCM.
         self.log.read_barrier().await?;
-        let (view, marks) = (self.log.view(), reply.marks.unwrap_or_default());
+        let view = self.log.view();
+        let marks = reply.marks.unwrap_or_default();
         let mark_at_scm = Mark::from(marks.om);
         let mut missing = Vec::new();
         for mark in reply.om_witnessed.iter().map(|mark| Mark::from(Some(*mark))).chain([mark_at_scm]) {
@@ -351,7 +353,8 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
         let mut next_idle = Duration::ZERO;
         loop {
             let mut exchange = om.fence.exchange.lock().await;
-            let (state, now) = (om.log.state(), om.env.clock.boot());
+            let state = om.log.state();
+            let now = om.env.clock.boot();
             let is_current = *om.fence.verdict.lock() == Verdict::Current;
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
             // A follower that was current stays current by replicating its leader, so it needs no further comparisons.

@@ -19,8 +19,8 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {
-        let (object, change) =
-            (access::acl_target(request.object)?, access::acl_change(request.mode, &request.entries)?);
+        let object = access::acl_target(request.object)?;
+        let change = access::acl_change(request.mode, &request.entries)?;
         self.propose_change(context, Command::ChangeAcl { object, change }).await
     }
 

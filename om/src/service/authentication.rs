@@ -191,7 +191,8 @@ impl Context<'_> {
 
 /// Returns the response to `GetCaller`.
 pub(super) fn describe_caller(context: &Context<'_>) -> Bytes {
-    let (caller, verified) = (context.caller(), context.verified_user());
+    let caller = context.caller();
+    let verified = context.verified_user();
     reply(Op::Caller(om::CallerInfo {
         user: caller.user,
         groups: caller.groups,

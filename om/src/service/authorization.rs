@@ -91,8 +91,10 @@ impl<L: Log> Om<L> {
         action: Action,
         op: &om_request::Op,
     ) -> Result<Context<'a>, Error> {
-        let (required_access, policies) = (operations::required_access(op)?, Policies::default());
-        let (groups, gateway_authorized) = (Vec::new(), identity.gateway_authorized);
+        let required_access = operations::required_access(op)?;
+        let policies = Policies::default();
+        let groups = Vec::new();
+        let gateway_authorized = identity.gateway_authorized;
         let context = Context {
             call,
             identity,
@@ -131,7 +133,8 @@ impl<L: Log> Om<L> {
         let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
         // The operations with this rule change volumes, and a tenant's user has no second name there.
         let required = if action.rule() == Rule::Unrestricted { &[][..] } else { &context.required_access };
-        let (view, caller) = (|| Box::new(self.log.view()), (&principal, identity.is_admin_user));
+        let view = || Box::new(self.log.view());
+        let caller = (&principal, identity.is_admin_user);
         let tenancy = self.authorizer.tenancies.resolve(view, caller, required, self.env.clock.boot())?;
         let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
         // An S3 gateway knows only the policies of the user who signed, even if a link leads into that user's tenant.

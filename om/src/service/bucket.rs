@@ -216,12 +216,14 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         mut request: om::ListBuckets,
     ) -> Result<Bytes, Error> {
-        let (inline_max, members) = (self.inline_max_setting(), self.member_count());
+        let inline_max = self.inline_max_setting();
+        let members = self.member_count();
         VolumeName::new(request.volume.clone())?;
         // In S3, the permission `ListAllMyBuckets` alone decides which buckets are listed.
         let is_s3 = context.identity.has_passed_policies();
         let rights = if is_s3 { None } else { Some(self.caller_rights(context).await?) };
-        let (caller, wanted) = (context.caller(), std::mem::take(&mut request.owner));
+        let caller = context.caller();
+        let wanted = std::mem::take(&mut request.owner);
         let page = self.read_blocking(move |view| {
             list::buckets(view, &request, inline_max, members, &|name, owner| {
                 if !(wanted.is_empty() || owner == wanted || caller.is(&wanted) && caller.is(owner)) {

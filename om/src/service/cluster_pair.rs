@@ -62,10 +62,12 @@ impl<L: Log> Pass<'_, L> {
     /// Returns the names in which the replica differs from `hashes`.
     async fn compare(&self, hashes: Vec<om::DefinitionHash>) -> Result<BTreeSet<String>, Error> {
         let mut rest = hashes.into_iter().peekable();
-        let (mut after, mut differing) = (String::new(), BTreeSet::new());
+        let mut after = String::new();
+        let mut differing = BTreeSet::new();
         loop {
             let hashes: Vec<_> = rest.by_ref().take(HASHES_MAX).collect();
-            let (is_last, last) = (rest.peek().is_none(), hashes.last().map(|last| last.name.clone()));
+            let is_last = rest.peek().is_none();
+            let last = hashes.last().map(|last| last.name.clone());
             let after = std::mem::replace(&mut after, last.unwrap_or_default());
             let page = Some(om::DefinitionPage { after, hashes, is_last });
             differing.extend(self.call(om::ClusterStep { page, ..Default::default() }).await?.differing);
@@ -110,7 +112,8 @@ impl<L: Log> Pass<'_, L> {
         differing: BTreeSet<String>,
         hashes: &BTreeMap<String, u64>,
     ) -> Result<Vec<String>, Error> {
-        let (mut batch, mut changed) = (Vec::<om::Definition>::new(), Vec::new());
+        let mut batch = Vec::<om::Definition>::new();
+        let mut changed = Vec::new();
         for name in follow::in_order(differing, hashes) {
             let found = match hashes.get(&name) {
                 Some(hash) => self.read(name.clone(), *hash).await,
@@ -186,7 +189,8 @@ impl<L: Log> Om<L> {
         let mut pass =
             Pass { om: self, remote: self.remote_client(remote)?, epoch: pair.role.epoch, unshared: BTreeMap::new() };
         let found = pass.call(om::ClusterStep::default()).await?;
-        let (peer_epoch, now_ms) = (found.role.unwrap_or_default().epoch, self.now_ms());
+        let peer_epoch = found.role.unwrap_or_default().epoch;
+        let now_ms = self.now_ms();
         if peer_epoch > pair.role.epoch {
             return self.propose_cluster(ClusterCommand::NoteEpoch(peer_epoch)).await;
         }
@@ -194,7 +198,8 @@ impl<L: Log> Om<L> {
         if is_fresh && found.sequence == pair.changed && !roles::is_behind(&pair) && !found.accepts_any {
             return Ok(());
         }
-        let (own_users, partner) = (self.own_users(), found.cluster.clone());
+        let own_users = self.own_users();
+        let partner = found.cluster.clone();
         let read = self.read_blocking(move |view| {
             let pair = cluster_pair::require(view)?;
             if !found.accepts_any && !has_history(view, found.mark)? {
@@ -223,7 +228,8 @@ impl<L: Log> Om<L> {
         let changed = pass.send(differing, &hashes).await?;
         if !changed.is_empty() {
             // The replica lacks even the definitions that those names had when the pass began.
-            (report.complete_ms, report.is_final) = (pair.report.complete_ms, false);
+            report.complete_ms = pair.report.complete_ms;
+            report.is_final = false;
         }
         held.extend(changed);
         pass.withdraw_keys().await?;
@@ -287,8 +293,10 @@ impl<L: Log> Om<L> {
         let Some(Step::Cluster(om::ClusterStep { cluster, epoch, page, definitions, report })) = step else {
             return self.read_blocking(|view| cluster_pair::require(view).map(|_| None)).await;
         };
-        let (own, sender) = (self.cluster.to_string(), Sender { cluster, epoch });
-        let (from, has_changes) = (sender.clone(), page.is_some() || !definitions.is_empty());
+        let own = self.cluster.to_string();
+        let sender = Sender { cluster, epoch };
+        let from = sender.clone();
+        let has_changes = page.is_some() || !definitions.is_empty();
         let read = self.read_blocking(move |view| {
             let reply = roles::describe(view, own, &from)?;
             if has_changes {
@@ -326,7 +334,8 @@ impl<L: Log> Om<L> {
 
     /// Describes the pair, with what only the leader knows.
     pub(crate) fn describe_cluster(&self, row: ClusterRow) -> om::BucketSite {
-        let (role, mut status) = (row.role, roles::status(row, self.now_ms()));
+        let role = row.role;
+        let mut status = roles::status(row, self.now_ms());
         match &self.sites().last_pass {
             _ if !role.sends() => {}
             // After a restart, either cluster may have been restored. Only a check can tell.

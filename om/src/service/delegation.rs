@@ -16,7 +16,8 @@ impl<L: Log> Om<L> {
     pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
         check_name(context.identity.user.clone(), "owner")?;
         let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
-        let (identity, is_login) = (context.identity, request.login);
+        let identity = context.identity;
+        let is_login = request.login;
         if is_login && (identity.peer != PeerKind::FsGateway || !identity.real_user.is_empty() || !renewer.is_empty()) {
             let text = "a login token requires a cluster with certificates and the user's own Kerberos ticket, and \
                         cannot have a renewer";
@@ -49,7 +50,8 @@ impl<L: Log> Om<L> {
     /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.
     pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        let (view, identifier) = (self.log.view(), request.identifier);
+        let view = self.log.view();
+        let identifier = request.identifier;
         let (token, row) = delegation::find(&view, &identifier, self.now_ms())?;
         self.require_active(&token.owner).map_err(|error| denial_as(ErrorCode::InvalidToken, error))?;
         let admin = self.config.is_admin(&token.owner);

@@ -58,7 +58,8 @@ impl<L: Log> Om<L> {
                 })?;
             }
             Op::LookupKey(om::LookupKey { bucket, key, version, content, .. }) if content != 0 => {
-                let (address, key) = (convert::address(bucket)?, convert::key(key)?);
+                let address = convert::address(bucket)?;
+                let key = convert::key(key)?;
                 let selector = KeySelector { content, version: convert::version(&version)?, include_markers: false };
                 self.read_checked(context, move |view, _| read::find_key(view, &address, &key, selector).map(drop))
                     .await?;
@@ -71,7 +72,9 @@ impl<L: Log> Om<L> {
     /// Executes a commit against the applied rows, and discards its effects.
     pub(super) async fn check_commit(&self, context: &Context<'_>, command: Command) -> Result<(), Error> {
         let request = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
-        let (view, settings, stamp) = (self.log.view(), self.config.settings(), dry_run_stamp(self.now_ms()));
+        let view = self.log.view();
+        let settings = self.config.settings();
+        let stamp = dry_run_stamp(self.now_ms());
         let run = move || check_commit(&settings, &NamespaceView::uncached(&view), stamp, request);
         Ok(run_blocking(run).await??)
     }

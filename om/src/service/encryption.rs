@@ -123,7 +123,8 @@ impl<L: Log> Om<L> {
         request: om::IssueSegmentKeys,
     ) -> Result<Bytes, Error> {
         let om::IssueSegmentKeys { bucket, lease, encryption, count } = request;
-        let (address, user) = (convert::address(bucket)?, &context.identity.user);
+        let address = convert::address(bucket)?;
+        let user = &context.identity.user;
         if count > ISSUED_KEYS_MAX {
             return Err(Error::invalid(format!("request for {count} keys exceeds the maximum of {ISSUED_KEYS_MAX}")));
         }
@@ -251,8 +252,9 @@ impl<L: Log> Om<L> {
         if chooses_salts(context) || (part.salt.is_empty() && part.overhead == 0) {
             return Ok(());
         }
-        let (length, salt, receipt) =
-            (part.length.saturating_sub(part.overhead), part.salt.clone(), part.receipt.clone());
+        let length = part.length.saturating_sub(part.overhead);
+        let salt = part.salt.clone();
+        let receipt = part.receipt.clone();
         self.checked_segments(vec![om::Segment { length, salt, receipt, ..Default::default() }], part.length).map(drop)
     }
 }

@@ -45,7 +45,8 @@ fn add_locations(Entries { mut list, blocks }: Entries, locations: &Locations) -
     for (block, id) in list.entries.iter_mut().flat_map(|entry| &mut entry.blocks).zip(blocks) {
         let Some(location) = locations.get(&id.container()) else { continue };
         let (_, located) = location.locate(id);
-        (block.scheme, block.decoders) = (located.scheme, located.decoders);
+        block.scheme = located.scheme;
+        block.decoders = located.decoders;
         for replica in located.replicas {
             block.replica_indexes.push(*indexes.entry(replica.datanode.clone()).or_insert_with(|| {
                 list.datanodes.push(replica);
@@ -59,7 +60,8 @@ fn add_locations(Entries { mut list, blocks }: Entries, locations: &Locations) -
 impl<L: Log> Om<L> {
     pub(super) async fn list_entries(&self, context: &Context<'_>, request: om::ListEntries) -> Result<Bytes, Error> {
         let om::ListEntries { bucket, path, start_after, limit, with_blocks } = request;
-        let (address, path) = (convert::address(bucket.clone())?, convert::path(path)?);
+        let address = convert::address(bucket.clone())?;
+        let path = convert::path(path)?;
         // Encoding a page takes too long for the task that serves all calls of the session.
         if !with_blocks {
             let page = self.read_blocking_checked(context, move |view, _| {

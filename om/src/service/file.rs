@@ -138,13 +138,15 @@ impl<L: Log> Om<L> {
         }
         let address = convert::address(bucket)?;
         let stream = StreamRow { gateway, writer, block, offset, epoch, ..StreamRow::default() };
-        let (holder, grant) = (context.identity.client, GrantId(grant));
+        let holder = context.identity.client;
+        let grant = GrantId(grant);
         self.streams().note_writer(holder, self.env.clock.boot());
         self.propose_change(context, Command::SetWriteStream { address, lease, stream, holder, grant }).await
     }
 
     pub(super) async fn get_write_stream(&self, request: om::GetWriteStream) -> Result<Bytes, Error> {
-        let (address, lease) = (convert::address(request.bucket)?, request.lease);
+        let address = convert::address(request.bucket)?;
+        let lease = request.lease;
         let mut found = self.read_blocking(move |view| stream::get(view, &address, lease)).await?;
         if let Some(stream) = found.stream.as_ref().filter(|stream| stream.block != 0 && stream.offset == found.length)
         {
@@ -175,7 +177,8 @@ impl<L: Log> Om<L> {
             Change::ErasureCoding(text) => StorageChange::ErasureCoding(erasure_coding(&text)?),
             Change::Follow(follow) => StorageChange::Follow(follow),
         };
-        let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::path(request.path)?;
         self.propose_change(context, Command::SetStorage(SetStorage { address, path, change })).await
     }
 
@@ -191,7 +194,8 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::key(request.path)?;
         let command = || Command::RecoverLease { address: address.clone(), path: path.clone() };
         // A filesystem gateway has just done itself what the OM would ask of it.
         if !context.identity.is_fs_gateway() {

@@ -126,7 +126,8 @@ impl<L: Log> Om<L> {
 /// Returns the progress from which a check can continue, and the number of accepted rollbacks. Progress from before a
 /// rollback or a restore says nothing about the blocks that exist now.
 fn saved_progress(view: &dyn Read) -> ozone_kvstore::Result<(Option<ProgressRow>, u64)> {
-    let (recovery, restored) = (TIMELINE.head(view)?.recovery, hold::get(view, restore::HOLD)?);
+    let recovery = TIMELINE.head(view)?.recovery;
+    let restored = hold::get(view, restore::HOLD)?;
     let is_current = |saved: &ProgressRow| {
         saved.recovery == recovery && restored.as_ref().is_none_or(|hold| hold.created_ms < saved.started_ms)
     };

@@ -111,7 +111,8 @@ impl<L: Log> Om<L> {
         request: om::ChangeTenantUser,
     ) -> Result<Bytes, Error> {
         let om::ChangeTenantUser { tenant, user, change, secret_key } = request;
-        let (tenant, user) = (VolumeName::new(tenant)?, check_name(user, "user")?);
+        let tenant = VolumeName::new(tenant)?;
+        let user = check_name(user, "user")?;
         if user.contains('$') {
             return Err(Error::invalid(format!("invalid user name `{user}`: `$` is reserved as the tenant separator")));
         }

@@ -131,7 +131,8 @@ impl<L: Log> Om<L> {
         let key = convert::key(std::mem::take(&mut request.key))?;
         let version = convert::version(&request.version)?;
         let selector = read::KeySelector { content: request.content, version, include_markers: request.markers };
-        let (wants_keys, refresh) = (request.want_data && !request.omit_keys, request.refresh);
+        let wants_keys = request.want_data && !request.omit_keys;
+        let refresh = request.refresh;
         self.log.read_barrier().await?;
         let is_for_s3 = context.identity.has_passed_policies();
         let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3 }).await?;

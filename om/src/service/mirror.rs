@@ -43,10 +43,13 @@ impl<L: Log> Attempt<'_, L> {
 
     /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
     async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Content>) -> Result<Vec<u32>, Error> {
-        let (&Self { om, id, attempt }, has_data, mut missing) = (self, data.is_some(), Vec::new());
+        let &Self { om, id, attempt } = self;
+        let has_data = data.is_some();
+        let mut missing = Vec::new();
         for _ in 0..=STEPS_MAX {
             let read = om.read_blocking(move |view| {
-                let (site, mut unfinished) = (Site::get(view, id)?, Vec::new());
+                let site = Site::get(view, id)?;
+                let mut unfinished = Vec::new();
                 for (number, entry) in entries {
                     match placement::plan(view, &site, attempt, &entry, has_data)? {
                         Step::Done => {}
@@ -95,7 +98,8 @@ impl<L: Log> Attempt<'_, L> {
         file: &om::MirrorEntry,
         data: Option<om::CommitPart>,
     ) -> Result<Option<Box<om::MirrorUpload>>, Error> {
-        let (key, bucket) = (uploads::key(file.content, file.length)?, Some(site.address.to_wire()));
+        let key = uploads::key(file.content, file.length)?;
+        let bucket = Some(site.address.to_wire());
         let Some(data) = data else {
             return Ok(self
                 .om
@@ -116,7 +120,8 @@ impl<L: Log> Attempt<'_, L> {
             return Err(Error::invalid("the entries of a page must be ordered by path"));
         }
         let entries = (0..).zip(page.entries.clone()).map(|(number, entry)| Ok((number, self.wanted(entry)?)));
-        let (mut entries, mut missing) = (entries.collect::<Result<Vec<_>, Error>>()?, Vec::new());
+        let mut entries = entries.collect::<Result<Vec<_>, Error>>()?;
+        let mut missing = Vec::new();
         // Removals come last, so that a renamed entry moves only once.
         let turn = |(_, entry): &(u32, Wanted)| match entry.row {
             Some(_) => entry.path.split_inclusive(|byte| *byte == b'/').count(),
@@ -127,7 +132,8 @@ impl<L: Log> Attempt<'_, L> {
         for level in levels {
             missing.extend(self.place(level, None).await?);
         }
-        let (&Self { id, attempt, .. }, page) = (self, Arc::new(page));
+        let &Self { id, attempt, .. } = self;
+        let page = Arc::new(page);
         loop {
             let page = page.clone();
             let read = self.om.read_blocking(move |view| {
@@ -151,7 +157,8 @@ impl<L: Log> Om<L> {
         address: &Address,
         step: Option<&Request>,
     ) -> Result<Site, Error> {
-        let (named, caller) = (address.clone(), context.caller());
+        let named = address.clone();
+        let caller = context.caller();
         let found = self.read_blocking(move |view| Site::find(view, &named)).await;
         let moves_copy = matches!(step, Some(Request::Read(_) | Request::Hash(_) | Request::Restore(_)));
         let is_workers = moves_copy || matches!(step, Some(Request::Lost(_) | Request::ListAccess(_)));
@@ -304,7 +311,9 @@ impl<L: Log> Om<L> {
         check_access(&versions)?;
         let key = convert::key(key)?;
         for wanted in versions {
-            let (site, name, asked) = (site.clone(), key.clone(), wanted.clone());
+            let site = site.clone();
+            let name = key.clone();
+            let asked = wanted.clone();
             let id = site.id;
             if self.read_blocking(move |view| access::differing(view, &site, &name, &asked)).await?.is_some() {
                 self.propose_site(SiteCommand::SetAccess(id, key.clone(), Box::new(wanted))).await?;

@@ -566,7 +566,8 @@ impl<L: Log> Om<L> {
         read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         self.log.read_barrier().await?;
-        let (view, directories) = (self.log.view(), self.directories.clone());
+        let view = self.log.view();
+        let directories = self.directories.clone();
         let page = read_placement::run_blocking(move || read(&NamespaceView::cached(&view, &directories)));
         Ok(page.await??)
     }

@@ -59,7 +59,8 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let key = convert::key(request.key)?;
         let upload = convert::upload(&request.upload)?;
-        let (after, limit) = (request.after_part, request.limit);
+        let after = request.after_part;
+        let limit = request.limit;
         let page = self.read_blocking(move |view| list::parts(view, &address, &key, upload, after, limit)).await?;
         Ok(reply(Op::Parts(page)))
     }

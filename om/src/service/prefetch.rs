@@ -128,7 +128,9 @@ impl<L: Log> Om<L> {
 
     async fn dry_run(&self, request: &CommandRequest) -> Result<(), Error> {
         self.metrics.prefetches.increment(1);
-        let (view, settings, request) = (self.log.view(), self.config.settings(), request.clone());
+        let view = self.log.view();
+        let settings = self.config.settings();
+        let request = request.clone();
         let stamp = dry_run_stamp(self.now_ms());
         // The view has no cache, so that the discarded effects cannot reach one.
         let run = move || execute(&settings, &NamespaceView::uncached(&view), stamp, request).map(drop);

@@ -85,7 +85,8 @@ impl<L: Log> Om<L> {
     /// Returns the rights of a caller whose policies no S3 gateway has evaluated.
     pub(super) async fn caller_rights(&self, context: &Context<'_>) -> Result<CallerRights, Error> {
         let (subject, buckets) = self.policy_inputs(context.identity).await?;
-        let (settings, tenancies) = (self.config.settings(), self.authorizer.tenancies.detached());
+        let settings = self.config.settings();
+        let tenancies = self.authorizer.tenancies.detached();
         Ok(CallerRights { settings, caller: context.caller(), subject, buckets, tenancies })
     }
 
@@ -113,7 +114,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        let (rows, directories) = (self.log.view(), self.directories.clone());
+        let rows = self.log.view();
+        let directories = self.directories.clone();
         let mut check = self.read_check(context);
         let checked_read = move || {
             let view = NamespaceView::cached(&rows, &directories);

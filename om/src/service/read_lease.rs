@@ -53,7 +53,8 @@ impl<L: Log> Om<L> {
     }
 
     fn check_lease_token(&self, leased: LocatedBlock, now_ms: u64) -> Result<(BlockId, Block, u64), Error> {
-        let (block, token) = (required(leased.block, "block")?, required(leased.token, "token")?);
+        let block = required(leased.block, "block")?;
+        let token = required(leased.token, "token")?;
         let id = block_id(block.id)?;
         let checked =
             self.tokens.check_renewable(&token, (id, block.epoch), now_ms, self.config.read_lease_max.as_millis());

@@ -90,13 +90,15 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::SetKeyExpiry,
     ) -> Result<Bytes, Error> {
-        let (user, access_key) = (check_name(request.user, "user")?, check_name(request.access_key, "access key")?);
+        let user = check_name(request.user, "user")?;
+        let access_key = check_name(request.access_key, "access key")?;
         let expires_ms = request.expires_ms;
         self.propose_change(context, Command::SetKeyExpiry { user, access_key, expires_ms }).await
     }
 
     pub(super) async fn set_secret(&self, context: &Context<'_>, request: om::SetSecret) -> Result<Bytes, Error> {
-        let (user, secret_key) = (check_name(request.user, "user")?, check_secret(request.secret_key)?);
+        let user = check_name(request.user, "user")?;
+        let secret_key = check_secret(request.secret_key)?;
         self.propose_with_secret(context, Command::SetSecret { user, secret_key: self.secrets.protect(secret_key)? })
             .await
     }
@@ -110,7 +112,8 @@ impl<L: Log> Om<L> {
     /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
-        let (view, now_ms) = (self.log.view(), self.now_ms());
+        let view = self.log.view();
+        let now_ms = self.now_ms();
         let store_error = |error| crate::error::store(&error);
         let mut key = None;
         let mut secret = match request.federated {

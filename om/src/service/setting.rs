@@ -36,7 +36,8 @@ fn parse_kind(number: i32) -> Result<SettingKind, Error> {
 
 /// Validates a document of a bucket. A stored document that cannot be decoded makes requests for the bucket fail.
 fn check_document(config: &Config, address: &Address, kind: SettingKind, document: &Bytes) -> Result<(), Error> {
-    let (length, length_max) = (document.len(), setting::length_max(kind));
+    let length = document.len();
+    let length_max = setting::length_max(kind);
     if length > length_max {
         let text =
             format!("bucket setting {} of {length} bytes exceeds the maximum of {length_max}", kind.as_str_name());
@@ -137,14 +138,16 @@ pub(super) fn initial_setting(
     address: &Address,
     requested: om::Setting,
 ) -> Result<(SettingKind, Bytes), Error> {
-    let (kind, document) = (parse_kind(requested.kind)?, requested.document.unwrap_or_default());
+    let kind = parse_kind(requested.kind)?;
+    let document = requested.document.unwrap_or_default();
     check_document(config, address, kind, &document)?;
     Ok((kind, document))
 }
 
 impl<L: Log> Om<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
-        let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
+        let address = convert::address(request.address)?;
+        let kind = parse_kind(request.kind)?;
         if kind == SettingKind::SiteRules {
             return Box::pin(self.set_site_rules(context, address, request.document)).await;
         }
@@ -163,7 +166,8 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn get_setting(&self, request: om::GetSetting) -> Result<Bytes, Error> {
-        let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
+        let address = convert::address(request.address)?;
+        let kind = parse_kind(request.kind)?;
         self.log.read_barrier().await?;
         Ok(reply(Op::Setting(setting::get(&self.log.view(), &address, kind)?)))
     }

@@ -72,7 +72,8 @@ impl<L: Log> Om<L> {
         // ORDER: only a caller who may set these rules makes the OM use the remote's key.
         self.check_commit(context, command(Some(Destination { peer: Default::default(), partner: None }))).await?;
         self.check_new_job(context, &address, om::SettingKind::SiteRules, &new.encode_to_vec().into()).await?;
-        let (bucket, name) = (address.clone(), new.remote().to_owned());
+        let bucket = address.clone();
+        let name = new.remote().to_owned();
         let read = self.read_blocking(move |view| Ok((Site::find(view, &bucket)?, remotes::get(view, &name)?)));
         let (site, remote) = read.await?;
         let Probe { peer, found, obstacle, .. } = self.probe(&site, new, remote, true).await;
@@ -156,7 +157,9 @@ impl<L: Log> Om<L> {
     /// Returns a function that describes a bucket, with the obstacles that only the leader knows.
     pub(crate) fn site_describer(&self) -> impl Fn(&dyn Read, &Site) -> Result<om::BucketSite, CoreError> + use<L> {
         let damage = self.damage();
-        let (now_ms, sites, now) = (self.now_ms(), self.sites().clone(), self.env.clock.boot());
+        let now_ms = self.now_ms();
+        let sites = self.sites().clone();
+        let now = self.env.clock.boot();
         move |view, site| {
             let found = om::BucketSite { has_lost_data: damage.clone()? != 0, ..status::describe(view, site, now_ms)? };
             Ok(sites.complete(site, found, now))

@@ -99,7 +99,8 @@ async fn find(
 impl<L: Log> Om<L> {
     /// Returns the client of a remote, whose connections all of its buckets share.
     pub(super) fn remote_client(&self, row: RemoteRow) -> Result<Arc<Remote>, Error> {
-        let (name, revision) = (row.remote.name.clone(), row.revision);
+        let name = row.remote.name.clone();
+        let revision = row.revision;
         if let Some((_, client)) = self.sites().clients.get(&name).filter(|(known, _)| *known == revision) {
             return Ok(client.clone());
         }
@@ -144,7 +145,9 @@ impl<L: Log> Om<L> {
         (remote, revision): (RemoteRow, u64),
         probe: &Probe,
     ) -> Result<Option<String>, Error> {
-        let (id, own, remote) = (site.id, site.as_partner(self.cluster), self.remote_client(remote)?);
+        let id = site.id;
+        let own = site.as_partner(self.cluster);
+        let remote = self.remote_client(remote)?;
         let is_replica = probe.peer.and_then(|peer| peer.role).is_some_and(|role| role.is_replica);
         let can_pair = |found: &om::PairState| {
             site.is_paired_source() || !site.role.is_replica && pair::taken(&own, found).is_none()
@@ -161,7 +164,8 @@ impl<L: Log> Om<L> {
             let is_in_volume = probe.found.is_some() || site.is_mirror();
             return if is_in_volume { Ok(None) } else { self.find_gap(site, rules, &remote).await };
         };
-        let (address, now_ms) = (found.own.as_ref().and_then(|it| it.bucket.clone()), self.now_ms());
+        let address = found.own.as_ref().and_then(|it| it.bucket.clone());
+        let now_ms = self.now_ms();
         let read = self.read_blocking(move |view| {
             pair::plan(view, &Site::at_revision(view, id, revision)?, own, (&found, is_replica), now_ms)
         });
@@ -218,7 +222,8 @@ impl<L: Log> Om<L> {
         read: om::ReadDigests,
     ) -> Result<om::DigestPage, Error> {
         let partner = site.state.pair.clone().unwrap_or_default().partner;
-        let (remote, read) = (self.remote_client(remote)?, request(partner.bucket.clone(), Step::Digests(read)));
+        let remote = self.remote_client(remote)?;
+        let read = request(partner.bucket.clone(), Step::Digests(read));
         let context = |error: Error| error.context(format_args!("failed to list {} at the other site", partner.path()));
         let reply = with_timeout(remote.mirror(&read)).await.map_err(context)?;
         if reply.peer.is_none_or(|peer| (peer.bucket_id, peer.created_ms) != (partner.bucket_id, partner.created_ms)) {

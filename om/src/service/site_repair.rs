@@ -53,7 +53,9 @@ impl<L: Log> Om<L> {
         let Ok(Ok(scm_response::Op::Replication(report))) = tokio::time::timeout(REPORT_TIMEOUT, request).await else {
             return tracing::debug!("the SCM has not reported the health of its containers");
         };
-        let (count, now_ms, mut sites) = (report.missing + report.unhealthy, self.now_ms(), self.sites());
+        let count = report.missing + report.unhealthy;
+        let now_ms = self.now_ms();
+        let mut sites = self.sites();
         if count > std::mem::replace(&mut sites.lost.count, count) {
             sites.lost.rose_ms = now_ms;
         }
@@ -77,7 +79,8 @@ impl<L: Log> Om<L> {
 
     /// Stores that number, which would otherwise end with this leader or with the next check.
     pub(crate) async fn store_loss(&self) -> Result<(), Error> {
-        let (blocks, can_store) = (self.lost_blocks()?, Feature::SitePairs.is_in(self.log.layout()?));
+        let blocks = self.lost_blocks()?;
+        let can_store = Feature::SitePairs.is_in(self.log.layout()?);
         if can_store && blocks != self.stored_loss()? {
             self.propose_site(SiteCommand::NoteLoss(blocks)).await?;
         }
@@ -146,7 +149,9 @@ impl<L: Log> Om<L> {
         lost: om::SiteObject,
         restored: Option<om::RewriteKey>,
     ) -> Result<Option<Box<om::KeyFound>>, Error> {
-        let (address, key, version) = (site.address.clone(), lost.key.clone(), convert::version(&lost.version)?);
+        let address = site.address.clone();
+        let key = lost.key.clone();
+        let version = convert::version(&lost.version)?;
         let details = self.read_blocking(move |view| repair::find(view, &site, lost.key, &lost.version)).await?;
         let run = self.latest_check().filter(|run| run.phase() == FsckPhase::Done);
         let run = run.ok_or_else(|| Error::new(ErrorCode::PreconditionFailed, "fsck no longer has its findings"))?;

@@ -90,7 +90,9 @@ impl<L: Log> Om<L> {
     ) -> Result<Comparison, Error> {
         let remote = &self.remote_client(remote)?;
         let check = |key: Bytes| async move {
-            let (site, sent, name) = (site.clone(), rules.clone(), key.clone());
+            let site = site.clone();
+            let sent = rules.clone();
+            let name = key.clone();
             let originals = self.read_blocking(move |view| digests::originals(view, &site, &sent, &name)).await?;
             Ok::<_, Error>((with_timeout(remote.find_gap(&rules.destination, &key, originals)).await?, key))
         };
@@ -107,7 +109,9 @@ impl<L: Log> Om<L> {
     }
 
     async fn verify_page(&self, request: om::VerifySite) -> Result<Bytes, Error> {
-        let (address, after, now_ms) = (convert::address(request.bucket)?, request.after, self.now_ms());
+        let address = convert::address(request.bucket)?;
+        let after = request.after;
+        let now_ms = self.now_ms();
         let read = self.read_blocking(move |view| {
             let site = Site::find(view, &address)?;
             let snapshot = site.state.mirror.base.clone();
@@ -148,7 +152,8 @@ impl<L: Log> Om<L> {
         let pending_keys = (count - found.differences.len()) as u64;
         let differences = found.differences.into_iter();
         let differences = differences.map(|(key, kind)| om::KeyDifference { key, kind: kind.name().to_owned() });
-        let (equal_keys, next) = (found.equal.len() as u64, found.next);
+        let equal_keys = found.equal.len() as u64;
+        let next = found.next;
         let objects = match request.lists_objects {
             true => {
                 self.read_blocking(move |view| digests::objects(view, &Site::get(view, site.id)?, found.equal)).await?

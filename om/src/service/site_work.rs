@@ -83,7 +83,8 @@ impl Sites {
         let gap = gap.or((status.has_lost_data && status.is_destination).then(|| lost.to_owned()));
         let is_restored = probe.and_then(|probe| probe.found.as_ref()).is_some_and(|found| !found.has_history);
         if let Some(progress) = status.progress.as_mut().filter(|_| gap.is_some() || is_restored) {
-            (progress.complete_ms, progress.is_final) = (0, false);
+            progress.complete_ms = 0;
+            progress.is_final = false;
         }
         // What a repair could not restore says more than the loss itself.
         let is_damaged =
@@ -111,7 +112,9 @@ impl Sites {
 
 impl<L: Log> Om<L> {
     pub(crate) fn sites(&self) -> MutexGuard<'_, Sites> {
-        let (term, now, mut sites) = (self.log.state().term, self.env.clock.boot(), self.sites.lock());
+        let term = self.log.state().term;
+        let now = self.env.clock.boot();
+        let mut sites = self.sites.lock();
         if sites.term != term {
             *sites = Sites { term, began: now, worker_seen: now, ..Sites::default() };
         }
@@ -150,9 +153,11 @@ impl<L: Log> Om<L> {
             }
             Ok(due)
         });
-        let (mut due, mut leases) = (read.await?, Vec::new());
+        let mut due = read.await?;
+        let mut leases = Vec::new();
         let damage = self.damage()?;
-        let (now, mut sites) = (self.env.clock.boot(), self.sites());
+        let now = self.env.clock.boot();
+        let mut sites = self.sites();
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
         for (mut rules, (remote, revision), job, sends_access, site) in due {
@@ -169,7 +174,8 @@ impl<L: Log> Om<L> {
             if leases.len() == LEASED_MAX || tracked.expires > now || is_foreign && has_earlier_leases {
                 continue;
             }
-            (tracked.holder, tracked.expires) = (Some(context.identity.client), now + LEASE);
+            tracked.holder = Some(context.identity.client);
+            tracked.expires = now + LEASE;
             tracked.was_damaged = damage != 0;
             // The copy of a deleted version may be the only readable one.
             rules.rules.iter_mut().for_each(|rule| rule.sends_deletes &= damage == 0);
@@ -200,16 +206,20 @@ impl<L: Log> Om<L> {
         request: om::PullSiteWork,
     ) -> Result<Bytes, Error> {
         let om::PullSiteWork { bucket_id, revision, results, running, limit } = request;
-        let (id, holder, is_running) = (BucketId(bucket_id), Some(context.identity.client), !running.is_empty());
+        let id = BucketId(bucket_id);
+        let holder = Some(context.identity.client);
+        let is_running = !running.is_empty();
         self.log.require_leader().await?;
         let is_damaged = self.damage()? != 0;
         let limit = {
-            let (now, mut sites) = (self.env.clock.boot(), self.sites());
+            let now = self.env.clock.boot();
+            let mut sites = self.sites();
             let tracked = sites.buckets.entry(id).or_default();
             if tracked.expires > now && tracked.holder != holder {
                 return Err(Error::new(ErrorCode::KeyChanged, "another gateway has the bucket"));
             }
-            (tracked.holder, tracked.expires) = (holder, now + LEASE);
+            tracked.holder = holder;
+            tracked.expires = now + LEASE;
             if results.iter().any(|result| result.error.is_some()) {
                 // The destination may be down or promoted, and all other keys would then fail too.
                 tracked.next_probe = tracked.next_probe.min(now);
@@ -238,7 +248,8 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn read_mirror(&self, request: om::ReadMirror) -> Result<Bytes, Error> {
-        let (id, round) = (BucketId(request.bucket_id), request.round.unwrap_or_default());
+        let id = BucketId(request.bucket_id);
+        let round = request.round.unwrap_or_default();
         let read = self.read_blocking(move |view| {
             let site = Site::get(view, id)?;
             if site

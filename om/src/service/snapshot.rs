@@ -32,7 +32,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::CreateSnapshot,
     ) -> Result<Bytes, Error> {
-        let (address, name) = (convert::address(request.bucket)?, request.name);
+        let address = convert::address(request.bucket)?;
+        let name = request.name;
         check_name(name.rsplit('/').next().unwrap_or_default())?;
         self.propose_change(context, Command::CreateSnapshot { address, caller: context.caller(), name }).await
     }
@@ -52,7 +53,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::RenameSnapshot,
     ) -> Result<Bytes, Error> {
-        let (address, to) = (convert::address(request.bucket)?, request.to);
+        let address = convert::address(request.bucket)?;
+        let to = request.to;
         check_name(&to)?;
         self.propose_change(
             context,
@@ -78,7 +80,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::ListSnapshottable,
     ) -> Result<Bytes, Error> {
-        let (address, start) = (convert::address(request.bucket)?, DirectoryId(request.start));
+        let address = convert::address(request.bucket)?;
+        let start = DirectoryId(request.start);
         self.read_blocking_checked(context, move |view, permissions| {
             let mut page = snapshottable::list(view, &address, start)?;
             // As in HDFS, users see only their own directories.

@@ -55,7 +55,8 @@ impl<L: Log> Om<L> {
             Some(cause) => Some(cause),
             None => self.scm_unwritable_reason().await,
         };
-        let (writable, writable_reason) = (reason.is_none(), reason.unwrap_or_default());
+        let writable = reason.is_none();
+        let writable_reason = reason.unwrap_or_default();
         Ok(reply(Op::Status(om::StatusReply { writable, writable_reason, ..self.local_status()? })))
     }
 

@@ -19,7 +19,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::CreateDirectory,
     ) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::key(request.path)?;
         let attributes = convert::new_attributes(request.attributes)?;
         let only_last = request.only_last;
         self.propose_change(context, Command::CreateDirectory { address, path, attributes, require_parent: only_last })
@@ -57,9 +58,11 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::key(request.path)?;
         let to_trash = request.to_trash && (request.has_client_trash || self.config.trash_interval.as_millis() != 0);
-        let (recursive, if_closed_at) = (request.recursive, request.if_closed_at);
+        let recursive = request.recursive;
+        let if_closed_at = request.if_closed_at;
         if recursive {
             self.check_whole_tree(context).await?;
         }
@@ -75,7 +78,8 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::path(request.path)?;
         self.log.read_barrier().await?;
         let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
             let mut info = stat::status(view, &address, path.as_ref())?;
@@ -105,8 +109,10 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn list_status(&self, context: &Context<'_>, request: om::ListStatus) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
-        let (after, limit) = (request.start_after, request.limit);
+        let address = convert::address(request.bucket)?;
+        let path = convert::path(request.path)?;
+        let after = request.start_after;
+        let limit = request.limit;
         // Encoding a page takes too long for the task that serves all calls of the session.
         self.read_blocking_checked(context, move |view, _| {
             Ok(reply(Op::Keys(stat::list(view, &address, path.as_ref(), &after, limit)?)))
@@ -119,7 +125,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::GetContentSummary,
     ) -> Result<Bytes, Error> {
-        let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
+        let address = convert::address(request.bucket)?;
+        let path = convert::path(request.path)?;
         let summary =
             self.read_blocking_checked(context, move |view, _| stat::summary(view, &address, path.as_ref())).await?;
         Ok(reply(Op::ContentSummary(summary)))

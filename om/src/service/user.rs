@@ -37,7 +37,8 @@ fn require_self_or_admin(context: &Context<'_>, user: &str) -> Result<bool, Erro
 
 impl<L: Log> Om<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
-        let (admins, now_ms) = (self.config.with_admins(<[String]>::to_vec), self.now_ms());
+        let admins = self.config.with_admins(<[String]>::to_vec);
+        let now_ms = self.now_ms();
         let mut page = self.read_blocking(move |view| Ok(user::list(view, &request, admins, now_ms)?)).await?;
         for user in &mut page.users {
             user.admin = self.config.is_admin(&user.name);
@@ -67,7 +68,8 @@ impl<L: Log> Om<L> {
         let mut external_groups = self.external_groups(&name, asserted).await?;
         external_groups.sort_unstable();
         external_groups.dedup();
-        let (admin, now_ms) = (self.config.is_admin(&name), self.now_ms());
+        let admin = self.config.is_admin(&name);
+        let now_ms = self.now_ms();
         let mut info = self.read_blocking(move |view| Ok(user::describe(view, name, now_ms)?)).await?;
         self.key_uses.complete(&mut info);
         Ok(reply(Op::User(om::UserInfo { admin, external_groups, ..info })))
@@ -79,7 +81,8 @@ impl<L: Log> Om<L> {
         request: om::ExplainAccess,
     ) -> Result<Bytes, Error> {
         let om::ExplainAccess { user, action, bucket, key, address, encrypted, mut groups } = request;
-        let (identity, is_self) = (context.identity, require_self_or_admin(context, &user)?);
+        let identity = context.identity;
+        let is_self = require_self_or_admin(context, &user)?;
         let user = if user.is_empty() { user } else { check_identity_name(user, "user")? };
         let action = parse_action(&action)?;
         let parsed = Some(address).filter(|text| !text.is_empty()).map(|text| text.parse::<IpAddr>()).transpose();
@@ -94,9 +97,12 @@ impl<L: Log> Om<L> {
             groups.into_iter().map(|group| super::check_external_name(group, "group")).collect::<Result<_, _>>()?;
         groups.extend(identity.asserted_groups.iter().filter(|_| is_self).cloned());
         let groups = if user.is_empty() { groups } else { self.external_groups(&user, &groups).await? };
-        let (is_admin, is_for_admin) = (!user.is_empty() && self.config.is_admin(&user), identity.admin);
-        let (own_address, is_own_encrypted) = (identity.origin.address, identity.is_encrypted);
-        let (settings, now_ms) = (self.config.settings(), self.env.clock.now_ms());
+        let is_admin = !user.is_empty() && self.config.is_admin(&user);
+        let is_for_admin = identity.admin;
+        let own_address = identity.origin.address;
+        let is_own_encrypted = identity.is_encrypted;
+        let settings = self.config.settings();
+        let now_ms = self.env.clock.now_ms();
         let superuser_group = self.config.superuser_group.clone();
         let tenancies = self.authorizer.tenancies.detached();
         let explanation = self.read_blocking(move |view| {
@@ -145,7 +151,8 @@ impl<L: Log> Om<L> {
                 let text = "only users who may read the bucket's policy can test another client address";
                 return Err(denied(text.to_owned()).into());
             }
-            let (address, encrypted) = (address.or(own_address), encrypted.unwrap_or(is_own_encrypted));
+            let address = address.or(own_address);
+            let encrypted = encrypted.unwrap_or(is_own_encrypted);
             let mut explanation = probe(address, encrypted).explain()?;
             explanation.statements.retain(|statement| shows_bucket_policy || !statement.policy.is_empty());
             let address = address.map(|address| address.to_canonical().to_string()).unwrap_or_default();

@@ -107,7 +107,9 @@ impl<L: Log> Om<L> {
     }
 
     fn has_workers(&self) -> bool {
-        let (term, now, mut last_seen) = (self.log.state().term, self.env.clock.boot(), self.workers.last_seen.lock());
+        let term = self.log.state().term;
+        let now = self.env.clock.boot();
+        let mut last_seen = self.workers.last_seen.lock();
         last_seen.take_if(|(seen_in, _)| *seen_in != term);
         now.saturating_sub(last_seen.get_or_insert((term, now)).1) < WORKER_TIMEOUT
     }
@@ -120,7 +122,8 @@ impl<L: Log> Om<L> {
     /// Returns whether the work must pause. It continues on a full disk, because it may move blocks off that disk, but
     /// it must not cause the reserve to be released, which deletes need.
     pub(crate) async fn lacks_space_for_work(&self) -> Result<bool, Error> {
-        let (disk, data) = (self.env.disk.clone(), self.config.data.clone());
+        let disk = self.env.disk.clone();
+        let data = self.config.data.clone();
         // The group logs the error if the free space is unknown.
         let space = self.read_blocking(move |_| Ok(disk.space(&data).ok())).await?;
         Ok(space.is_some_and(|space| space.available < self.config.disk_reserve.get()))
@@ -170,9 +173,11 @@ impl<L: Log> Om<L> {
     }
 
     async fn bucket_work(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
-        let (bucket, time) = (address.clone(), self.work_time());
+        let bucket = address.clone();
+        let time = self.work_time();
         let read = self.read_blocking(move |view| {
-            let (work, row) = (progress::of_bucket(view, &bucket, time)?, find_bucket(view, &bucket)?);
+            let work = progress::of_bucket(view, &bucket, time)?;
+            let row = find_bucket(view, &bucket)?;
             Ok((om::BucketWork { is_pinned: Holds::read(view)?.keep_bucket(&row), ..work }, row))
         });
         let (mut work, bucket) = read.await?;
@@ -260,9 +265,11 @@ impl<L: Log> Om<L> {
         let mut offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
         leases.next_bucket = offer.next_bucket;
         let in_flight = leases.rows.values().map(|lease| lease.length).sum();
-        let (holder, expires) = (context.identity.client, self.env.clock.boot() + LEASE);
+        let holder = context.identity.client;
+        let expires = self.env.clock.boot() + LEASE;
         for (id, item) in offer.items.iter().filter_map(|item| Some((item.id.as_ref()?, item))) {
-            let (replication, length) = (Some(item.replication.parse()?), item.length);
+            let replication = Some(item.replication.parse()?);
+            let length = item.length;
             leases.rows.insert(id.row.clone(), Lease { holder, expires, replication, length });
         }
         drop(leases);
@@ -280,7 +287,8 @@ impl<L: Log> Om<L> {
     /// may use the reserve, while more of it is left than waits for deletion. `in_flight` is the length of the objects
     /// that were already leased.
     async fn refuse_without_space(&self, offer: &mut Offer, mut in_flight: u64) -> Result<Vec<om::WorkResult>, Error> {
-        let (mut tolerances, mut refused) = (BTreeMap::new(), Vec::new());
+        let mut tolerances = BTreeMap::new();
+        let mut refused = Vec::new();
         for item in std::mem::take(&mut offer.items) {
             let replication: Replication = item.replication.parse()?;
             let tolerance = match tolerances.entry(replication) {
@@ -288,7 +296,8 @@ impl<L: Log> Om<L> {
                 Entry::Vacant(slot) => slot.insert(self.write_tolerance(replication).await),
             };
             let is_in = |rows: &BTreeSet<Bytes>| item.id.as_ref().is_some_and(|id| rows.contains(&id.row));
-            let (is_shrinking, is_held) = (is_in(&offer.shrinking), is_in(&offer.held));
+            let is_shrinking = is_in(&offer.shrinking);
+            let is_held = is_in(&offer.held);
             let free = |found: &WriteTolerance| match is_shrinking {
                 true => found.usable_free.saturating_sub(offer.deleting_bytes).max(free_beyond_reserve(found)),
                 false => free_beyond_reserve(found),
@@ -331,11 +340,15 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn lookup_work(&self, context: &Context<'_>, request: om::LookupWork) -> Result<Bytes, Error> {
         let id = request.id.ok_or_else(|| Error::invalid("the request names no work item"))?;
-        let (holder, settings, time) = (context.identity.client, self.config.settings(), self.work_time());
+        let holder = context.identity.client;
+        let settings = self.config.settings();
+        let time = self.work_time();
         let read = self.read_blocking(move |view| {
             let (details, replication) = queue::lookup(view, &id, time.expiry_ms)?;
             // A copy that would exceed a quota fails here, before the worker has read anything.
-            let (generation, blocks, grants) = (details.info.generation, Vec::new(), Vec::new());
+            let generation = details.info.generation;
+            let blocks = Vec::new();
+            let grants = Vec::new();
             let commit = WorkCommand::Rewrite(RewriteWork { holder, id, generation, replication, blocks, grants });
             let uncached = NamespaceView::uncached(view);
             check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), Command::Work(commit).into())?;
@@ -406,7 +419,8 @@ impl<L: Log> Om<L> {
         }
         let mut obsolete = Vec::new();
         for (exists, id) in renewals {
-            let (expires, has_space) = (now + LEASE, leases.rows.len() < LEASES_MAX);
+            let expires = now + LEASE;
+            let has_space = leases.rows.len() < LEASES_MAX;
             match leases.rows.get_mut(&id.row) {
                 Some(lease) if exists && lease.holder == holder => lease.expires = expires,
                 None if exists && has_space => {

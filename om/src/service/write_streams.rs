@@ -150,7 +150,8 @@ impl<L: Log> Om<L> {
         if must_search {
             self.queue_orphans(now).await.inspect_err(|_| self.streams().is_searched = false)?;
         }
-        let (view, mut due) = (self.log.view(), Vec::new());
+        let view = self.log.view();
+        let mut due = Vec::new();
         let mut streams = self.streams();
         let mut ready = Vec::from_iter(streams.recoveries.iter_mut().filter(|(_, it)| it.next_attempt <= now));
         ready.sort_by_key(|(_, recovery)| recovery.waiters.is_empty());
@@ -185,7 +186,8 @@ impl<L: Log> Om<L> {
         command: Command,
     ) -> Result<(), Error> {
         self.log.read_barrier().await?;
-        let (address, name) = (address.clone(), path.clone());
+        let address = address.clone();
+        let name = path.clone();
         let read = self.read_blocking(move |view| match stream::at_path(view, &address, &name) {
             // The command itself reports a missing bucket or an invalid path.
             Err(CoreError::Rejected(_)) => Ok(None),

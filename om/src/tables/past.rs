@@ -66,7 +66,8 @@ impl PastRow {
                 let mut shared = row.clone();
                 let slices = shared.remove_last_blocks(self.replaced_slices as usize)?;
                 let length = row.length - shared.length;
-                let (generation, replication) = (row.generation, row.replication);
+                let generation = row.generation;
+                let replication = row.replication;
                 Ok(Some(KeyRow { generation, length, slices, replication, ..KeyRow::default() }))
             }
             _ => Ok(None),

@@ -164,7 +164,8 @@ impl UsageRow {
     /// Like [`Self::of`], but also counts a key in the histogram.
     pub fn with_size(row: &KeyRow) -> Self {
         let mut usage = Self::of(row);
-        let (class, keys) = (SIZE_CLASSES.partition_point(|min| *min <= usage.bytes) - 1, usage.keys);
+        let class = SIZE_CLASSES.partition_point(|min| *min <= usage.bytes) - 1;
+        let keys = usage.keys;
         *usage.sizes_mut()[class] = keys;
         usage
     }

@@ -20,7 +20,8 @@ impl<'a> ClaimedKey<'a> {
         let without_scope = |credential: &'a str| credential.split('/').next();
         let mut found = Self::default();
         for (name, value) in fields {
-            let (is, text) = (|wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes()), str::from_utf8(value).ok());
+            let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
+            let text = str::from_utf8(value).ok();
             if is("x-amz-security-token") {
                 found.token = Some(value);
             } else if is("x-amz-credential") {

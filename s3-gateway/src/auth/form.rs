@@ -50,7 +50,8 @@ impl Authenticator {
         let identity = match (field("x-amz-algorithm"), field("awsaccesskeyid")) {
             (Some(_), Some(_)) => return Err(super::multiple_mechanisms_error()),
             (Some("AWS4-HMAC-SHA256"), None) => {
-                let (credential, date) = (required_field("x-amz-credential")?, required_field("x-amz-date")?);
+                let credential = required_field("x-amz-credential")?;
+                let date = required_field("x-amz-date")?;
                 let signature = required_field("x-amz-signature")?;
                 let invalid = |name, value: &str| {
                     S3Error::invalid_argument(name, value.as_bytes(), "the form field has an invalid value")
@@ -77,7 +78,8 @@ impl Authenticator {
                 ));
             }
             (None, _) => {
-                let (access_key, signature) = (required_field("awsaccesskeyid")?, required_field("signature")?);
+                let access_key = required_field("awsaccesskeyid")?;
+                let signature = required_field("signature")?;
                 let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
                 let signature = STANDARD.decode(signature).map_err(|_| S3Code::SignatureDoesNotMatch)?;
                 let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret().bytes());

@@ -152,7 +152,8 @@ impl VerifiedIdentity {
     /// Returns the identity for a bucket in another volume. The user's policies and tenant allow nothing there.
     pub fn in_volume(&self, volume: &str) -> Self {
         let mut account = Account::new(&self.account.user, self.account.is_admin);
-        (account.volume, account.is_strict) = (volume.into(), self.account.is_strict);
+        account.volume = volume.into();
+        account.is_strict = self.account.is_strict;
         Self { account: Arc::new(account), home: Some(self.account.clone()), ..self.clone() }
     }
 

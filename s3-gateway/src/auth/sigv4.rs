@@ -114,7 +114,9 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
         }
         return Err(S3Error::invalid_argument("Authorization", value, "unsupported authorization type"));
     };
-    let (mut scope, mut signed_headers, mut signature) = (None, None, None);
+    let mut scope = None;
+    let mut signed_headers = None;
+    let mut signature = None;
     for field in fields {
         let slot_and_value = match field {
             Some(("Credential", value)) => (&mut scope, value),

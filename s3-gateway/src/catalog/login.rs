@@ -85,7 +85,8 @@ pub(super) async fn issue_token<B>(
     // The grant type is ignored, because Java sends the secret with a token exchange when its token has expired.
     let (key, secret) = pair.ok_or_else(|| refused("the credential must be ACCESS_KEY:SECRET"))?;
     let sent = Credentials { access_key: key.to_owned(), secret_key: secret.to_owned(), token: String::new() };
-    let (authenticator, now_ms) = (&gateway.authenticator, gateway.env.clock.now_ms());
+    let authenticator = &gateway.authenticator;
+    let now_ms = gateway.env.clock.now_ms();
     let user = authenticator.authenticate_secret(sent, head.client, now_ms).await?;
     let session = authenticator.create_session(&user, claims(now_ms, 2 * LIFETIME_MS), &*gateway.env.rng).await?;
     audit_session(user.identity.user(), "IcebergLogin", &session, request_id, peer.client);
@@ -107,7 +108,8 @@ impl Caller {
         }
         let below = |root: &str| Vec::from_iter(paths.iter().map(|path| format!("{root}{path}/*")));
         let actions = ["GetObject", "PutObject", "DeleteObject", "AbortMultipartUpload", "ListMultipartUploadParts"];
-        let (actions, arn) = (actions.map(|name| format!("s3:{name}")), format!("arn:aws:s3:::{bucket}"));
+        let actions = actions.map(|name| format!("s3:{name}"));
+        let arn = format!("arn:aws:s3:::{bucket}");
         let listed = json!({ "StringLike": { "s3:prefix": below("") } });
         let policy = json!({ "Statement": [
             { "Effect": "Allow", "Action": actions, "Resource": below(&format!("{arn}/")) },

@@ -105,7 +105,8 @@ impl<B: Backend> Exchange<'_, B> {
             Some(user) => user,
             None => login::by_signature(gateway, head, &body).await.map_err(unauthenticated)?,
         };
-        (self.user, self.op) = (user.identity.user().clone(), "IcebergRequest");
+        self.user = user.identity.user().clone();
+        self.op = "IcebergRequest";
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_owned();
         // Java does not send the header by default.
         let delegation = headers.get("x-iceberg-access-delegation").and_then(|value| value.to_str().ok());

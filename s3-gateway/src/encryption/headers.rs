@@ -90,7 +90,9 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a 
 /// Parses and verifies the SSE-C headers, whose names start with `prefix` in place of `x-amz-`.
 fn parse_customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKey>> {
     let get = |name: &str| single_header(headers, &name.replacen("x-amz-", prefix, 1));
-    let (algorithm, key, digest) = (get(CUSTOMER_ALGORITHM)?, get(CUSTOMER_KEY)?, get(CUSTOMER_KEY_MD5)?);
+    let algorithm = get(CUSTOMER_ALGORITHM)?;
+    let key = get(CUSTOMER_KEY)?;
+    let digest = get(CUSTOMER_KEY_MD5)?;
     if (algorithm, key, digest) == (None, None, None) {
         return Ok(None);
     }
@@ -123,8 +125,9 @@ pub(crate) fn has_customer_key(headers: &HeaderMap) -> bool {
 /// `InvalidArgument` or `InvalidEncryptionAlgorithmError` if the headers are invalid or contradict each other.
 /// `NotImplemented` if the algorithm is not supported.
 pub(crate) fn requested_encryption(headers: &HeaderMap) -> S3Result<Option<EncryptionMode>> {
-    let (algorithm, key, context) =
-        (single_header(headers, ALGORITHM)?, single_header(headers, KMS_KEY)?, single_header(headers, CONTEXT)?);
+    let algorithm = single_header(headers, ALGORITHM)?;
+    let key = single_header(headers, KMS_KEY)?;
+    let context = single_header(headers, CONTEXT)?;
     match (algorithm, parse_customer_key(headers, "x-amz-")?) {
         (None, None) if key.is_some() || context.is_some() => Err(S3Error::new(
             S3Code::InvalidArgument,

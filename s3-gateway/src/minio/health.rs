@@ -81,7 +81,8 @@ impl<T: Copy + Send + 'static> Probe<T> {
         if ended.is_some_and(|at| clock.boot().saturating_sub(at) < TTL) {
             return;
         }
-        let (result, probing) = (self.result.clone(), probe(self.latest()));
+        let result = self.result.clone();
+        let probing = probe(self.latest());
         let task = tokio::spawn(async move {
             let found = probing.await;
             *result.lock() = found;
@@ -125,7 +126,8 @@ impl Check {
 
     /// Returns the response, or `None` if the request is for an object.
     pub async fn respond<B: Backend>(self, gateway: &Gateway<B>) -> Option<Response> {
-        let (Health { lookup, service }, clock) = (&gateway.health, &gateway.env.clock);
+        let Health { lookup, service } = &gateway.health;
+        let clock = &gateway.env.clock;
         let refreshing = lookup.refresh(clock.clone(), |latest| look_up(gateway.client.clone(), latest));
         if self != Self::Live {
             refreshing.await;

@@ -207,7 +207,8 @@ impl<B: Backend> Gateway<B> {
         let bucket = self.fresh_bucket(&request).await?;
         let object = self.target_object(&request)?;
         let version = version_of(&request.query)?.to_owned();
-        let (address, key) = (Some(object.address()), object.key.clone());
+        let address = Some(object.address());
+        let key = object.key.clone();
         let set = om::SetS3Acl { bucket: address, key, version: version.clone(), ..Default::default() };
         let om::KeyInfo { owner, generation, .. } =
             match self.stat_as(&request, request.admission, &object, &version).await {

@@ -137,9 +137,11 @@ impl<B: Backend> Gateway<B> {
         let commit = object.planned_commit(&meta.replication, None, origin);
         let body = &mut request.body;
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
-        let (length, tags) = (info.length + stored.length, meta.tags.clone());
+        let length = info.length + stored.length;
+        let tags = meta.tags.clone();
         meta.checksum = Some(stored.digests.checksum.to_om()).filter(|_| !found.is_inline);
-        (meta.etag_md5, meta.etag_parts) = (Bytes::new(), 0);
+        meta.etag_md5 = Bytes::new();
+        meta.etag_parts = 0;
         let checksum = stored.client_checksum.unwrap_or(stored.digests.checksum).to_om();
         let committed = self.commit(&object, &write_bucket, stored.written, meta, Some(conditions), origin).await;
         let committed = finish_upload(stored.upload, committed).map_err(map_write_conflict)?;

@@ -144,7 +144,8 @@ impl<B: Backend> Gateway<B> {
             is_present: present_tags.is_some(),
         };
         let existing_tags = present_tags.or(meta.map(|meta| &meta.tags));
-        let (now_ms, region) = (self.env.clock.now_ms(), &*self.config.region);
+        let now_ms = self.env.clock.now_ms();
+        let region = &*self.config.region;
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         let mut evaluator = evaluator(request, bucket, action);
         // A paired cluster defines the users and policies of its replica, and has already applied them to the original.
@@ -309,7 +310,8 @@ impl<B: Backend> Gateway<B> {
         let is_update = matches!(request.op, Op::PutObjectTagging | Op::PutObjectRetention | Op::PutObjectLegalHold);
         let mut is_allowed = request.extras.replica.is_some();
         if is_upload || is_update {
-            let (bucket, key) = (self.bucket(request, request.bucket()?.as_str()).await?, request.key()?.as_bytes());
+            let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+            let key = request.key()?.as_bytes();
             is_allowed =
                 self.authorize_key(request, &bucket, Action::ReplicateObject, (key, ""))? == Admission::ByS3Rules;
         }
@@ -419,7 +421,8 @@ impl<B: Backend> Gateway<B> {
         if info.meta.as_ref().is_none_or(|meta| meta.tags.is_empty() && meta.lock.is_none()) {
             return Ok(());
         }
-        let (bucket, version) = (self.bucket(request, &object.bucket).await?, version_of(&request.query)?);
+        let bucket = self.bucket(request, &object.bucket).await?;
+        let version = version_of(&request.query)?;
         for (name, op) in [
             (TAGGING_COUNT, Op::GetObjectTagging),
             (LOCK_MODE, Op::GetObjectRetention),
@@ -543,7 +546,8 @@ impl<B: Backend> Gateway<B> {
     async fn authorize_request_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         if depends_on_object(request, bucket, action) {
             // These actions change the object, which native ACLs can allow without allowing a read.
-            let (object, version) = (self.target_object(request)?, version_of(&request.query)?);
+            let object = self.target_object(request)?;
+            let version = version_of(&request.query)?;
             let admission = match self.stat_as(request, Admission::ByS3Rules, &object, version).await {
                 Ok(info) => self.authorize_row(request, bucket, action, &object, (&info, version))?,
                 Err(error) if is_missing(&error) => {
@@ -583,7 +587,8 @@ impl<B: Backend> Gateway<B> {
             // A repeated completion finds the object in place of its upload.
             None if request.op == Op::CompleteMultipartUpload => {
                 let object = self.target_object(request)?;
-                let (bucket, key) = (Some(object.address()), object.key);
+                let bucket = Some(object.address());
+                let key = object.key;
                 let lookup = om::LookupKey { bucket, key, omit_keys: true, only_range: true, ..Default::default() };
                 let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
                 match self.client.lookup_key(&ctx, lookup).await {
@@ -725,7 +730,9 @@ impl<B: Backend> Gateway<B> {
         object: &ObjectRef,
         version: &str,
     ) -> Result<om::KeyInfo, Error> {
-        let (bucket, key, version) = (Some(object.address()), object.key.clone(), version.to_owned());
+        let bucket = Some(object.address());
+        let key = object.key.clone();
+        let version = version.to_owned();
         let lookup = om::LookupKey { bucket, key, version, omit_keys: true, only_range: true, ..Default::default() };
         let found = self.client.lookup_key(&self.ctx_with(request, admission), lookup).await?;
         found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))

@@ -55,7 +55,8 @@ impl<B: Backend> Gateway<B> {
         };
         let other_region = query.bytes("bucket-region").is_some_and(|region| region != self.config.region.as_bytes());
         let ctx = self.ctx(&request);
-        let (user, account) = (ctx.user.as_deref().unwrap_or_default(), request.identity.account());
+        let user = ctx.user.as_deref().unwrap_or_default();
+        let account = request.identity.account();
         // Admins and users with identity policies see all buckets of their account, not only their own.
         let lists_whole_account = account.policies.is_some() || account.is_tenant_admin || account.lists_all_buckets;
         let mut buckets: Vec<om::BucketInfo> = Vec::new();
@@ -106,7 +107,8 @@ impl<B: Backend> Gateway<B> {
     /// Creates a bucket.
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
         let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        let (mut constraint, mut tags) = (String::new(), HashMap::new());
+        let mut constraint = String::new();
+        let mut tags = HashMap::new();
         if !document.is_empty() {
             let root = parse(&document, "CreateBucketConfiguration")?;
             for name in ["Location", "Bucket"] {
@@ -132,7 +134,8 @@ impl<B: Backend> Gateway<B> {
         if !tags.is_empty() {
             self.authorize_without_bucket(&request, Action::TagResource)?;
         }
-        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
+        let ctx = self.ctx(&request);
+        let address = request.bucket_address()?;
         let object_lock = request.headers.get("x-amz-bucket-object-lock-enabled");
         let object_lock = object_lock.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
         let create = om::CreateBucket {
@@ -229,7 +232,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Deletes an empty bucket.
     pub(super) async fn delete_bucket(&self, request: Request) -> S3Result<Response> {
-        let (ctx, address) = (self.ctx_with_session(&request), request.bucket_address()?);
+        let ctx = self.ctx_with_session(&request);
+        let address = request.bucket_address()?;
         let delete = om::DeleteBucket { address: Some(address.clone()) };
         self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
         match self.client.delete_bucket(&ctx, delete.clone()).await {

@@ -211,7 +211,8 @@ impl BucketCache {
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
     {
-        let (now, key) = (self.clock.boot(), cache_key(volume, name));
+        let now = self.clock.boot();
+        let key = cache_key(volume, name);
         if self.state.lock().absent.get(&*key).is_some_and(|seen| now.saturating_sub(*seen) < TTL) {
             return Err(Error::new(ErrorCode::BucketNotFound, "no such bucket"));
         }

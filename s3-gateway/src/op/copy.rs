@@ -284,7 +284,8 @@ impl<B: Backend> Gateway<B> {
         put_expiration(&mut early_headers, &bucket, &destination.key, length, &tags, self.env.clock.now_ms());
         // The early response or the commit sets this, whichever comes first, so both use the same version ID.
         let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
-        let (gateway, version) = (self.clone(), assigned_version.clone());
+        let gateway = self.clone();
+        let version = assigned_version.clone();
         let work = async move {
             let commit = destination.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
             let key = lock.as_ref();

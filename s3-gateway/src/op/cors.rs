@@ -49,7 +49,8 @@ impl CrossOrigin {
 
     /// Returns the first rule that allows the request, and the origin pattern in that rule that matched.
     fn matching_rule<'r>(&self, cors: &'r om::Cors) -> Option<(&'r Rule, &'r str)> {
-        let (origin, method) = (self.origin.to_str().ok()?, self.method.to_str().ok()?);
+        let origin = self.origin.to_str().ok()?;
+        let method = self.method.to_str().ok()?;
         let headers = self.headers.as_ref().map_or(Ok(""), HeaderValue::to_str).ok()?.to_ascii_lowercase();
         let headers = || headers.split(',').map(str::trim).filter(|name| !name.is_empty());
         cors.rules.iter().find_map(|rule| {
@@ -191,7 +192,8 @@ impl<B: Backend> Gateway<B> {
         volume: &str,
         bucket: &BucketName,
     ) -> S3Result<Arc<Bucket>> {
-        let (ctx, name) = (CallContext::new(id.clone(), None, self.timeout()), bucket.as_str());
+        let ctx = CallContext::new(id.clone(), None, self.timeout());
+        let name = bucket.as_str();
         Ok(self.buckets.get_anonymous(volume, name, |revision| self.fetch_bucket(&ctx, volume, name, revision)).await?)
     }
 

@@ -51,7 +51,8 @@ impl DeleteConditions {
         let invalid = |name: &str, value: &str| {
             S3Error::invalid_argument(name, value.as_bytes(), "the value of the condition is malformed")
         };
-        let (modified, size) = (IF_MATCH_TIME, IF_MATCH_SIZE);
+        let modified = IF_MATCH_TIME;
+        let size = IF_MATCH_SIZE;
         Ok(Self {
             etag: strict_text(headers, header::IF_MATCH.as_str())?.map(|etag| etag.trim().to_owned()),
             modified_ms: match strict_text(headers, modified)? {

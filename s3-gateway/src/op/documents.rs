@@ -79,7 +79,8 @@ pub fn parse_cors(json: &str) -> Result<om::Cors> {
 /// # Errors
 /// `InvalidArgument` if PutBucketEncryption would refuse the document.
 pub fn parse_encryption(json: &str) -> Result<om::DefaultEncryption> {
-    let (root, length_max) = ("ServerSideEncryptionConfiguration", bucket_encryption::CONFIGURATION_MAX);
+    let root = "ServerSideEncryptionConfiguration";
+    let length_max = bucket_encryption::CONFIGURATION_MAX;
     parse_as_xml(root, read(json, root, "Rules")?, length_max, bucket_encryption::parse_configuration)
 }
 
@@ -97,7 +98,8 @@ pub fn parse_object_lock(json: &str) -> Result<om::BucketLock> {
 /// # Errors
 /// `InvalidArgument` if PutBucketReplication would refuse the document without asking the OM.
 pub fn parse_site_rules(json: &str) -> Result<om::SiteRules> {
-    let (root, length_max) = (site_rules::ROOT, site_rules::CONFIGURATION_MAX);
+    let root = site_rules::ROOT;
+    let length_max = site_rules::CONFIGURATION_MAX;
     parse_as_xml(root, read(json, root, "Rules")?, length_max, site_rules::parse_configuration)
 }
 
@@ -107,7 +109,8 @@ pub fn parse_site_rules(json: &str) -> Result<om::SiteRules> {
 /// # Errors
 /// `InvalidArgument` if PutBucketNotificationConfiguration would refuse the document without asking the OM.
 pub fn parse_notification(json: &str) -> Result<Option<om::Notification>> {
-    let (root, length_max) = (notification::ROOT, notification::CONFIGURATION_MAX);
+    let root = notification::ROOT;
+    let length_max = notification::CONFIGURATION_MAX;
     let mut fields = read(json, root, "QueueConfigurations")?;
     rename_notification_fields(&mut fields);
     let rules = fields.values_mut().filter_map(Value::as_array_mut).flatten();

@@ -54,8 +54,11 @@ pub(super) fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::L
 }
 
 fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
-    let (expire, noncurrent, abort) = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload");
-    let (transition, noncurrent_transition) = ("Transition", "NoncurrentVersionTransition");
+    let expire = "Expiration";
+    let noncurrent = "NoncurrentVersionExpiration";
+    let abort = "AbortIncompleteMultipartUpload";
+    let transition = "Transition";
+    let noncurrent_transition = "NoncurrentVersionTransition";
     element.allow_only(&[
         "ID",
         "Status",
@@ -108,7 +111,8 @@ fn parse_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     let conditions = and.unwrap_or(filter);
     conditions.allow_only(&allowed_elements[1..])?;
     let prefix = conditions.get("Prefix")?;
-    (rule.has_prefix, rule.has_and) = (Some(prefix.is_some()), Some(and.is_some()));
+    rule.has_prefix = Some(prefix.is_some());
+    rule.has_and = Some(and.is_some());
     rule.prefix = prefix.unwrap_or_default().to_owned();
     rule.larger_than = conditions.number("ObjectSizeGreaterThan")?;
     rule.smaller_than = conditions.number("ObjectSizeLessThan")?;

@@ -209,7 +209,8 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn list(&self, request: &Request, parameters: ListParams) -> S3Result<Response> {
-        let (ctx, address) = (self.ctx(request), request.bucket_address()?);
+        let ctx = self.ctx(request);
+        let address = request.bucket_address()?;
         let page = match parameters.request(address.clone()) {
             Some(list) => self.client.list_keys(&ctx, list).await?,
             None => {

@@ -84,10 +84,13 @@ impl<B: Backend> Gateway<B> {
         let get = |name: &str| query.text(name).map(Option::unwrap_or_default);
         let limit = page::limit(query, "max-uploads")?;
         let url_encode = page::url_encoded(query)?;
-        let (prefix, delimiter, key_marker) = (get("prefix")?, get("delimiter")?, get("key-marker")?);
+        let prefix = get("prefix")?;
+        let delimiter = get("delimiter")?;
+        let key_marker = get("key-marker")?;
         // S3 ignores `upload-id-marker` unless `key-marker` is also set.
         let upload_marker = if key_marker.is_empty() { "" } else { get("upload-id-marker")? };
-        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
+        let ctx = self.ctx(&request);
+        let address = request.bucket_address()?;
         let page = if limit == 0 {
             self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
             om::UploadList::default()

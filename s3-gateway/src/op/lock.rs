@@ -107,7 +107,8 @@ impl<B: Backend> Gateway<B> {
     async fn set_lock(&self, mut request: Request, retention: bool, lock: om::Lock) -> S3Result<Response> {
         set_lock_headers(&mut request.headers, &lock);
         self.authorize_after_body(&mut request).await?;
-        let (object, version) = (self.target_object(&request)?, version_of(&request.query)?);
+        let object = self.target_object(&request)?;
+        let version = version_of(&request.query)?;
         let set = om::SetLock {
             bucket: Some(object.address()),
             key: object.key.clone(),

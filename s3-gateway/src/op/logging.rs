@@ -47,7 +47,8 @@ pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>>
     if enabled.child("TargetGrants")?.is_some_and(|grants| grants.count() != 0) {
         return Err(S3Error::not_implemented("TargetGrants (use a policy on the target bucket instead)"));
     }
-    let (bucket, prefix) = (enabled.require("TargetBucket")?.to_owned(), enabled.require("TargetPrefix")?.to_owned());
+    let bucket = enabled.require("TargetBucket")?.to_owned();
+    let prefix = enabled.require("TargetPrefix")?.to_owned();
     let key_format = enabled.child("TargetObjectKeyFormat")?;
     let simple_prefix = key_format.is_some_and(|format| format.all("SimplePrefix").next().is_some());
     let partition = match key_format {
@@ -139,7 +140,8 @@ impl<B: Backend> Gateway<B> {
         };
         self.report_delivery(&batch, error.to_string()).await;
         let will_retry = self.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
-        let (bucket, to) = (&batch.bucket, &batch.destination.bucket);
+        let bucket = &batch.bucket;
+        let to = &batch.destination.bucket;
         tracing::warn!(%error, bucket, to, will_retry, "failed to deliver an access log");
         if will_retry { self.access_log.requeue(batch) } else { self.access_log.discard(&batch) }
     }

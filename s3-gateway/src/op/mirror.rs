@@ -80,7 +80,8 @@ impl<B: Backend> Gateway<B> {
             || S3Error::invalid_argument(MIRROR_STEP, claimed.as_bytes(), "it does not describe a valid step");
         let length =
             claimed.split('-').next().and_then(|text| text.parse().ok()).filter(|length| *length <= MESSAGE_MAX);
-        let (length, mut rest) = (length.ok_or_else(invalid)?, Bytes::new());
+        let length = length.ok_or_else(invalid)?;
+        let mut rest = Bytes::new();
         let reservation = self.memory.reserve(length as u64).await?;
         let message = read_exactly(&mut request.body, &mut rest, length).await?;
         if describe_step(&message) != claimed {
@@ -91,7 +92,8 @@ impl<B: Backend> Gateway<B> {
         if address.volume.is_empty() && !address.is_cluster() {
             address.volume = request.volume().to_string();
         }
-        let (ctx, mut _hold) = (self.ctx_with(&request, self.authorize_step(&request, &address).await), None);
+        let ctx = self.ctx_with(&request, self.authorize_step(&request, &address).await);
+        let mut _hold = None;
         let bucket = Some(address);
         let describe = om::ApplyMirror { bucket: bucket.clone(), ..Default::default() };
         let mut reply = self.client.apply_mirror(&ctx, describe).await?;
@@ -182,11 +184,13 @@ impl<B: Backend> Gateway<B> {
         file: &om::MirrorEntry,
         data: Data<'_>,
     ) -> S3Result<(om::CommitKey, Hold)> {
-        let (bucket, key) = (self.bucket_at(ctx, &address).await?, self.file_key(ctx, &address, file).await?);
+        let bucket = self.bucket_at(ctx, &address).await?;
+        let key = self.file_key(ctx, &address, file).await?;
         let (written, salt) = self.store_data(ctx, &bucket, key.as_ref(), file.length, data).await?;
         let overhead = written.length - file.length;
         let encryption = key.map(|key| om::Encryption { salt, overhead, ..key.encryption.clone() });
-        let (bucket, meta) = (Some(address), Some(om::ObjectMeta { encryption, ..Default::default() }));
+        let bucket = Some(address);
+        let meta = Some(om::ObjectMeta { encryption, ..Default::default() });
         Ok(written.into_commit(om::CommitKey { bucket, key: file.path.clone(), meta, ..Default::default() }))
     }
 
@@ -221,7 +225,8 @@ impl<B: Backend> Gateway<B> {
         self.client.await_placement(ctx, bucket, Some(length)).await?;
         let mut flow = self.memory.flow(length.min(self.write_window())).await?;
         let (mut writer, salt) = self.open_writer(ctx, bucket, Some(length), key)?;
-        let (mut left, mut crc) = (length, 0);
+        let mut left = length;
+        let mut crc = 0;
         body.allow_any_rate();
         while left != 0 {
             writer.set_narrow(flow.is_narrow()).await?;
@@ -231,7 +236,8 @@ impl<B: Backend> Gateway<B> {
                 flow.received(rest.len());
             }
             let chunk = rest.split_to(left.min(rest.len() as u64) as usize);
-            (left, crc) = (left - chunk.len() as u64, crc32c_combine(crc, crc32c(&chunk), chunk.len() as u64));
+            left -= chunk.len() as u64;
+            crc = crc32c_combine(crc, crc32c(&chunk), chunk.len() as u64);
             writer.write(chunk).await?;
         }
         if read_exactly(body, &mut rest, 4).await?[..] != crc.to_be_bytes() {

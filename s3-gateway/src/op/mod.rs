@@ -243,7 +243,8 @@ impl ObjectRef {
         origin: Origin,
     ) -> om::authorize::Op {
         let meta = Some(om::ObjectMeta { replication: replication.to_owned(), ..Default::default() });
-        let (bucket, key) = (Some(self.address()), self.key.clone());
+        let bucket = Some(self.address());
+        let key = self.key.clone();
         om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, conditions, ..origin.to_commit() })
     }
 }
@@ -271,7 +272,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns a reference to the request's target object.
     fn target_object(&self, request: &Request) -> S3Result<ObjectRef> {
-        let (bucket, key) = (request.bucket()?.as_str().to_owned(), request.key()?.to_shared());
+        let bucket = request.bucket()?.as_str().to_owned();
+        let key = request.key()?.to_shared();
         let volume = request.volume().clone();
         Ok(ObjectRef { ctx: self.ctx(request), admission: request.admission, volume, bucket, key })
     }
@@ -289,7 +291,8 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `NoSuchBucket`, or an error from the call to the OM.
     async fn bucket(&self, request: &Request, name: &str) -> S3Result<Arc<Bucket>> {
-        let (ctx, volume) = (request.call_context(Admission::None, self.timeout()), request.volume());
+        let ctx = request.call_context(Admission::None, self.timeout());
+        let volume = request.volume();
         let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
         Ok(match request.identity.user().is_empty() {
             true => self.buckets.get_anonymous(volume, name, fetch).await?,
@@ -429,7 +432,8 @@ pub(crate) async fn serve<B: Backend>(
     request: Request,
     form_volume: &mut Option<Arc<str>>,
 ) -> S3Result<Response> {
-    let (details, is_replica_write) = (ErrorDetails::of(&request), replica::is_requested(&request));
+    let details = ErrorDetails::of(&request);
+    let is_replica_write = replica::is_requested(&request);
     // The future of all operations is large. Unboxed, each caller would copy it on the stack, which an unoptimized
     // build overflows.
     let response = boxed(|| dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))?;

@@ -52,7 +52,8 @@ fn requested_kind(headers: &HeaderMap) -> S3Result<Option<ChecksumKind>> {
     let composite = composite.unwrap_or(algorithm != Algorithm::Crc64Nvme);
     let is_supported = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
     if !is_supported {
-        let (kind, name) = (checksum_type(composite), algorithm.name());
+        let kind = checksum_type(composite);
+        let name = algorithm.name();
         return invalid(format!("the checksum type {kind} cannot be used with {name}"));
     }
     Ok(Some(ChecksumKind { algorithm, composite }))
@@ -71,7 +72,9 @@ fn is_composite_requested(headers: &HeaderMap) -> S3Result<Option<bool>> {
 /// Returns the commit of a request's part, without its data.
 fn planned_part(request: &Request, object: &ObjectRef) -> S3Result<om::CommitPart> {
     let part = object::part_number(request.query.bytes("partNumber").unwrap_or_default())?;
-    let (bucket, key, upload) = (Some(object.address()), object.key.clone(), request.upload_id()?);
+    let bucket = Some(object.address());
+    let key = object.key.clone();
+    let upload = request.upload_id()?;
     Ok(om::CommitPart { bucket, key, upload, part, ..Default::default() })
 }
 
@@ -219,7 +222,8 @@ impl<B: Backend> Gateway<B> {
         let object = self.target_object(&request)?;
         let part = planned_part(&request, &object)?;
         let settings = self.upload_settings(&object, &part.upload).await?;
-        let (kind, encryption) = (settings.kind, settings.encryption.as_ref());
+        let kind = settings.kind;
+        let encryption = settings.encryption.as_ref();
         let customer_key = customer_key_for_part(&request.headers, encryption)?;
         let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
         let announced = request.body.declared_checksum();
@@ -235,7 +239,8 @@ impl<B: Backend> Gateway<B> {
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
         let bucket = self.bucket_for_parts(&object, &settings).await?;
-        let (commit, body) = (om::authorize::Op::CommitPart(part.clone()), &mut request.body);
+        let commit = om::authorize::Op::CommitPart(part.clone());
+        let body = &mut request.body;
         let stored =
             self.store_body(&object, commit, &bucket, Bytes::new(), body, kind.algorithm, lock.as_ref()).await?;
         let mut response = Response::ok();
@@ -260,7 +265,8 @@ impl<B: Backend> Gateway<B> {
             })?),
         };
         let settings = self.upload_settings(&object, &part.upload).await?;
-        let (kind, encryption) = (settings.kind, settings.encryption.as_ref());
+        let kind = settings.kind;
+        let encryption = settings.encryption.as_ref();
         let customer_key = customer_key_for_part(&request.headers, encryption)?;
         let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
         let source = self.find_source(&request, range.as_ref()).await?;
@@ -389,7 +395,8 @@ impl<B: Backend> Gateway<B> {
     /// Aborts a multipart upload.
     pub(super) async fn abort_multipart_upload(&self, request: Request) -> S3Result<Response> {
         let object = self.target_object(&request)?;
-        let (upload, bucket) = (request.upload_id()?, self.bucket(&request, &object.bucket).await?);
+        let upload = request.upload_id()?;
+        let bucket = self.bucket(&request, &object.bucket).await?;
         let mut response = Response::no_content();
         put_upload_version(&mut response.headers, &bucket, &upload);
         let abort = om::AbortUpload { bucket: Some(object.address()), key: object.key.clone(), upload };

@@ -71,7 +71,8 @@ fn parse_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
     filter.allow_only(&["S3Key"])?;
     let Some(key) = filter.child("S3Key")? else { return Ok(rule) };
     key.allow_only(&["FilterRule"])?;
-    let (mut prefix, mut suffix) = (None, None);
+    let mut prefix = None;
+    let mut suffix = None;
     for condition in key.all("FilterRule") {
         condition.allow_only(&["Name", "Value"])?;
         let slot = match &*condition.require("Name")?.to_ascii_lowercase() {
@@ -86,7 +87,8 @@ fn parse_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
             ));
         }
     }
-    (rule.prefix, rule.suffix) = (prefix.unwrap_or_default(), suffix.unwrap_or_default());
+    rule.prefix = prefix.unwrap_or_default();
+    rule.suffix = suffix.unwrap_or_default();
     Ok(rule)
 }
 

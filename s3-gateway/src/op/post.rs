@@ -156,7 +156,8 @@ impl<B: Backend> Gateway<B> {
         if let Some(url) = success.redirect {
             let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
             let separator = if url.contains('?') { '&' } else { '?' };
-            let (key, etag) = (encoded(&key_bytes), encoded(etag.as_bytes()));
+            let key = encoded(&key_bytes);
+            let etag = encoded(etag.as_bytes());
             let location = format!("{url}{separator}bucket={bucket}&key={key}&etag={etag}{fragment}");
             return Response { status: StatusCode::SEE_OTHER, ..put_response }.text(header::LOCATION, &location);
         }

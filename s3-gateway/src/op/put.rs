@@ -46,7 +46,8 @@ pub(super) struct StoredBody<B: Backend> {
 impl<B: Backend> StoredBody<B> {
     /// Returns the encryption metadata to store with a single-part object.
     pub fn encryption(&self, lock: Option<&EncryptionKey>) -> Option<om::Encryption> {
-        let (salt, overhead) = (self.salt.clone(), self.overhead);
+        let salt = self.salt.clone();
+        let overhead = self.overhead;
         lock.map(|lock| om::Encryption { salt, overhead, ..lock.encryption.clone() })
     }
 }
@@ -184,8 +185,8 @@ impl<B: Backend> Gateway<B> {
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
-        let (commit, body) =
-            (object.planned_commit(&meta.replication, conditions.clone(), Origin::Put), &mut request.body);
+        let commit = object.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
+        let body = &mut request.body;
         let stored =
             self.store_body(&object, commit, &write_bucket, Bytes::new(), body, algorithm, lock.as_ref()).await?;
         meta.encryption = stored.encryption(lock.as_ref());

@@ -69,7 +69,8 @@ impl<B: Backend> Gateway<B> {
             return Err(S3Error::not_implemented(format_args!("the header {VOLUME} on this request")));
         }
         let volume = VolumeName::new(strict_text(&request.headers, VOLUME)?.unwrap_or_default())?;
-        let (is_own, user) = (volume.as_str() == &**request.volume(), request.identity.user().clone());
+        let is_own = volume.as_str() == &**request.volume();
+        let user = request.identity.user().clone();
         let has_key = !user.is_empty() && request.identity.session().is_none();
         let denied = || S3Error::new(S3Code::AccessDenied, "only an admin or a replica's writer may name its volume");
         if !is_own {
@@ -97,7 +98,8 @@ impl<B: Backend> Gateway<B> {
             Op::DeleteObject if !is_conditional => Action::ReplicateDelete,
             _ => return Err(S3Error::not_implemented(format_args!("the header {VERSION_ID} on this request"))),
         };
-        let (bucket, key) = (self.bucket(request, request.bucket()?.as_str()).await?, request.key()?.clone());
+        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        let key = request.key()?.clone();
         if !bucket.takes_replicas {
             return Err(S3Error::not_implemented(format_args!("a replica write before the upgrade is finalized")));
         }
@@ -137,7 +139,8 @@ impl<B: Backend> Gateway<B> {
 
 fn parse(headers: &HeaderMap) -> S3Result<om::ReplicaWrite> {
     let text = |name| strict_text(headers, name).map(Option::unwrap_or_default);
-    let (modified, etag) = (text(MODIFIED)?, text(ETAG)?);
+    let modified = text(MODIFIED)?;
+    let etag = text(ETAG)?;
     let (etag_md5, etag_parts) = match ETag::parse(etag) {
         Some(ETag::Md5 { md5, parts }) => (md5.to_vec().into(), parts),
         _ if etag.is_empty() => Default::default(),

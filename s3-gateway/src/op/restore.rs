@@ -32,7 +32,8 @@ struct Source<'a, S> {
 impl<S: Stream<Item = S3Result<Bytes>>> Source<'_, S> {
     /// Writes the next `length` bytes, as one encrypted segment if there is a `key`.
     async fn copy(&mut self, length: u64, key: Option<FrameKey>, writer: &mut impl Sink) -> S3Result<()> {
-        let (mut left, mut encryptor) = (length, key.map(FrameEncryptor::new));
+        let mut left = length;
+        let mut encryptor = key.map(FrameEncryptor::new);
         while left != 0 {
             if self.rest.is_empty() {
                 self.rest = self.stream.try_next().await?.ok_or(S3Code::IncompleteBody)?;

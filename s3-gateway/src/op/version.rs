@@ -111,7 +111,8 @@ impl<B: Backend> Gateway<B> {
         first_part: u32,
         part_count: u32,
     ) -> S3Result<om::KeyInfo> {
-        let (mut object, version) = (self.target_object(request)?, version_of(&request.query)?);
+        let mut object = self.target_object(request)?;
+        let version = version_of(&request.query)?;
         let lookup =
             om::LookupKey { version: version.to_owned(), markers: true, first_part, part_count, ..Default::default() };
         let found = reject_delete_marker(
@@ -125,7 +126,8 @@ impl<B: Backend> Gateway<B> {
     /// the version up to return the errors of [`reject_delete_marker`].
     pub(super) async fn metadata_update_error(&self, object: &ObjectRef, version: &str, error: Error) -> S3Error {
         if matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::VersionNotFound) {
-            let (bucket, key) = (Some(object.address()), object.key.clone());
+            let bucket = Some(object.address());
+            let key = object.key.clone();
             let lookup = om::LookupKey {
                 bucket,
                 key,
@@ -195,14 +197,18 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn list_object_versions(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
         let text = |name| query.text(name).map(Option::unwrap_or_default);
-        let (prefix, delimiter, key_marker) = (text("prefix")?, text("delimiter")?, text("key-marker")?);
+        let prefix = text("prefix")?;
+        let delimiter = text("delimiter")?;
+        let key_marker = text("key-marker")?;
         let version_marker = text("version-id-marker")?;
         if !version_marker.is_empty() && key_marker.is_empty() {
             let message = "version-id-marker requires key-marker";
             return Err(S3Error::invalid_argument("version-id-marker", version_marker.as_bytes(), message));
         }
-        let (limit, url_encode) = (page::limit(query, "max-keys")?, page::url_encoded(query)?);
-        let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
+        let limit = page::limit(query, "max-keys")?;
+        let url_encode = page::url_encoded(query)?;
+        let ctx = self.ctx(&request);
+        let address = request.bucket_address()?;
         let page = if limit == 0 {
             self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
             om::VersionList::default()

@@ -140,7 +140,8 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
             return Err(ErrorKind::BadRequest.with(format_args!("`{key}` exceeds {} MiB", DOCUMENT_MAX >> 20)));
         };
         // The data is copied once, into the response.
-        let (etag, reservation) = (header(ETAG).to_owned(), self.reserve(2 * length as usize)?);
+        let etag = header(ETAG).to_owned();
+        let reservation = self.reserve(2 * length as usize)?;
         Ok(Some(Object { data: collect(response).await?, etag, reservation }))
     }
 
@@ -164,7 +165,8 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
 
     async fn delete(&self, key: &str, etag: &str) -> Result<()> {
         let request = self.authorized_delete(key).await?;
-        let (bucket, conditions) = (Some(request.bucket_address()?), Some(must_match(etag)));
+        let bucket = Some(request.bucket_address()?);
+        let conditions = Some(must_match(etag));
         // Without `must_exist`, the purge of a table that was just renamed would go on.
         let delete =
             om::DeleteKey { bucket, key: key.to_owned().into(), conditions, must_exist: true, ..Default::default() };
@@ -184,7 +186,8 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
             Query::parse(&format!("list-type=2&delimiter=/&max-keys={limit}&prefix={}{token}", encoded(directory)))?;
         let request = Request { query, ..self.request(Op::ListObjectsV2, "", &[], Bytes::new())? };
         let document = collect(self.spawn(request).await?).await?;
-        let (root, mut names) = (crate::xml::parse(&document, "ListBucketResult")?, Vec::new());
+        let root = crate::xml::parse(&document, "ListBucketResult")?;
+        let mut names = Vec::new();
         for (list, field) in [("Contents", "Key"), ("CommonPrefixes", "Prefix")] {
             for entry in root.all(list) {
                 names.extend(
@@ -202,7 +205,8 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
             .with_protocol(Protocol::Native, request.peer.secure)
             .with_origin(request.peer.client, self.gateway.request_ids.gateway_id());
         let ctx = request.add_session(ctx);
-        let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
+        let bucket = Some(request.bucket_address()?);
+        let path = directory.to_owned().into();
         let delete =
             om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 };
         match self.gateway.client.delete_path(&ctx, delete).await {

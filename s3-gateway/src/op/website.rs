@@ -311,7 +311,8 @@ where
         return redirect_response(code, &to, &key, request);
     }
     if !is_directory && fetch(format!("{}/{}", request.path, site.index), false).await.is_ok() {
-        let (path, same_host) = (encode_path(request.path) + "/", Redirect::default());
+        let path = encode_path(request.path) + "/";
+        let same_host = Redirect::default();
         return redirect_response(StatusCode::FOUND, &same_host, &path, request);
     }
     if !site.error.is_empty()
@@ -350,7 +351,8 @@ pub(crate) async fn serve_website<B: Backend>(
         };
         let fetch = |key: String, is_requested_page: bool| async move {
             let path = format!("/{}", encode_path(&key));
-            let (query, no_headers) = (Query::default(), HeaderMap::new());
+            let query = Query::default();
+            let no_headers = HeaderMap::new();
             let head = RequestHead {
                 method,
                 path: &path,
@@ -404,7 +406,8 @@ pub(crate) fn error_page(error: &S3Error, is_head: bool) -> Response {
     if is_head {
         return response;
     }
-    let (name, message) = (error.code.name(), escape(&error.message));
+    let name = error.code.name();
+    let message = escape(&error.message);
     let page = format!(
         "<html><head><title>{status}</title></head><body><h1>{status}</h1><ul><li>Code: {name}</li><li>Message: {message}</li></ul></body></html>\n"
     );

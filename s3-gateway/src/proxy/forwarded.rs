@@ -39,7 +39,8 @@ pub(crate) fn read_forwarded(trusted: &[AddressRange], peer: Peer, headers: &Hea
     if !is_trusted(trusted, peer.client) {
         return Ok(Forwarded { peer, hosts: Vec::new() });
     }
-    let (mut client, mut proxy_count) = (peer.client, 0);
+    let mut client = peer.client;
+    let mut proxy_count = 0;
     for value in values_from_right(headers, FOR) {
         client = parse(FOR, value, "an IP address", parse_address)?;
         proxy_count += 1;
@@ -117,7 +118,8 @@ fn possible_hosts(
     if host.port().is_some() {
         return vec![host.to_string()];
     }
-    let (name, default_port) = (host.host(), if secure { 443 } else { 80 });
+    let name = host.host();
+    let default_port = if secure { 443 } else { 80 };
     let candidates = [
         port.map(|port| if port == default_port { name.to_owned() } else { format!("{name}:{port}") }),
         own.as_ref().filter(|own| own.host().eq_ignore_ascii_case(name)).map(Authority::to_string),

@@ -19,7 +19,8 @@ pub(super) const PROXY_HEADER_MAX: usize = 4096;
 /// # Errors
 /// `InvalidData` if the header is missing, malformed or too long. `UnexpectedEof` if the connection ends first.
 pub(crate) async fn read_proxy_header(stream: &mut TcpStream, proxy: Peer) -> io::Result<Peer> {
-    let (mut buffer, mut consumed) = (vec![0; PROXY_HEADER_MAX], 0);
+    let mut buffer = vec![0; PROXY_HEADER_MAX];
+    let mut consumed = 0;
     while consumed < PROXY_HEADER_MAX {
         let available = consumed + stream.peek(&mut buffer[consumed..]).await?;
         if available == consumed {

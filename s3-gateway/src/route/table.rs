@@ -309,7 +309,8 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &mut Query, has_copy_so
                 !is_used(name) && (is_object_selector(name) || sub.is_empty() && may_name_another_target(name, value))
             };
             if replaces_target && let Some((name, _)) = query.pairs().find(is_unsafe) {
-                let (op, name) = (op.name(), truncate(name));
+                let op = op.name();
+                let name = truncate(name);
                 return Err(S3Error::not_implemented(format_args!("{op} with the query parameter `{name}`")));
             }
             query.retain(is_used);
@@ -340,7 +341,8 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &mut Query, has_copy_so
 
 /// Returns the query's sub-resource, regardless of verb and scope, or an empty string if it has none.
 fn find_sub_resource(query: &Query) -> S3Result<&'static str> {
-    let (mut found, mut conflict) = ("", None);
+    let mut found = "";
+    let mut conflict = None;
     for name in query.names() {
         let row = TABLE.iter().find(|row| !row.sub_resource.is_empty() && row.sub_resource.as_bytes() == name);
         let Some(sub) = row.map(|row| row.sub_resource) else { continue };

@@ -23,7 +23,8 @@ use crate::route::{self, Query, Target};
 const REQUEST_ID: &str = "site";
 
 pub(super) fn store(job: &Arc<Job>) -> Arc<Store> {
-    let (job, env) = (job.clone(), job.gateway.env.clone());
+    let env = job.gateway.env.clone();
+    let job = job.clone();
     Arc::new(Store::local(Box::new(move |request| respond(job.clone(), request).boxed()), env))
 }
 
@@ -41,7 +42,8 @@ async fn respond(job: Arc<Job>, request: Parts) -> http::Response<Chunks> {
     });
     headers.entry(http::header::CONTENT_LENGTH).or_insert(body.length().unwrap_or(0).into());
     let mut response = http::Response::new(chunks(body));
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     response
 }
 
@@ -49,7 +51,8 @@ async fn serve(Job { gateway, lease, .. }: &Job, Parts { method, uri, headers, .
     if !method.is_safe() {
         return Err(S3Code::MethodNotAllowed.into());
     }
-    let (target, mut query) = (Target::parse(uri.path(), None)?, Query::parse(uri.query().unwrap_or_default())?);
+    let target = Target::parse(uri.path(), None)?;
+    let mut query = Query::parse(uri.query().unwrap_or_default())?;
     let request = Request {
         identity: VerifiedIdentity::of_lease(lease),
         id: REQUEST_ID.into(),

@@ -80,7 +80,9 @@ impl Round {
         if self.attempt == 0 {
             return Ok(());
         }
-        let (this, mut files, mut next) = (Arc::new(self), Files::default(), Some(Bytes::new()));
+        let this = Arc::new(self);
+        let mut files = Files::default();
+        let mut next = Some(Bytes::new());
         let Job { gateway, lease, .. } = &*this.job;
         while let Some(cursor) = next {
             let read = om::ReadMirror { bucket_id: lease.bucket_id, round: Some(this.round.clone()), cursor };
@@ -95,7 +97,8 @@ impl Round {
         }
         this.wait(&mut files, 0).await?;
         if let Some(error) = files.first_error {
-            (result.failed_files, result.is_unfinished) = (files.failed, true);
+            result.failed_files = files.failed;
+            result.is_unfinished = true;
             return Err(error);
         }
         this.call(Some(Step::Finish(Finish {}))).await.map(drop)
@@ -116,7 +119,8 @@ impl Round {
     }
 
     async fn send_file(self: Arc<Self>, mut file: om::MirrorEntry) -> Result<(), Error> {
-        let (remote, path) = (&self.job.link.remote, file.path.clone());
+        let remote = &self.job.link.remote;
+        let path = file.path.clone();
         if let Some((own, key)) =
             file.meta.as_mut().and_then(|meta| meta.encryption.as_mut()).zip(remote.kms_key.as_ref())
         {
@@ -153,7 +157,8 @@ impl Round {
         let open = || async {
             self.read(path, range.clone()).await.map_err(|error| ozone_s3_copy::Error::Invalid(error.message))
         };
-        let (request, length) = (self.request(Some(step)), range.end - range.start + 4);
+        let request = self.request(Some(step));
+        let length = range.end - range.start + 4;
         self.job.link.remote.mirror_file(&request, length, open).await.map_err(|error| failure(&error))
     }
 
@@ -169,7 +174,8 @@ impl Round {
         let (data_offset, data_length) = (range.start, range.end - range.start);
         let options =
             om::LookupKey { want_data: true, only_range: true, data_offset, data_length, ..Default::default() };
-        let (found, address) = (self.look_up(path, options).await?, self.job.lease.bucket.clone().unwrap_or_default());
+        let found = self.look_up(path, options).await?;
+        let address = self.job.lease.bucket.clone().unwrap_or_default();
         let data =
             local::chunks(self.job.gateway.read_found(&self.job.reader_context(), &address, &found, range).await?);
         let with_checksum = stream::try_unfold(Some((data, 0)), |state| async move {

@@ -60,7 +60,8 @@ fn failure(error: &ozone_s3_copy::Error) -> Error {
 
 /// Sends the buckets that the OM leases to this gateway, until the future is dropped.
 pub(crate) async fn run(gateway: Arc<Gateway>) {
-    let (mut links, mut jobs) = (BTreeMap::new(), BTreeMap::new());
+    let mut links = BTreeMap::new();
+    let mut jobs = BTreeMap::new();
     loop {
         let leased = gateway.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {}).await;
         // An OM of 0.1 has no such work, and the health probe reports an unreachable one.
@@ -70,7 +71,8 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         for mut lease in leased.map(|leased| leased.leases).unwrap_or_default() {
             match link_to(&gateway, &mut links, lease.remote.take().unwrap_or_default()) {
                 Ok(link) => {
-                    let (id, job) = (lease.bucket_id, Arc::new(Job { gateway: gateway.clone(), link, lease }));
+                    let id = lease.bucket_id;
+                    let job = Arc::new(Job { gateway: gateway.clone(), link, lease });
                     jobs.insert(id, AbortOnDropHandle::new(tokio::spawn(job.run())));
                 }
                 Err(error) => tracing::warn!(%error, "failed to set up the connection to a remote"),
@@ -113,7 +115,9 @@ impl Job {
     /// Runs until the bucket has no work that is due. An error drops the transfers before the lease expires.
     async fn work(self: &Arc<Self>) -> Result<(), Error> {
         let om::SiteLease { bucket_id, revision, lease_ms, .. } = self.lease;
-        let (source, mut tasks, mut running) = (local::store(self), JoinSet::new(), BTreeSet::new());
+        let source = local::store(self);
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeSet::new();
         if let Some(round) = self.lease.round.clone() {
             running.insert(Bytes::from(round.snapshot.clone()));
             tasks.spawn(mirror::send(self.clone(), round));
@@ -122,11 +126,13 @@ impl Job {
             running.insert(Bytes::new());
             tasks.spawn(repair::run(self.clone()));
         }
-        let (mut results, mut renewed) = (Vec::new(), Instant::now());
+        let mut results = Vec::new();
+        let mut renewed = Instant::now();
         loop {
             let ctx = context(Duration::from_millis(lease_ms).saturating_sub(renewed.elapsed()));
             renewed = Instant::now();
-            let (limit, names) = (KEYS_MAX.saturating_sub(running.len()) as u32, running.iter().cloned().collect());
+            let limit = KEYS_MAX.saturating_sub(running.len()) as u32;
+            let names = running.iter().cloned().collect();
             let pull =
                 om::PullSiteWork { bucket_id, revision, results: std::mem::take(&mut results), running: names, limit };
             for key in self.gateway.client.pull_site_work(&ctx, pull).await?.keys {

@@ -93,7 +93,8 @@ impl Job {
     }
 
     async fn restore(&self, side: Side, lost: om::SiteObject) -> Result<(), Error> {
-        let (Self { gateway, link, lease }, length) = (self, lost.length);
+        let Self { gateway, link, lease } = self;
+        let length = lost.length;
         // The other site chooses its names, and must get only what the rules send. A mirror's rule covers all.
         if lost.copy.is_empty() || lease.rules.as_ref().is_none_or(|rules| rules.rule_for(&lost.copy).is_none()) {
             return Err(Error::new(ErrorCode::KeyNotFound, "it has not been replicated"));

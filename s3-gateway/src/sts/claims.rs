@@ -137,7 +137,8 @@ fn groups(claims: &Claims, name: &str, prefix: &str) -> S3Result<Vec<String>> {
         groups.ok_or_else(|| invalid(format!("the claim `{name}` must be a string or a list of strings")))?;
     groups.sort_unstable();
     groups.dedup();
-    let (count, size) = (groups.len(), groups.iter().map(|group| group.len() + GROUP_OVERHEAD).sum::<usize>());
+    let count = groups.len();
+    let size = groups.iter().map(|group| group.len() + GROUP_OVERHEAD).sum::<usize>();
     if size > GROUPS_MAX {
         return Err(invalid(format!("the token's {count} groups need {size} bytes, but the maximum is {GROUPS_MAX}")));
     }

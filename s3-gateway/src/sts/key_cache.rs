@@ -99,7 +99,9 @@ impl KeyCache {
     async fn fetch(&self) {
         let started_at = self.env.clock.boot();
         let fetched = self.fetcher.key_set().await.and_then(|document| parse_key_set(&document));
-        let (issuer, now, mut state) = (self.fetcher.issuer(), self.env.clock.boot(), self.state.lock());
+        let issuer = self.fetcher.issuer();
+        let now = self.env.clock.boot();
+        let mut state = self.state.lock();
         match fetched {
             Ok(keys) => {
                 if keys.is_empty() {

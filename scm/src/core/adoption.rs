@@ -88,7 +88,8 @@ pub(super) fn adopt(view: &dyn Read, stamp: Stamp, adoption: Adoption) -> Result
         let text = format!("cannot adopt container {id} now: its state has changed");
         return Ok(Outcome::reject(Error::new(ErrorCode::Unavailable, text)));
     }
-    let (mut rows, mut changed) = (Batch::new(), vec![id]);
+    let mut rows = Batch::new();
+    let mut changed = vec![id];
     for member in &after.members {
         if node::get(view, *member)?.is_none() {
             Node::unregistered(*member, stamp.now_ms).put(&mut rows);
@@ -125,7 +126,8 @@ fn switch_reads(
     packed: &mut Container,
     rows: &mut Batch,
 ) -> Result<Vec<ContainerId>> {
-    let (original, packing) = (container::get(view, origin)?, packing::get(view, origin)?);
+    let original = container::get(view, origin)?;
+    let packing = packing::get(view, origin)?;
     let current = packing.and_then(|packing| packing.packed);
     let is_obsolete = match current {
         Some(current) => current > packed.id,

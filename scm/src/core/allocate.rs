@@ -68,7 +68,10 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
     candidates.rotate_left(rotation);
 
     let bytes_per_block = request.reserve_bytes.div_ceil(request.count.into()).max(1);
-    let (mut rows, mut ranges, mut remaining, mut index) = (Batch::new(), Vec::new(), request.count, 0);
+    let mut rows = Batch::new();
+    let mut ranges = Vec::new();
+    let mut remaining = request.count;
+    let mut index = 0;
     while remaining > 0 {
         if index == candidates.len() {
             match open_next(&mut last_id) {

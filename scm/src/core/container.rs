@@ -39,7 +39,8 @@ pub(super) fn report_failed_replicas(
         let text = format!("invalid epoch {epoch} for container {id}, whose current epoch is {}", before.epoch);
         return Ok(Outcome::reject(Error::invalid(text)));
     }
-    let (mut rows, mut after) = (Batch::new(), before.clone());
+    let mut rows = Batch::new();
+    let mut after = before.clone();
     if failed.iter().any(|node| before.has_member(*node)) {
         if before.state > ContainerState::Closing {
             let text = format!("container {id} is {}; write the block again elsewhere", before.state);
@@ -50,7 +51,8 @@ pub(super) fn report_failed_replicas(
             // Shards keep their positions, so no member is removed. The writer rewrites the block elsewhere.
             Some(_) => Container { state: ContainerState::Closing, ..before.clone() },
         };
-        let (remaining, needed) = (after.members.len(), before.replication.min_replicas());
+        let remaining = after.members.len();
+        let needed = before.replication.min_replicas();
         if remaining < needed {
             let text = format!(
                 "container {id} would keep {remaining} of {} replicas, but needs {needed}; write the block again elsewhere",
@@ -163,7 +165,8 @@ pub(super) fn set_marks(
 }
 
 pub(super) fn delete_unreferenced(view: &dyn Read, now_ms: u64, ids: Vec<ContainerId>) -> Result<Outcome> {
-    let (mut unneeded, mut origins) = (Vec::new(), Vec::new());
+    let mut unneeded = Vec::new();
+    let mut origins = Vec::new();
     for id in ids {
         let Some(container) = container::get(view, id)?.filter(|it| it.state == ContainerState::Closed) else {
             continue;
@@ -202,7 +205,8 @@ pub(super) fn update_each(
     let mut ids = ids.to_vec();
     ids.sort_unstable();
     ids.dedup();
-    let (mut rows, mut changed) = (Batch::new(), Vec::new());
+    let mut rows = Batch::new();
+    let mut changed = Vec::new();
     for id in ids {
         let Some(before) = container::get(view, id)? else { continue };
         if let Some(after) = update(&before) {

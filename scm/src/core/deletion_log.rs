@@ -62,7 +62,8 @@ pub(super) fn queue_deletes(
     }
     let transaction = Sequence::DeleteTransaction.last(view)? + 1;
     Sequence::DeleteTransaction.set(&mut rows, transaction);
-    let (mut live, mut packings) = (Vec::with_capacity(containers.len()), Vec::new());
+    let mut live = Vec::with_capacity(containers.len());
+    let mut packings = Vec::new();
     for (id, (container, ranges)) in containers {
         let Some(container) = container else {
             // The record was lost in a rollback. The delete waits until a datanode reports the container.

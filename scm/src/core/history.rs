@@ -24,7 +24,8 @@ pub(super) fn record(
     transitions: Vec<Transition>,
     sample: Option<Sample>,
 ) -> Result<Outcome> {
-    let (mut rows, mut events) = (Batch::new(), Vec::new());
+    let mut rows = Batch::new();
+    let mut events = Vec::new();
     for Transition { subject, state, event } in transitions {
         if Condition::get(view, &subject)?.is_none_or(|recorded| recorded.state != state) {
             Condition { state, since_ms: stamp.now_ms }.put(&mut rows, &subject);

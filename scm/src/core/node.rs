@@ -82,7 +82,8 @@ fn invalidate_unsynced_packings(view: &dyn Read, node: DatanodeId, rows: &mut Ba
 pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<Outcome> {
     let before = node::get(view, node.id)?;
     node.registered_ms = before.as_ref().map_or(stamp.now_ms, |before| before.registered_ms);
-    let (mut rows, mut closed) = (Batch::new(), Vec::new());
+    let mut rows = Batch::new();
+    let mut closed = Vec::new();
     if before.as_ref() != Some(&node) {
         node.put(&mut rows);
     }

@@ -203,7 +203,8 @@ pub(super) fn advance(
 
 /// Starts deleting containers that have no blocks left. For packed blocks, `ids` contains the original container's ID.
 pub(super) fn delete_emptied(view: &dyn Read, stamp: Stamp, ids: &[ContainerId]) -> Result<Outcome> {
-    let (mut rows, mut changed) = (Batch::new(), Vec::new());
+    let mut rows = Batch::new();
+    let mut changed = Vec::new();
     for id in ids {
         let emptied = match packing::get(view, *id)? {
             None => {

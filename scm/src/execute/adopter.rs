@@ -303,7 +303,8 @@ impl Adopter {
         ids: Vec<ContainerId>,
         context: &Context,
     ) -> BTreeMap<(ContainerId, DatanodeId), Option<ReplicaDescription>> {
-        let (scm, descriptions) = (&self.scm, &self.scm.adoptions.descriptions);
+        let scm = &self.scm;
+        let descriptions = &self.scm.adoptions.descriptions;
         let mut requests: BTreeMap<DatanodeId, Vec<ContainerId>> = BTreeMap::new();
         for id in ids {
             for (node, replica) in scm.observed.lock().replicas.get(id) {
@@ -318,12 +319,14 @@ impl Adopter {
             // A dropped command ends in the timeout below.
             scm.queues.send(node, term, node_command::Command::Describe(DescribeReplicas { containers }));
         }
-        let (mut missing, mut deadline) = (usize::MAX, Duration::ZERO);
+        let mut missing = usize::MAX;
+        let mut deadline = Duration::ZERO;
         loop {
             let now = scm.env.clock.boot();
             let left = descriptions.lock().values().filter(|description| description.is_none()).count();
             if left < missing {
-                (missing, deadline) = (left, now + DESCRIBE_TIMEOUT);
+                missing = left;
+                deadline = now + DESCRIBE_TIMEOUT;
             }
             if missing == 0 || now >= deadline {
                 break;

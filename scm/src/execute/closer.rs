@@ -116,7 +116,8 @@ impl Closer {
             return Ok(());
         };
         if leading.term != self.term {
-            (self.term, self.sent) = (leading.term, HashMap::new());
+            self.term = leading.term;
+            self.sent = HashMap::new();
             // An inactive container may have a replica that came back open. Only a hint reveals such a replica, and
             // this member dropped its hints while it was a follower.
             ids.extend(self.scm.observed.lock().replicas.with_writable_replica());
@@ -136,7 +137,8 @@ impl Closer {
     /// Forgets replicas that were lost with a disk, except for members of open containers, which must still be closed.
     fn prune_failed_disk_replicas(&self) -> Result<()> {
         let lost_replicas = self.scm.observed.lock().replicas.lost_writable().clone();
-        let (view, mut obsolete) = (self.scm.log.view(), BTreeSet::new());
+        let view = self.scm.log.view();
+        let mut obsolete = BTreeSet::new();
         for (id, node) in lost_replicas {
             let container = container::get(&view, id).map_err(storage_error)?;
             if !container.is_some_and(|container| container.state == ContainerState::Open && container.has_member(node))
@@ -176,7 +178,8 @@ impl Closer {
         if lost.is_empty() {
             return Ok(());
         }
-        let (mut drops, mut close) = (BTreeMap::<DatanodeId, Vec<ContainerId>>::new(), Vec::new());
+        let mut drops = BTreeMap::<DatanodeId, Vec<ContainerId>>::new();
+        let mut close = Vec::new();
         for phase in [Phase::Filling, Phase::Spent, Phase::Closing] {
             for container in container::in_phase(&self.scm.log.view(), phase, None).map_err(storage_error)? {
                 match plan_member_loss(&container, &lost) {
@@ -233,9 +236,12 @@ impl Closer {
         ids.extend(failed_disk_replicas.iter().map(|(id, _)| *id));
         // `lost` and `placement_cache` are filled lazily, because both scan all datanodes and most containers need
         // neither.
-        let (no_nodes, mut lost, mut placement_cache) = (BTreeSet::new(), None, HashMap::new());
+        let no_nodes = BTreeSet::new();
+        let mut lost = None;
+        let mut placement_cache = HashMap::new();
         let mut transitions = Transitions::default();
-        let (view, ids) = (self.scm.log.view(), ids.into_iter().collect::<Vec<_>>());
+        let view = self.scm.log.view();
+        let ids = ids.into_iter().collect::<Vec<_>>();
         let last_lost = Recovery::read(&view).map_err(storage_error)?.last_container;
         for container in container::get_many(&view, &ids) {
             let (id, container) = container.map_err(storage_error)?;

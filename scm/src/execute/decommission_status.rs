@@ -39,7 +39,8 @@ pub(crate) type Blockers = BTreeMap<WaitReason, BlockerGroup>;
 /// Returns the blockers of every datanode that is decommissioning or entering maintenance.
 pub(crate) async fn blockers(scm: &Arc<Scm>) -> Result<BTreeMap<DatanodeId, Blockers>> {
     let Some(leading) = scm.leadership.current() else { return Ok(BTreeMap::new()) };
-    let (settings, scm) = (scm.repair_settings().await?, scm.clone());
+    let settings = scm.repair_settings().await?;
+    let scm = scm.clone();
     let task = tokio::task::spawn_blocking(move || {
         let report = scm.replication_report.lock().clone();
         find_blockers(&scm, leading, settings, &report)
@@ -50,11 +51,13 @@ pub(crate) async fn blockers(scm: &Arc<Scm>) -> Result<BTreeMap<DatanodeId, Bloc
 /// Returns what the repair of the least healthy under-replicated containers is waiting for.
 pub(crate) async fn repair_blockers(scm: &Arc<Scm>) -> Result<Blockers> {
     let Some(leading) = scm.leadership.current() else { return Ok(Blockers::new()) };
-    let (settings, scm) = (scm.repair_settings().await?, scm.clone());
+    let settings = scm.repair_settings().await?;
+    let scm = scm.clone();
     let task = tokio::task::spawn_blocking(move || -> Result<Blockers> {
         let report = scm.replication_report.lock().clone();
         let degraded = report.worst.iter().filter(|(_, health, ..)| *health == ContainerHealth::UnderReplicated);
-        let (degraded, mut blockers) = (degraded.map(|(id, ..)| *id).collect::<Vec<_>>(), Blockers::new());
+        let degraded = degraded.map(|(id, ..)| *id).collect::<Vec<_>>();
+        let mut blockers = Blockers::new();
         Explainer::new(&scm, leading, settings, &report)?.explain(&degraded, None, &mut blockers)?;
         Ok(blockers)
     });
@@ -107,7 +110,8 @@ impl<'a> Explainer<'a> {
 
     /// Adds `containers` to `blockers`, each under its reason. `leaving` is the datanode that they block, if any.
     fn explain(&self, containers: &[ContainerId], leaving: Option<DatanodeId>, blockers: &mut Blockers) -> Result<()> {
-        let (scm, Self { report, repair_enabled, candidates, cluster, dead, .. }) = (self.scm, self);
+        let scm = self.scm;
+        let Self { report, repair_enabled, candidates, cluster, dead, .. } = self;
         for id in containers {
             let Some(container) = container::get(&scm.log.view(), *id).map_err(storage_error)? else { continue };
             let (mut holders, used) = holders(scm, &container, cluster);
@@ -139,7 +143,8 @@ impl<'a> Explainer<'a> {
                 reason = WaitReason::Merging;
             }
             let group = blockers.entry(reason).or_default();
-            (group.containers, group.bytes) = (group.containers + 1, group.bytes + used);
+            group.containers += 1;
+            group.bytes += used;
             if group.examples.len() < LISTED_MAX {
                 group.examples.push(*id);
             }

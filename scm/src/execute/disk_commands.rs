@@ -47,7 +47,8 @@ pub(crate) async fn run(scm: &Scm, node: DatanodeId, request: ManageDisk, may_gi
     if is_outdated {
         return Err(error(ErrorCode::NotSupported, "its release has no disk commands; upgrade it first"));
     }
-    let (id, (sender, result)) = (scm.env.rng.next_u64(), oneshot::channel());
+    let id = scm.env.rng.next_u64();
+    let (sender, result) = oneshot::channel();
     {
         let mut waiting = scm.disk_commands.0.lock();
         waiting.retain(|_, waiter| !waiter.is_closed());

@@ -101,7 +101,8 @@ impl HealthReport {
             (ContainerHealth::UnderReplicated, "they have too few live, complete replicas"),
         ];
         let line = |(health, meaning): (ContainerHealth, &str)| {
-            let (count, name) = (self.count(health), health.name());
+            let count = self.count(health);
+            let name = health.name();
             (count > 0).then(|| format!("{name} containers: {count}; {meaning}; see `ozone admin container report`"))
         };
         kinds.into_iter().filter_map(line).collect()
@@ -250,7 +251,8 @@ impl ClusterView {
 
     /// Returns what a container survives now, if clients may read data from it.
     fn survival(&self, view: ContainerView<'_>) -> Option<Weakest> {
-        let (container, replicas) = (view.comparison.container, view.comparison.replicas);
+        let container = view.comparison.container;
+        let replicas = view.comparison.replicas;
         // Until a packed container is closed, its source has the blocks.
         let is_being_packed = container.state < ContainerState::Closed
             && matches!(container.replication.redundancy, Redundancy::EcPacked(_));
@@ -264,7 +266,8 @@ impl ClusterView {
 /// Checks a batch of containers. Blocks on disk I/O.
 pub(super) fn check_containers(scm: &Scm, cluster: &ClusterView, batch: &CheckBatch) -> Result<CheckResult> {
     let view = scm.log.view();
-    let (mut result, mut last) = (CheckResult::default(), batch.pass_cursor);
+    let mut result = CheckResult::default();
+    let mut last = batch.pass_cursor;
     for (remaining, container) in
         (0..batch.pass_step).rev().zip(container::scan(&view, batch.pass_cursor).map_err(storage_error)?)
     {
@@ -303,10 +306,8 @@ fn advance_move(
     let is_same_shard =
         |holder: &&Holder| container.replication.scheme().is_none() || holder.position == container.replica_index(from);
     let holders_on = |node: DatanodeId| holders.iter().filter(move |holder| holder.node == node);
-    let (original, copy) = (
-        holders_on(from).find_map(Holder::healthy_digest),
-        holders_on(to).filter(is_same_shard).find_map(Holder::healthy_digest),
-    );
+    let original = holders_on(from).find_map(Holder::healthy_digest);
+    let copy = holders_on(to).filter(is_same_shard).find_map(Holder::healthy_digest);
     if copy.is_some() && copy == original {
         let replace = |node: &DatanodeId| if *node == from { to } else { *node };
         planned.new_members = Some(container.members.iter().map(replace).collect());
@@ -556,8 +557,12 @@ impl CheckResult {
         if index >= MOVE_CANDIDATES_MAX {
             return;
         }
-        let (container, holders) = (container.clone(), holders.to_vec());
-        let (missing, catching_up, readable, spare) = (Vec::new(), None, 0, 0);
+        let container = container.clone();
+        let holders = holders.to_vec();
+        let missing = Vec::new();
+        let catching_up = None;
+        let readable = 0;
+        let spare = 0;
         let candidate = (
             reason,
             from,
@@ -599,7 +604,8 @@ impl CheckResult {
         };
         let ReportedHealth { health, cause, live } = reported;
         if health != ContainerHealth::Healthy || !needed_nodes.is_empty() {
-            let (health, is_closed) = (Some(health), true);
+            let health = Some(health);
+            let is_closed = true;
             self.findings.push((
                 container.id,
                 Finding {
@@ -622,7 +628,8 @@ impl CheckResult {
                 !cluster.removing.contains(&(container.id, replica.node)) && !comparison.is_covered(replica.node)
             };
             let protected = comparison.replicas.iter().filter(is_protected).map(|replica| replica.node).collect();
-            let (container, holders) = (container.clone(), holders.to_vec());
+            let container = container.clone();
+            let holders = holders.to_vec();
             self.replicate.push(RepairTask {
                 container,
                 holders,

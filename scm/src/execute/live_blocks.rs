@@ -77,7 +77,8 @@ pub(super) struct LiveCounts {
 impl LiveCounts {
     /// Allows the requests of another iteration.
     pub fn begin_iteration(&mut self, term: u64) {
-        (self.term, self.requests_left) = (term, REQUESTS_MAX);
+        self.term = term;
+        self.requests_left = REQUESTS_MAX;
     }
 
     /// Returns the latest count of a container, and requests a new one if blocks were deleted since.
@@ -151,7 +152,8 @@ impl Entry {
         let response = self.request.and_then(|request| *responses.get(&request)?);
         if let Some(response) = response.filter(|it| packed.packed_blocks().is_some_and(|blocks| it.stored >= blocks)) {
             responses.remove(&response.id);
-            (self.request, self.counted) = (None, Some(response));
+            self.request = None;
+            self.counted = Some(response);
         }
     }
 }

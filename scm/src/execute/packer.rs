@@ -191,7 +191,8 @@ impl Packer {
         self.scm.packing_origins.lock().clear();
         self.scm.accepted_losses.lock().retain(|_, accepted| accepted.term == leading.term);
         self.scm.live_blocks.clear();
-        let (since, now_ms) = (self.scm.env.clock.boot(), self.scm.now_ms());
+        let since = self.scm.env.clock.boot();
+        let now_ms = self.scm.now_ms();
         for packing in all {
             if packing.next.is_some() {
                 let is_repacking = packing.packed.is_some();
@@ -386,7 +387,8 @@ impl Packer {
         from: &Container,
         packing: Option<&Packing>,
     ) -> Result<std::result::Result<(Vec<DatanodeId>, u64), Attempt>> {
-        let (scm, columns) = (&self.scm, replication.readable_from() as u64);
+        let scm = &self.scm;
+        let columns = replication.readable_from() as u64;
         let candidates = scm.candidates(&[])?;
         let (nodes, shard_bytes) = {
             let seen = scm.observed.lock();
@@ -396,10 +398,11 @@ impl Packer {
             (Vec::from_iter(candidates.into_iter().map(with_space)), sizes.max().unwrap_or(0) / divisor)
         };
         let replaces = packing.map(|_| &from.members[..]);
-        let (min_free_space, must_survive) =
-            (scm.config.min_free_space.get(), required_level(replication, scm.installed_domains()?));
+        let min_free_space = scm.config.min_free_space.get();
+        let must_survive = required_level(replication, scm.installed_domains()?);
         let mut request = Request { replication, shard_bytes, replaces, min_free_space, must_survive };
-        let (mut promised, nothing) = (BTreeMap::<DatanodeId, u64>::new(), BTreeMap::new());
+        let mut promised = BTreeMap::<DatanodeId, u64>::new();
+        let nothing = BTreeMap::new();
         for (members, bytes) in self.promised.values() {
             members.iter().for_each(|member| *promised.entry(*member).or_default() += bytes);
         }

@@ -33,7 +33,8 @@ impl Sweep {
 
     /// Reads the next part of the log. Returns true once it has reached the end.
     pub async fn advance(&mut self, scm: &Arc<Scm>) -> Result<bool> {
-        let (scm, mut sweep) = (scm.clone(), self.clone());
+        let scm = scm.clone();
+        let mut sweep = self.clone();
         let task = tokio::task::spawn_blocking(move || sweep.read(&scm, STEP).map(|reached_end| (sweep, reached_end)));
         let is_done;
         (*self, is_done) =

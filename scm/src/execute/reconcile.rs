@@ -35,7 +35,8 @@ pub(crate) fn observed_replicas(
     stale: &BTreeSet<DatanodeId>,
 ) -> Vec<ReplicaSummary> {
     let to_observed = |(node, replica): (DatanodeId, &ReportedReplica)| {
-        let (process, merged) = (seen.nodes.get(node), seen.replicas.merge_status(id, replica));
+        let process = seen.nodes.get(node);
+        let merged = seen.replicas.merge_status(id, replica);
         ReplicaSummary {
             node,
             incarnation: process.map(|process| process.incarnation).unwrap_or_default(),
@@ -81,7 +82,8 @@ impl MergeTask {
     /// Sends the command, and returns false if the datanode's queue is full. With `skips_lost` the merge gives up on
     /// blocks that no replica can read.
     fn send(&self, scm: &Scm, leading: LeaderTerm, skips_lost: bool) -> Result<bool> {
-        let (view, container) = (scm.log.view(), &self.container);
+        let view = scm.log.view();
+        let container = &self.container;
         let mut sources = Vec::with_capacity(self.sources.len());
         for (source, _) in &self.sources {
             // The token vouches for all sources, so none may be left out.
@@ -194,7 +196,8 @@ fn merge_now(scm: &Scm, leading: LeaderTerm, container: &Container, skips_lost: 
     let comparison = Comparison { container, replicas: &replicas };
     for task in comparison.healthy_members().filter_map(|member| MergeTask::for_replica(comparison, member.node)) {
         if !task.send(scm, leading, skips_lost)? {
-            let (node, address) = (task.node, scm.datanode_address(task.node));
+            let node = task.node;
+            let address = scm.datanode_address(task.node);
             let text = format!("the command queue of datanode {node} at {address} is full; try again later");
             return Err(Error::new(ErrorCode::Unavailable, text));
         }

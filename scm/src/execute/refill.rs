@@ -46,7 +46,8 @@ async fn tick(scm: &Scm) -> Result<()> {
     if scm.leadership.current().is_none() || scm.observed.lock().safe_mode.is_on() {
         return Ok(());
     }
-    let (now_ms, size) = (scm.now_ms(), scm.config.container_size.get());
+    let now_ms = scm.now_ms();
+    let size = scm.config.container_size.get();
     let mut refills: Vec<(ContainerId, u64)> = Vec::new();
     for container in container::in_phase(&scm.log.view(), Phase::Spent, None).map_err(storage_error)? {
         let reported = scm.observed.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();

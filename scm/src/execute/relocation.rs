@@ -85,7 +85,9 @@ impl Replicator {
             if self.moving.len() >= MOVES_MIN.max(targets.nodes().len()) {
                 break;
             }
-            let (reason, from, container) = (*reason, *from, &task.container);
+            let reason = *reason;
+            let from = *from;
+            let container = &task.container;
             if self.moving.contains_key(&container.id)
                 || reason == MoveReason::Overfilled && self.is_relieved(targets, from)
             {
@@ -119,10 +121,9 @@ impl Replicator {
     ) -> Option<DatanodeId> {
         let Policy { media, limits } = targets.spreading.policy(task.container.replication);
         let others = task.container.members.iter().filter(|node| **node != from).filter_map(|node| targets.get(*node));
-        let (all, staying): (Vec<FailureDomain>, Vec<FailureDomain>) = (
-            others.clone().map(|node| node.failure_domain).collect(),
-            others.filter(|node| node.capacity_of(media) > 0).map(|node| node.failure_domain).collect(),
-        );
+        let all: Vec<FailureDomain> = others.clone().map(|node| node.failure_domain).collect();
+        let staying: Vec<FailureDomain> =
+            others.filter(|node| node.capacity_of(media) > 0).map(|node| node.failure_domain).collect();
         let source_crowding = count_colocated(targets.location(from)?, &all);
         let keeps_spread = |candidate: &Candidate| {
             let mut crowding = count_colocated(candidate.failure_domain, &all).into_iter().zip(source_crowding);

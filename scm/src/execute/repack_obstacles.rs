@@ -86,7 +86,8 @@ impl Obstacles {
             }
         }
         let describe = |(count, example): (u64, &Blocked)| {
-            let (packed, mib) = (example.packed, example.shard_bytes.div_ceil(1 << 20));
+            let packed = example.packed;
+            let mib = example.shard_bytes.div_ceil(1 << 20);
             let subject = match count {
                 1 => format!("container {packed}"),
                 _ => format!("container {packed} and {} more", count - 1),

@@ -123,7 +123,8 @@ impl RepackQueue {
             self.checks.set(id, None);
             return Ok(false);
         }
-        let (stored, deleted) = (packed.packed_blocks(), u64::from(packing.deleted));
+        let stored = packed.packed_blocks();
+        let deleted = u64::from(packing.deleted);
         let may_be_empty = stored.is_some_and(|stored| deleted >= stored);
         // After each `true`, the retry finds the packing gone, unless the deletion failed.
         if stored == Some(0) && packed.state == ContainerState::Closed && is_complete(scm, &packed) {

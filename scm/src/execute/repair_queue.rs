@@ -137,8 +137,11 @@ impl RepairQueue {
         if node_states != self.node_states {
             // More changes may follow immediately, as after startup, so use large steps only after an iteration without
             // a change.
-            (self.node_states, self.pass_cursor, pass_step) = (node_states, 0, PASS_STEP);
-            (self.current_pass, self.last_pass) = (PassCounts::default(), None);
+            self.node_states = node_states;
+            self.pass_cursor = 0;
+            pass_step = PASS_STEP;
+            self.current_pass = PassCounts::default();
+            self.last_pass = None;
         }
         let mut ids: BTreeSet<ContainerId> = match self.changed.iter().nth(CHECKS_MAX).copied() {
             Some(first_deferred) => {
@@ -206,7 +209,8 @@ impl RepairQueue {
         for (id, (finding, _)) in &self.findings {
             for node in &finding.needed_nodes {
                 let blocking = report.blocking.entry(*node).or_default();
-                (blocking.containers, blocking.bytes) = (blocking.containers + 1, blocking.bytes + finding.bytes);
+                blocking.containers += 1;
+                blocking.bytes += finding.bytes;
                 if blocking.examples.len() < BLOCKING_LISTED_MAX {
                     blocking.examples.push(*id);
                 }
@@ -239,7 +243,8 @@ impl RepairQueue {
         let not_healthy: u64 =
             report.counts.iter().filter(|(health, _)| **health != ContainerHealth::Healthy).map(|(_, n)| n).sum();
         report.counts.insert(ContainerHealth::Healthy, closed.saturating_sub(not_healthy - report.unclosed));
-        (report.misplaced, report.misplaced_bytes) = (placement.misplaced, placement.misplaced_bytes);
+        report.misplaced = placement.misplaced;
+        report.misplaced_bytes = placement.misplaced_bytes;
         // A container that became weaker shows at once, and one that became stronger after the next full pass.
         report.weakest = Weakest::union(placement.weakest, self.current_pass.placement.weakest.map(Weakest::uncounted));
         report

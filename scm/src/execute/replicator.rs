@@ -224,9 +224,11 @@ impl Replicator {
         self.peak_blocking.retain(|node, _| self.repair_queue.operational_states().contains_key(node));
         for (node, blocking) in &summary.blocking {
             let (containers, bytes) = self.peak_blocking.entry(*node).or_default();
-            (*containers, *bytes) = (blocking.containers.max(*containers), blocking.bytes.max(*bytes));
+            *containers = blocking.containers.max(*containers);
+            *bytes = blocking.bytes.max(*bytes);
         }
-        let (now, is_copying) = (self.scm.env.clock.boot(), self.in_flight.task_count() > 0);
+        let now = self.scm.env.clock.boot();
+        let is_copying = self.in_flight.task_count() > 0;
         self.progress.update(
             now,
             summary.count(ContainerHealth::UnderReplicated),
@@ -270,13 +272,15 @@ impl Replicator {
 
     /// Determines the datanodes that are offline together with their rack or host.
     fn update_outages(&mut self, now: Duration, cluster: &ClusterView) -> Result<()> {
-        let (scm, states) = (&self.scm, &cluster.node_states);
+        let scm = &self.scm;
+        let states = &cluster.node_states;
         let before = self.outages.datanode_count();
         if states.stale.is_empty() && before == 0 {
             return Ok(());
         }
         // An admin who decommissions or removes a datanode, or replaces its host, does not expect it back.
-        let (mut nodes, removed) = (node::all(&scm.log.view()).map_err(storage_error)?, scm.removed_datanodes()?);
+        let mut nodes = node::all(&scm.log.view()).map_err(storage_error)?;
+        let removed = scm.removed_datanodes()?;
         let replaced = crate::hosts::replaced_datanodes(scm)?;
         nodes.retain(|node| {
             let id = &node.id;
@@ -317,7 +321,8 @@ impl Replicator {
 
     pub(super) async fn check(&self, mut cluster: ClusterView, batch: CheckBatch) -> Result<CheckResult> {
         let scm = self.scm.clone();
-        (cluster.moving, cluster.removing) = (self.moving.clone(), self.in_flight.removals());
+        cluster.moving = self.moving.clone();
+        cluster.removing = self.in_flight.removals();
         cluster.differed = self.merges.containers();
         let task = tokio::task::spawn_blocking(move || check_containers(&scm, &cluster, &batch));
         task.await.map_err(|error| Error::internal(format!("failed to check containers: {error}")))?
@@ -342,7 +347,8 @@ impl Replicator {
                 self.moved = (self.moved.0 + 1, self.moved.1 + moved.bytes);
             }
         }
-        let (sent_at, not_after_ms) = (self.scm.env.clock.boot(), self.scm.now_ms() + REMOVAL_TTL_MS);
+        let sent_at = self.scm.env.clock.boot();
+        let not_after_ms = self.scm.now_ms() + REMOVAL_TTL_MS;
         for (node, id) in std::mem::take(&mut result.remove) {
             let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
             if !self.in_flight.is_pending(id, node) && self.scm.queues.send(node, leading.term, command) {
@@ -418,7 +424,8 @@ impl Replicator {
         task: &RepairTask,
         missing: MissingReplica,
     ) -> Option<DatanodeId> {
-        let (id, container) = (task.container.id, &task.container);
+        let id = task.container.id;
+        let container = &task.container;
         let is_eligible = |candidate: &Candidate| {
             missing.can_be_created_on(candidate.id, container, &task.holders)
                 && !task.protected.contains(&candidate.id)
@@ -436,8 +443,8 @@ impl Replicator {
             let others = task.holders.iter().filter(stays).map(|holder| holder.node).chain(self.in_flight.targets(id));
             others.filter_map(|node| Some(seen.nodes.get(node)?.failure_domain)).collect()
         };
-        let (Policy { limits, .. }, media) =
-            (targets.spreading.policy(container.replication), container.replication.media);
+        let Policy { limits, .. } = targets.spreading.policy(container.replication);
+        let media = container.replication.media;
         let rank = |candidate: &Candidate| {
             let lacks_space = candidate.free_space(media) < self.required_space(task);
             let (is_crowded, crowding) = spread_rank(&limits, candidate.failure_domain, &others);
@@ -484,10 +491,12 @@ impl Replicator {
         missing: MissingReplica,
         target: DatanodeId,
     ) -> Result<bool> {
-        let (container, shard) = (&task.container, missing.shard);
+        let container = &task.container;
+        let shard = missing.shard;
         let source_nodes = self.sources(task, shard, target);
         let Some(first) = source_nodes.first().copied() else { return Ok(false) };
-        let (mut sources, mut shards) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut shards = Vec::new();
         for source in source_nodes {
             if let Some(address) = self.address(source)? {
                 sources.push(address);
@@ -583,7 +592,8 @@ impl Replicator {
             let is_this_shard =
                 |holder: &&Holder| holder.node == *node && (!is_shard || [0, shard].contains(&holder.position));
             let priority = rank(task.holders.iter().find(is_this_shard)?, shard)?;
-            let (load, uplink) = (self.in_flight.outbound_load(*node), self.in_flight.uplink_load(*node, target));
+            let load = self.in_flight.outbound_load(*node);
+            let uplink = self.in_flight.uplink_load(*node, target);
             let is_busy =
                 self.in_flight.outbound_slots(*node) == 0 || uplink > self.scm.config.rack_replication_tasks_max;
             Some((priority, is_busy, uplink > 0, load, *node))

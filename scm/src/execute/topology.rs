@@ -119,7 +119,8 @@ fn install(scm: &Scm, topology: Topology) -> Result<()> {
 }
 
 async fn read_table(scm: &Scm, path: &Path) -> Result<Table> {
-    let (disk, path) = (scm.env.disk.clone(), path.to_owned());
+    let disk = scm.env.disk.clone();
+    let path = path.to_owned();
     let reading = tokio::task::spawn_blocking(move || disk.read(&path).map(|bytes| Table::decode(&bytes)));
     let table = reading.await.unwrap_or_else(|panic| Err(panic.into()));
     table.map_err(|error| Error::invalid(format!("failed to read the file: {error}")))

@@ -38,7 +38,8 @@ fn origin(id: &str) -> &str {
 
 /// Returns the unrevoked certificate IDs of roles, each with its record.
 fn holders(scm: &Scm) -> Result<BTreeMap<String, Holder>> {
-    let (view, mut holders) = (scm.log.view(), BTreeMap::new());
+    let view = scm.log.view();
+    let mut holders = BTreeMap::new();
     for (id, holder) in Holder::all(&view).map_err(storage_error)? {
         let is_role = holder.role != CertificateRole::Admin.name();
         if is_role && Revocation::get(&view, &id).map_err(storage_error)?.is_none() {
@@ -97,7 +98,9 @@ pub(super) async fn revoke_replaced(scm: &Scm) -> Result<()> {
     if !is_settled(scm) {
         return Ok(());
     }
-    let (now, silence, holders) = (scm.env.clock.boot(), silence(scm), holders(scm)?);
+    let now = scm.env.clock.boot();
+    let silence = silence(scm);
+    let holders = holders(scm)?;
     let is_silent = |id: &str| scm.security.last_poll(id).is_none_or(|at| now.saturating_sub(at) >= silence);
     let silent: Vec<(&String, &Holder)> = holders.iter().filter(|(id, _)| is_silent(id)).collect();
     let running = scm.hosts.reports.lock().recent(now, silence).roles;
@@ -114,10 +117,12 @@ pub(super) async fn revoke_replaced(scm: &Scm) -> Result<()> {
                 && !is_foreign(&current(scm)?, &new.host, id)
                 && connects_from(&new.host, new.peer).await?
             {
-                let (role, by) = (old.role.clone(), new.certificate.clone());
+                let role = old.role.clone();
+                let by = new.certificate.clone();
                 let revoke = Revoke { id: (*id).clone(), role, by, quorum: None, keys: Vec::new(), root: None };
                 scm.log.propose(None, Command::Security(SecurityChange::Revoke(Box::new(revoke)))).await?;
-                let (who, outcome) = (&new.certificate, Outcome::Success);
+                let who = &new.certificate;
+                let outcome = Outcome::Success;
                 tracing::info!(id, successor = who, "revoked a certificate that its host replaced by joining again");
                 audit(&Record { role: "scm", who, op: "REVOKE_CERTIFICATE", resource: id, outcome, request_id: "" });
             }

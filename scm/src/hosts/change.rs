@@ -26,7 +26,8 @@ pub(crate) async fn change(scm: &Arc<Scm>, caller: Option<&Subject>, request: &C
     let action = request.action();
     scm.log.read_barrier().await?;
     let table = current(scm)?;
-    let (name, all_nodes) = (name_of(&table, &request.name), datanodes(scm, &table)?);
+    let name = name_of(&table, &request.name);
+    let all_nodes = datanodes(scm, &table)?;
     let nodes = all_nodes.get(&name).map_or(&[][..], Vec::as_slice);
     let certificates = certificates::of_host(scm, &table, &name, nodes)?;
     if !table.contains_key(&name) && nodes.is_empty() && certificates.is_empty() {
@@ -69,7 +70,8 @@ pub(crate) async fn change(scm: &Arc<Scm>, caller: Option<&Subject>, request: &C
         host.was_manager = is_manager;
         if action == HostAction::Replace {
             host.roles.retain(super::reconcile::is_member);
-            (host.is_replacing, host.replaced) = (true, replaced);
+            host.is_replacing = true;
+            host.replaced = replaced;
         }
         scm.hosts.reports.lock().forget(&name);
     };
@@ -118,11 +120,14 @@ fn check_replacement(scm: &Scm, name: &str, nodes: &[Node]) -> Result<Vec<String
 }
 
 async fn check_removal(scm: &Arc<Scm>, name: &str, nodes: &[Node], can_revoke: bool) -> Result<Vec<String>> {
-    let (mut obstacles, mut is_running, mut is_in_service) = (Vec::new(), false, false);
+    let mut obstacles = Vec::new();
+    let mut is_running = false;
+    let mut is_in_service = false;
     for node in nodes {
         if is_admitted(scm, node.id)? {
             let state = operational_state::get(&scm.log.view(), node.id).map_err(storage_error)?;
-            (is_running, is_in_service) = (true, is_in_service || state != OperationalState::Decommissioned);
+            is_running = true;
+            is_in_service = is_in_service || state != OperationalState::Decommissioned;
         }
     }
     let needed_by = needed_by(scm, nodes.iter().map(|node| node.id).collect()).await?.0;
@@ -158,7 +163,8 @@ async fn needed_by(scm: &Arc<Scm>, nodes: BTreeSet<DatanodeId>) -> Result<(Conta
 /// Removes the datanodes of replaced hosts that no container needs any more. A datanode that has returned with its
 /// disks belongs to the new host.
 pub(super) async fn remove_replaced_datanodes(scm: &Arc<Scm>) -> Result<()> {
-    let (mut absent, mut done) = (BTreeSet::new(), BTreeSet::new());
+    let mut absent = BTreeSet::new();
+    let mut done = BTreeSet::new();
     for id in replaced_datanodes(scm)? {
         if is_admitted(scm, id)? {
             done.insert(id.to_string());

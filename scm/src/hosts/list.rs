@@ -17,7 +17,8 @@ use crate::tables::operational_state::{self, OperationalState};
 /// Returns all hosts that have a role, in name order. The caller must have passed a read barrier.
 pub(crate) fn all(scm: &Scm) -> Result<Vec<HostInfo>> {
     let table = current(scm)?;
-    let (nodes, mut hosts) = (datanodes(scm, &table)?, Vec::new());
+    let nodes = datanodes(scm, &table)?;
+    let mut hosts = Vec::new();
     for name in table.keys().chain(nodes.keys()).collect::<BTreeSet<_>>() {
         let host = describe(scm, &table, &nodes, name)?;
         if !host.roles.is_empty() || host.state() == HostState::Replacing {
@@ -28,7 +29,8 @@ pub(crate) fn all(scm: &Scm) -> Result<Vec<HostInfo>> {
 }
 
 pub(super) fn describe(scm: &Scm, table: &Table, nodes: &BTreeMap<String, Vec<Node>>, name: &str) -> Result<HostInfo> {
-    let (unknown, now_ms) = (Host::default(), scm.now_ms());
+    let unknown = Host::default();
+    let now_ms = scm.now_ms();
     let host = table.get(name).unwrap_or(&unknown);
     // A role that has never run gets as long to start as any other has to report.
     let is_starting = |role: &&ExpectedRole| {
@@ -72,7 +74,8 @@ fn add_planned(name: &str, reports: &OfHost, roles: &mut Vec<HostRole>) {
     let latest = reports.roles.iter().filter(|role| !role.planned.is_empty()).max_by_key(|role| role.last);
     let Some(latest) = latest else { return };
     for planned in &latest.planned {
-        let (service, port) = (&planned.service, u16::try_from(planned.port).unwrap_or(0));
+        let service = &planned.service;
+        let port = u16::try_from(planned.port).unwrap_or(0);
         let is_same = |other: &String, address: &str| other == service && port_of(address) == Some(port);
         let is_known = !is_manager(service) || reports.groups.contains(service);
         if port == 0 || !is_known || roles.iter().any(|role| !role.is_replaced && is_same(&role.service, &role.address))
@@ -93,7 +96,8 @@ fn add_planned(name: &str, reports: &OfHost, roles: &mut Vec<HostRole>) {
     // A datanode whose port the plan does not know can only be counted.
     let planned = latest.planned.iter().filter(|role| role.service == "datanode").count();
     let listed = roles.iter().filter(|role| role.service == "datanode" && !role.is_replaced).count();
-    let (service, address) = ("datanode".to_owned(), name.to_owned());
+    let service = "datanode".to_owned();
+    let address = name.to_owned();
     let missing = HostRole { service, address, has_never_run: true, ..HostRole::default() };
     roles.extend(std::iter::repeat_n(missing, planned.saturating_sub(listed)));
 }
@@ -115,7 +119,8 @@ fn describe_role(name: &str, role: &ExpectedRole) -> HostRole {
 }
 
 fn describe_datanode(scm: &Scm, node: &Node) -> HostRole {
-    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
     let seen = scm.observed.lock().nodes.get(node.id).map(|seen| (seen.health(now, &timeouts), seen.last_heartbeat));
     let (is_up, down_since_ms) = match seen {
         Some((NodeHealth::Healthy, _)) => (true, 0),

@@ -99,7 +99,8 @@ fn name_of(table: &Table, host: &str) -> String {
 
 /// Returns the datanodes that have not been removed, by the name of their host.
 fn datanodes(scm: &Scm, table: &Table) -> Result<BTreeMap<String, Vec<Node>>> {
-    let (removed, mut by_host) = (scm.removed_datanodes()?, BTreeMap::<_, Vec<_>>::new());
+    let removed = scm.removed_datanodes()?;
+    let mut by_host = BTreeMap::<_, Vec<_>>::new();
     for node in node::all(&scm.log.view()).map_err(storage_error)? {
         if !removed.contains(&node.id) {
             by_host.entry(name_of(table, &node.host)).or_default().push(node);
@@ -127,9 +128,12 @@ pub(crate) fn replaced_datanodes(scm: &Scm) -> Result<BTreeSet<DatanodeId>> {
 /// Returns the records as they follow from the latest reports.
 fn current(scm: &Scm) -> Result<Table> {
     let mut table = recorded(scm)?;
-    let (now, silence, view) = (scm.env.clock.boot(), silence(scm), scm.log.view());
+    let now = scm.env.clock.boot();
+    let silence = silence(scm);
+    let view = scm.log.view();
     let reports = scm.hosts.reports.lock().recent(now, silence);
-    let (mut revoked, mut unrecorded) = (BTreeSet::new(), BTreeSet::new());
+    let mut revoked = BTreeSet::new();
+    let mut unrecorded = BTreeSet::new();
     let of_roles = table.values().flat_map(|host| &host.roles).map(|role| &role.certificate);
     let known = table.values().flat_map(|host| &host.certificates).chain(of_roles);
     let ids: BTreeSet<&String> = known.chain(reports.roles.iter().map(|role| &role.certificate)).collect();
@@ -170,7 +174,8 @@ async fn update(scm: &Scm, change: impl FnOnce(&mut Table)) -> Result<()> {
         *scm.hosts.unstored.lock() = table;
         return Ok(());
     }
-    let (mut before, mut changes) = (stored(scm)?, Vec::new());
+    let mut before = stored(scm)?;
+    let mut changes = Vec::new();
     for (name, host) in table {
         if before.remove(&name).as_ref() != Some(&host) {
             changes.push((name, Some(host)));

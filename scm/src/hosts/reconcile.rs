@@ -54,7 +54,8 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T, maximum: usize) {
 /// Expects a role of `service` that has never run, unless the host has one.
 fn expect(host: &mut Host, service: &str, certificate: &str, now_ms: u64) {
     if !host.roles.iter().any(|role| role.service == service) {
-        let (service, certificate) = (service.to_owned(), certificate.to_owned());
+        let service = service.to_owned();
+        let certificate = certificate.to_owned();
         let role =
             ExpectedRole { service, certificate, down_since_ms: now_ms, is_supervised: true, ..Default::default() };
         add(&mut host.roles, role, ROLES_MAX);
@@ -85,7 +86,8 @@ pub(super) fn reconcile(table: &mut Table, facts: &Facts) {
     }
     for (name, running) in &by_host {
         let Some(host) = record(table, name) else { continue };
-        (host.is_replacing, host.was_manager) = (false, false);
+        host.is_replacing = false;
+        host.was_manager = false;
         for role in running {
             let advertised = normalize(host_of(&role.address));
             if advertised != *name {
@@ -109,7 +111,8 @@ pub(super) fn reconcile(table: &mut Table, facts: &Facts) {
         let is_expired = |id: &String| facts.unrecorded.contains(id) && !by_certificate.contains_key(id.as_str());
         host.certificates.retain(|id| !has_left(id) && !is_expired(id));
         host.roles.retain(|role| is_member(role) || !has_left(&role.certificate));
-        let (running, has_datanode) = (by_host.get(name.as_str()), facts.with_datanodes.contains(name));
+        let running = by_host.get(name.as_str());
+        let has_datanode = facts.with_datanodes.contains(name);
         let running = running.map_or(&[][..], Vec::as_slice);
         update_roles(host, running, has_datanode, facts);
         let is_stateless = !has_datanode && !host.roles.iter().any(is_member);

@@ -44,7 +44,8 @@ impl Restarts {
                 self.periods.push_front(period);
                 self.periods.truncate(RESTARTS_MIN);
             }
-            (self.process, self.first) = (process, now);
+            self.process = process;
+            self.first = now;
         }
         self.last = now;
     }

@@ -75,7 +75,8 @@ impl ObservedNode {
     pub fn record_corrupt_block(&mut self, block: BlockId, now: Duration) -> bool {
         let is_new = !self.corrupt_logged.contains(&block);
         if is_new {
-            (self.corrupt_blocks, self.corrupt_at) = (self.corrupt_blocks + 1, now);
+            self.corrupt_blocks += 1;
+            self.corrupt_at = now;
             if self.corrupt_logged.len() >= CORRUPT_REMEMBERED_MAX {
                 self.corrupt_logged.pop_first();
             }
@@ -168,9 +169,11 @@ impl Nodes {
             handled_health: NodeHealth::Healthy,
         });
         if node.incarnation != incarnation {
-            (node.incarnation, node.running_since) = (incarnation, now);
+            node.incarnation = incarnation;
+            node.running_since = now;
         }
-        (node.stream, node.is_report_current) = (self.last_stream, false);
+        node.stream = self.last_stream;
+        node.is_report_current = false;
         node.report_progress = ReportProgress::default();
         node.last_heartbeat = now;
         node.suspect_until = Duration::ZERO;
@@ -227,7 +230,8 @@ impl Nodes {
     pub fn stream_ended(&mut self, id: DatanodeId, stream: u64) -> bool {
         match self.by_id.get_mut(&id) {
             Some(node) if node.stream == stream => {
-                (node.stream, node.is_report_current) = (0, false);
+                node.stream = 0;
+                node.is_report_current = false;
                 node.replicating.clear();
                 true
             }
@@ -277,8 +281,10 @@ impl Nodes {
                 if health == NodeHealth::Dead {
                     // The datanode may be hanging with its stream still open.
                     node.replicating.clear();
-                    (node.has_full_report, node.is_report_current) = (false, false);
-                    (node.report_progress, node.needs_full_report) = (ReportProgress::default(), true);
+                    node.has_full_report = false;
+                    node.is_report_current = false;
+                    node.report_progress = ReportProgress::default();
+                    node.needs_full_report = true;
                 }
                 worsened.push((*id, health));
             }

@@ -88,7 +88,9 @@ impl Table {
             Ok(text) => text,
             Err(error) => return Self { errors: vec![error.to_string()], ..Self::default() },
         };
-        let (mut table, mut lines, mut racks) = (Self::default(), BTreeMap::new(), BTreeMap::new());
+        let mut table = Self::default();
+        let mut lines = BTreeMap::new();
+        let mut racks = BTreeMap::new();
         for (line, fields) in text::rows(&text) {
             let (name, location) = match parse_row(&fields) {
                 Ok(entry) => entry,
@@ -140,7 +142,8 @@ impl Topology {
         if self.is_empty() {
             return Vec::new();
         }
-        let (host, ports) = (canonical_host(&node.host), [Some(node.data_port), None]);
+        let host = canonical_host(&node.host);
+        let ports = [Some(node.data_port), None];
         let get = |host: &str| ports.iter().find_map(|port| self.0.get_key_value(&(host.to_owned(), *port)));
         let exact = self.0.get_key_value(&(node.id.to_string(), None)).or_else(|| get(&host));
         if exact.is_some() || host.parse::<IpAddr>().is_ok() {
@@ -162,7 +165,8 @@ impl Topology {
 
     /// Returns a message for each datanode that has no location or an ambiguous one.
     pub fn mismatches(&self, nodes: &[Node]) -> Vec<String> {
-        let (mut messages, mut hosts) = (BTreeSet::new(), BTreeMap::new());
+        let mut messages = BTreeSet::new();
+        let mut hosts = BTreeMap::new();
         for node in nodes {
             let host = canonical_host(&node.host);
             let names: Vec<&str> = self.matches(node).into_iter().map(|((name, _), _)| name.as_str()).collect();
@@ -196,7 +200,8 @@ impl Topology {
     /// `ids`. The datanode has a disk of its own, because only its reports can show that it shares one.
     pub fn failure_domain(&self, node: &Node, ids: &mut DomainIds) -> FailureDomain {
         let machine = self.location(node).and_then(|location| location.machine.as_deref()).unwrap_or(&node.host);
-        let (rack, machine) = (self.rack(node).to_owned(), canonical_host(machine));
+        let rack = self.rack(node).to_owned();
+        let machine = canonical_host(machine);
         let next = ids.racks.len() as u32;
         let rack_number = *ids.racks.entry(rack.clone()).or_insert(next);
         let next = ids.machines.len() as u32;

@@ -165,7 +165,8 @@ fn inferred_replication(found: &[Found]) -> Option<Replication> {
 
 /// Returns the best `holders` as members. Datanodes that the record or a replica names take the remaining positions.
 fn choose_members(base: &Container, found: &[Found], holders: &[&Found], context: &Context) -> Vec<DatanodeId> {
-    let (replication, has_shards) = (base.replication, base.replication.scheme().is_some());
+    let replication = base.replication;
+    let has_shards = base.replication.scheme().is_some();
     let mut newest_first: Vec<&Found> = found.iter().collect();
     newest_first.sort_by_key(|it| Reverse(it.epoch));
     let listed = |it: &&Found| -> Vec<DatanodeId> {

@@ -196,7 +196,8 @@ impl<'a> Comparison<'a> {
             return Vec::new();
         }
         // If full replicas differ although they report the current token, one has missed a delete since its merge.
-        let (token, merge_all) = (self.token(), differ && self.container.replication.scheme().is_none());
+        let token = self.token();
+        let merge_all = differ && self.container.replication.scheme().is_none();
         let members = self.healthy_members().filter(|member| merge_all || member.merge_token != token);
         let members: Vec<_> = members.map(|member| member.node).collect();
         if members.is_empty() { self.outdated_shards().map(|shard| shard.node).collect() } else { members }

@@ -146,7 +146,8 @@ fn review_lost(comparison: Comparison<'_>, mark: &Mark, members: &[&ReplicaSumma
     let update = level.and_then(|level| {
         // Blocks that were deleted from the members since the last review do not have to come back.
         let newly_deleted = mark.held.saturating_sub(level.blocks).min(mark.blocks);
-        let (blocks, deleted) = (mark.blocks - newly_deleted, mark.deleted + newly_deleted);
+        let blocks = mark.blocks - newly_deleted;
+        let deleted = mark.deleted + newly_deleted;
         (level.deleted >= deleted).then(|| Mark { blocks, deleted, held: level.blocks, ..mark.clone() })
     });
     MarkReview { rolled_back: true, update }

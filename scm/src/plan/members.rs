@@ -47,7 +47,8 @@ struct Node {
 
 impl Node {
     fn is_as_large_as(&self, other: &Self) -> bool {
-        let (smaller, larger) = (self.capacity.min(other.capacity), self.capacity.max(other.capacity));
+        let smaller = self.capacity.min(other.capacity);
+        let larger = self.capacity.max(other.capacity);
         u128::from(smaller) * 100 >= u128::from(larger) * EQUAL_PERCENT
     }
 }
@@ -116,7 +117,9 @@ impl Placer {
     }
 
     fn choose(&self, random_below: &mut dyn FnMut(u64) -> u64) -> Vec<Node> {
-        let (mut pool, mut members, mut domains) = (Vec::from_iter(self.nodes.values()), Vec::new(), Vec::new());
+        let mut pool = Vec::from_iter(self.nodes.values());
+        let mut members = Vec::new();
+        let mut domains = Vec::new();
         while members.len() < self.replication.replicas() && !pool.is_empty() {
             let mut best = lowest(&pool, |node| {
                 let (is_crowded, crowding) = spread_rank(&self.limits, node.domain, &domains);

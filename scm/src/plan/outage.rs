@@ -45,7 +45,8 @@ impl Outages {
             let mut domains = BTreeMap::<u32, (usize, usize)>::new();
             for node in nodes() {
                 let (silent, all) = domains.entry(node.domain.at(level)).or_default();
-                (*silent, *all) = (*silent + usize::from(is_silent(node)), *all + 1);
+                *silent += usize::from(is_silent(node));
+                *all += 1;
             }
             let found =
                 domains.iter().filter(|(_, (silent, all))| domains.len() > 1 && *silent >= 2 && 2 * silent > *all);

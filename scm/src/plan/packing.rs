@@ -100,7 +100,8 @@ pub fn block_listers(comparison: Comparison<'_>) -> Option<(Vec<DatanodeId>, boo
         let is_complete = |it: &&ReplicaSummary| it.is_healthy() && it.position == position && it.blocks == blocks;
         comparison.sources().find(is_complete).map(|replica| replica.node)
     };
-    let (data, shards) = (container.replication.readable_from() as u32, container.replication.replicas() as u32);
+    let data = container.replication.readable_from() as u32;
+    let shards = container.replication.replicas() as u32;
     let columns: Option<Vec<DatanodeId>> = (1..=data).map(holder).collect();
     columns.map(|nodes| (nodes, false)).or_else(|| Some((vec![(data + 1..=shards).find_map(holder)?], true)))
 }

@@ -276,7 +276,8 @@ pub fn spread_rank(limits: &Limits, domain: FailureDomain, others: &[FailureDoma
 
 /// Returns the failure domains of a container that is placed on some of `datanodes`.
 pub fn choose_domains(replication: Replication, mut datanodes: Vec<FailureDomain>) -> Vec<FailureDomain> {
-    let (limits, mut chosen) = (Limits::new(replication, datanodes.iter().copied()), Vec::new());
+    let limits = Limits::new(replication, datanodes.iter().copied());
+    let mut chosen = Vec::new();
     while chosen.len() < replication.replicas()
         && let Some(best) = (0..datanodes.len()).min_by_key(|at| spread_rank(&limits, datanodes[*at], &chosen))
     {

@@ -168,7 +168,8 @@ fn plan_all_corrupt(container: &Container, holders: &[Holder]) -> RepairPlan {
         !container.has_member(holder.node) && holder.healthy_digest().is_some() && corrupt(true).any(has_same_digest)
     };
     let mut new_members = container.members.clone();
-    let (mut missing, target) = (0, container.replication.replicas() + 1);
+    let mut missing = 0;
+    let target = container.replication.replicas() + 1;
     if let Some(complete) = holders.iter().filter(is_in_service).find(is_complete) {
         new_members.push(complete.node);
     } else {

@@ -34,7 +34,8 @@ pub(super) fn plan(container: &Container, holders: &[Holder]) -> RepairPlan {
     let mut shortfall = (readable_from + 1).saturating_sub(serving);
 
     let non_members = || holders.iter().filter(|holder| !container.has_member(holder.node));
-    let (mut new_members, mut missing) = (container.members.clone(), Vec::new());
+    let mut new_members = container.members.clone();
+    let mut missing = Vec::new();
     for ((slot, member), shard) in new_members.iter_mut().zip(members()).zip(1..) {
         if member.is_some_and(Holder::counts_toward_target) {
             continue;

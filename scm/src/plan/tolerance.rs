@@ -168,7 +168,8 @@ pub fn usable_bytes(replication: Replication, mut datanodes: Vec<(FailureDomain,
 /// limits allow. As long as writes respect that, each byte uses up only one byte of the usable space, whichever other
 /// datanodes it goes to. A domain that gets too few writes eventually becomes indispensable.
 pub(super) fn indispensability(replication: Replication, datanodes: Spaces<'_>) -> Vec<usize> {
-    let (filling, mut ranks) = (Filling::largest(replication, datanodes), Vec::with_capacity(datanodes.len()));
+    let filling = Filling::largest(replication, datanodes);
+    let mut ranks = Vec::with_capacity(datanodes.len());
     split(datanodes, Some(Level::Rack)).for_each(|rack| filling.rank(rack, Some(Level::Rack), 1.0, 0, &mut ranks));
     ranks
 }

@@ -59,7 +59,8 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
         unverified.retain(|_, mark| !request.witnessed_verified.iter().any(|verified| *mark == Some(*verified).into()));
         unverified.values().filter_map(|mark| (*mark).into()).collect()
     };
-    let (stored, offered) = (current_marks(scm)?.om, Mark::from(request.marks.and_then(|marks| marks.om)));
+    let stored = current_marks(scm)?.om;
+    let offered = Mark::from(request.marks.and_then(|marks| marks.om));
     // The OM has verified that its history contains the stored mark, so the offered one continues that history.
     let is_continued = request.om_verified.is_some() && request.om_verified == stored && om_witnessed.is_empty();
     if scm_behind.is_none() && is_continued && offered != stored.into() {
@@ -79,7 +80,8 @@ pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
     scm.log.read_barrier().await?;
     let scm_behind = check_behind(scm).await?.unwrap_or_default();
     let rolled_back = update_affected(scm).await?;
-    let (view, mut datanodes) = (scm.log.view(), Vec::new());
+    let view = scm.log.view();
+    let mut datanodes = Vec::new();
     for (id, mark) in rolled_back {
         let address = node::get(&view, id).map_err(storage_error)?.as_ref().map(address);
         datanodes.push(wire::RolledBackNode { address, detected_ms: mark.rolled_back_ms });

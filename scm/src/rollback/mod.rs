@@ -70,7 +70,8 @@ impl Evidence {
 
     /// Describes the first part of the evidence that the SCM's tables lack, if any.
     fn missing_from(&self, view: &dyn Read, term: u64) -> ozone_kvstore::Result<Option<String>> {
-        let (HighWater { mark, container, .. }, head) = (self.seen, TIMELINE.head(view)?);
+        let HighWater { mark, container, .. } = self.seen;
+        let head = TIMELINE.head(view)?;
         let last_container = Sequence::Container.last(view)?;
         Ok(if !TIMELINE.contains(view, mark)? {
             Some(format!("has seen {mark}, which the SCM does not have"))
@@ -194,7 +195,8 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, stream: u64, report: &
 /// message with the cause and the admin's next step.
 pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let mut state = scm.witnesses.0.lock();
-    let (view, term) = (scm.log.view(), scm.log.status().term);
+    let view = scm.log.view();
+    let term = scm.log.status().term;
     let recovery = Recovery::read(&view).map_err(storage_error)?;
     if recovery.is_running() {
         scm.leadership.suspend(true);
@@ -235,7 +237,8 @@ pub(crate) async fn check_behind(scm: &Scm) -> Result<Option<String>> {
     // Only evidence from before the barrier proves a rollback. Later evidence may refer to commands after the barrier.
     let before = scm.witnesses.0.lock().ahead.clone();
     scm.log.read_barrier().await?;
-    let (view, term) = (scm.log.view(), scm.log.status().term);
+    let view = scm.log.view();
+    let term = scm.log.status().term;
     let mut is_behind = Recovery::read(&view).map_err(storage_error)?.is_running();
     for evidence in before.values() {
         is_behind |= evidence.missing_from(&view, term).map_err(storage_error)?.is_some();

@@ -114,7 +114,8 @@ impl Monitor {
         if self.rate_limited_until > now + SEND_EVERY * SEND_BURST {
             return Ok(());
         }
-        let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
+        let marks = current_marks(&self.scm)?;
+        let mut is_any_sent = false;
         let view = self.scm.log.view();
         let has_lost_state = Recovery::read(&view).map_err(storage_error)?.last_container > 0;
         for (node, stream) in self.scm.queues.nodes() {

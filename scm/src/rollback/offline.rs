@@ -57,7 +57,8 @@ pub async fn invite_managers(
 ) -> Result<Option<(Vec<String>, JoinToken)>> {
     let invite = async |group: &Group<ScmExecutor>| {
         group.read_barrier().await?;
-        let (store, own) = (group.store(), config.advertised_address());
+        let store = group.store();
+        let own = config.advertised_address();
         let roles = Host::all(&*store).map_err(storage_error)?.into_iter().flat_map(|(_, host)| host.roles);
         let recorded: Vec<String> = roles.filter(|role| role.service == "scm").map(|role| role.address).collect();
         let hosts = members.iter().chain(&recorded).map(|address| host_of(address));

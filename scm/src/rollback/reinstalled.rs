@@ -45,7 +45,8 @@ fn is_proven(comparison: Comparison<'_>, node: DatanodeId) -> bool {
 
 /// Returns the flagged datanodes that started without marks, each with the last container that may be affected.
 fn without_marks(scm: &Scm) -> Result<Vec<(DatanodeId, u64)>> {
-    let (affected, mut flagged) = (scm.witnesses.0.lock().affected.nodes.clone(), Vec::new());
+    let affected = scm.witnesses.0.lock().affected.nodes.clone();
+    let mut flagged = Vec::new();
     for (node, last_container) in affected {
         // Until the upgrade is finalized, only the datanode's present run shows this.
         let has_none = scm.witnesses.0.lock().nodes.get(&node).is_some_and(|it| it.marks.saves_at_start == 0);
@@ -60,7 +61,8 @@ impl Verifier {
     /// Verifies the waiting datanodes if a scan is due. Returns whether it cleared any.
     pub async fn tick(&mut self, scm: &Arc<Scm>) -> Result<bool> {
         let flagged = without_marks(scm)?;
-        let (waiting, now) = (flagged.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>(), scm.env.clock.boot());
+        let waiting = flagged.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>();
+        let now = scm.env.clock.boot();
         if waiting != self.waiting {
             *self = Self { waiting, pause: PAUSE_MIN, due: now + PAUSE_MIN };
         }

@@ -34,7 +34,8 @@ pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(V
     if !request.host.is_empty() {
         ozone_rpc::address::check_host("cluster.host", &request.host)?;
     }
-    let (mut enrollees, mut subjects) = (Vec::new(), Vec::new());
+    let mut enrollees = Vec::new();
+    let mut subjects = Vec::new();
     for RoleRequest { signing_request, role, id } in &request.roles {
         let (subject, key) = parse_request(scm, &token, role, id, signing_request)?;
         enrollees.push(sign_for_joining_node(scm, &subject, &key, request.clock_ms)?);
@@ -73,7 +74,8 @@ fn find_token(scm: &Scm, secret: &[u8]) -> Result<Token> {
 }
 
 fn parse_request(scm: &Scm, token: &Token, role: &str, id: &str, der: &[u8]) -> Result<(Subject, SigningRequest)> {
-    let (role, key) = (role.parse::<CertificateRole>()?, SigningRequest::from_der(der)?);
+    let role = role.parse::<CertificateRole>()?;
+    let key = SigningRequest::from_der(der)?;
     let id = match (id, token.id.as_str()) {
         ("", "") => format!("{role}-{}", Token::name(&tokens::hash(key.public_key()))),
         ("", id) | (id, _) => id.to_owned(),
@@ -102,7 +104,8 @@ fn sign_for_joining_node(scm: &Scm, subject: &Subject, key: &SigningRequest, nod
     if node_clock_ms == 0 || (not_before_ms..not_after_ms).contains(&node_clock_ms) {
         return Ok(enrollee);
     }
-    let (own, node) = (Utc::from_ms(scm.common_clock_ms()), Utc::from_ms(node_clock_ms));
+    let own = Utc::from_ms(scm.common_clock_ms());
+    let node = Utc::from_ms(node_clock_ms);
     let text = format!("the SCM's clock says {own}, but the joining host's says {node}; synchronize the clocks");
     Err(Error::new(ErrorCode::Unavailable, text))
 }
@@ -167,7 +170,9 @@ pub(crate) async fn revoke(scm: &Scm, caller: &Subject, request: &RevokeCertific
             return Err(Error::new(ErrorCode::EntityNotFound, text));
         }
     };
-    let (mut purposes, mut quorum, mut root) = (role.key_purposes().to_vec(), None, None);
+    let mut purposes = role.key_purposes().to_vec();
+    let mut quorum = None;
+    let mut root = None;
     if role == CertificateRole::Scm {
         // An SCM holds every key, and the root's private key.
         purposes = Purpose::ALL.to_vec();
@@ -176,7 +181,8 @@ pub(crate) async fn revoke(scm: &Scm, caller: &Subject, request: &RevokeCertific
         root = secrets(scm)?.root(Stage::Active).map(|active| rotation::successor(scm, active)).transpose()?;
     }
     if request.keeps_keys {
-        (purposes, root) = (Vec::new(), None);
+        purposes = Vec::new();
+        root = None;
     }
     let keys = purposes.into_iter().map(|purpose| generate_key(&scm.env, purpose)).collect();
     let revoke = Revoke { id: id.clone(), role: role.name().to_owned(), by: caller.id.clone(), quorum, keys, root };

@@ -34,7 +34,9 @@ pub(crate) fn certificates(scm: &Scm, request: &ListCertificates) -> Result<Cert
 }
 
 fn certificate(scm: &Scm, view: &dyn Read, secrets: &Secrets, id: String) -> Result<Option<CertificateInfo>, Failure> {
-    let (holder, revocation, now_ms) = (Holder::get(view, &id)?, Revocation::get(view, &id)?, scm.now_ms());
+    let holder = Holder::get(view, &id)?;
+    let revocation = Revocation::get(view, &id)?;
+    let now_ms = scm.now_ms();
     let state = match (&holder, &revocation) {
         (None, None) => return Ok(None),
         (_, Some(_)) => "REVOKED",
@@ -43,7 +45,8 @@ fn certificate(scm: &Scm, view: &dyn Read, secrets: &Secrets, id: String) -> Res
         (Some(holder), None) if !secrets.trusts(&holder.latest) => "UNTRUSTED",
         (Some(_), None) => "VALID",
     };
-    let (holder, revocation) = (holder.unwrap_or_default(), revocation.unwrap_or_default());
+    let holder = holder.unwrap_or_default();
+    let revocation = revocation.unwrap_or_default();
     let idle = scm.security.polls.lock().get(&id).map(|poll| scm.env.clock.boot().saturating_sub(poll.at));
     Ok(Some(CertificateInfo {
         id,
@@ -58,7 +61,8 @@ fn certificate(scm: &Scm, view: &dyn Read, secrets: &Secrets, id: String) -> Res
 
 pub(crate) fn status(scm: &Scm) -> Result<SecurityReport> {
     read(scm, |view| {
-        let (version, secrets) = (security::version(view)?, Secrets::read(view)?);
+        let version = security::version(view)?;
+        let secrets = Secrets::read(view)?;
         let nodes = trust::live_nodes(scm, view, &secrets)?;
         let mut roots = Vec::new();
         for root in &secrets.roots {

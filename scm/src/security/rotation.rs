@@ -235,7 +235,8 @@ pub(crate) async fn rotate_keys(scm: &Scm, purposes: &[String]) -> Result<()> {
 
 /// Drops the replaced keys of these purposes before their retention ends.
 pub(crate) async fn drop_keys(scm: &Scm, purposes: &[String]) -> Result<()> {
-    let (secrets, mut keys) = (secrets(scm)?, Vec::new());
+    let secrets = secrets(scm)?;
+    let mut keys = Vec::new();
     for purpose in parse_purposes(purposes)? {
         if purpose.protects_stored_data() {
             return Err(Error::invalid(format!("{purpose} keys protect stored data, so they are never dropped")));

@@ -38,13 +38,15 @@ pub(super) fn parse(seed: &AuthoritySeed, cluster: ClusterId) -> Result<Seed> {
         root: root.clone(),
         ..Token::default()
     };
-    let (keys, tokens) = (parse_keys(&seed.keys)?, seed.tokens.iter().cloned().map(to_row).collect());
+    let keys = parse_keys(&seed.keys)?;
+    let tokens = seed.tokens.iter().cloned().map(to_row).collect();
     Ok(Seed { roots, keys, defaults: Vec::new(), revoked: seed.revoked.clone(), holders, tokens })
 }
 
 fn parse_roots(seed: &AuthoritySeed) -> Result<Vec<Root>> {
     let list = |pem: &str| if pem.is_empty() { Ok(Vec::new()) } else { Certificate::from_pem(pem) };
-    let (certificate, key) = (first_certificate(&seed.root)?, PrivateKey::from_pem(&seed.root_key)?);
+    let certificate = first_certificate(&seed.root)?;
+    let key = PrivateKey::from_pem(&seed.root_key)?;
     if SigningRequest::from_der(&key.signing_request()?)?.public_key() != certificate.public_key {
         return Err(Error::invalid("the root's private key does not match its certificate"));
     }
@@ -61,7 +63,8 @@ fn parse_roots(seed: &AuthoritySeed) -> Result<Vec<Root>> {
 }
 
 fn parse_keys(keys: &[wire::KeyVersion]) -> Result<Vec<KeyVersion>> {
-    let (mut rows, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut rows = Vec::new();
+    let mut seen = BTreeSet::new();
     for key in keys {
         let purpose: Purpose = key.purpose.parse()?;
         if key.secret.len() != 32 || !seen.insert((purpose, key.id)) {

@@ -73,7 +73,8 @@ impl TestCluster {
             disk_reserve: ozone_common::config::ByteSize::mib(1),
             ..config()
         };
-        let (tls, shutdown) = (issue(&authority, CertificateRole::Scm, "scm1"), CancellationToken::new());
+        let tls = issue(&authority, CertificateRole::Scm, "scm1");
+        let shutdown = CancellationToken::new();
         let credentials = Credentials::with_certificate(tls.clone(), KeyRing::default()).unwrap();
         let (handle, scm) = server::open(config, credentials, Env::system(), shutdown.clone()).await.unwrap();
         wait_until("the SCM is the leader", || async { scm.leadership.current().is_some() }).await;
@@ -112,7 +113,8 @@ impl TestCluster {
 
     pub(crate) async fn join(&self, token: &JoinToken, role: &str, id: &str, key: &PrivateKey) -> Result<Member> {
         let issued = self.join_over(&Tls::pinned(token.root), token, role, id, key).await?;
-        let (roots, chain) = (Certificate::from_pem(&issued.roots)?, Certificate::from_pem(&issued.chain)?);
+        let roots = Certificate::from_pem(&issued.roots)?;
+        let chain = Certificate::from_pem(&issued.chain)?;
         Ok(Member::new(&self.address, Tls::new(roots, chain, key)?))
     }
 

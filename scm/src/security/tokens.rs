@@ -78,7 +78,8 @@ pub(crate) fn for_managers(view: &dyn Read, uses: u32, env: &Env) -> Result<Opti
 }
 
 pub(crate) fn list(scm: &Scm) -> Result<JoinTokenList> {
-    let (rows, now_ms) = (read(scm, |view| Ok(Token::all(view)?))?, scm.now_ms());
+    let rows = read(scm, |view| Ok(Token::all(view)?))?;
+    let now_ms = scm.now_ms();
     Ok(JoinTokenList { tokens: rows.into_iter().map(|(_, row)| info(row, now_ms)).collect() })
 }
 

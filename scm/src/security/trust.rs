@@ -33,7 +33,8 @@ pub(crate) async fn sync(scm: &Scm, caller: &Subject, request: &SyncTrust) -> Re
     read(scm, |view| {
         // The revocation and the keys come from one view, so a revoked node never gets the keys that replace its own.
         require_unrevoked(view, &caller.id)?;
-        let (version, secrets) = (security::version(view)?, Secrets::read(view)?);
+        let version = security::version(view)?;
+        let secrets = Secrets::read(view)?;
         Ok(TrustUpdate {
             trust: (version != request.version).then(|| trust(view, version, &secrets, caller.role)).transpose()?,
             renew: secrets.root(Stage::Active).is_some_and(|active| active.fingerprint != root),
@@ -119,7 +120,9 @@ pub(super) fn time_as_leader(scm: &Scm) -> Duration {
 /// Returns the unrevoked nodes that have polled within `scm.rotation_grace`. A leader that is newer than that cannot
 /// know which nodes are running, and assumes that all with a valid certificate are.
 pub(super) fn live_nodes(scm: &Scm, view: &dyn Read, secrets: &Secrets) -> Result<Vec<LiveNode>, Failure> {
-    let (now, now_ms, grace) = (scm.env.clock.boot(), scm.now_ms(), scm.config.rotation_grace.duration());
+    let now = scm.env.clock.boot();
+    let now_ms = scm.now_ms();
+    let grace = scm.config.rotation_grace.duration();
     let is_new_leader = time_as_leader(scm) < grace;
     let active = secrets.root(Stage::Active);
     let mut nodes = Vec::new();
@@ -151,7 +154,8 @@ pub(super) async fn running_scms(scm: &Scm, leaving: &str, needed: usize) -> Res
     })?;
     let deadline = Instant::now() + FIRST_POLL_TIMEOUT.saturating_sub(time_as_leader(scm));
     loop {
-        let (now, timeout) = (scm.env.clock.boot(), scm.config.stale_after.duration());
+        let now = scm.env.clock.boot();
+        let timeout = scm.config.stale_after.duration();
         let is_recent = |poll: &Poll| now.saturating_sub(poll.at) < timeout;
         let is_running = |id: &&String| scm.security.polls.lock().get(*id).is_some_and(is_recent);
         let running: Vec<String> = others.iter().filter(is_running).cloned().collect();

@@ -71,7 +71,8 @@ impl RequestHandler {
         }
         if Outcome::from(&outcome).is_denial() || !(is_read || is_routine && outcome.is_ok()) {
             let (who, real_user) = principal(required, &call);
-            let (outcome, request_id) = (Outcome::from(&outcome), &call.request_id);
+            let outcome = Outcome::from(&outcome);
+            let request_id = &call.request_id;
             let record = Record { role: "scm", who: &who, op: name, resource: &resource, outcome, request_id };
             let is_console = call.peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Console);
             let protocol = if is_console { Protocol::Console } else { Protocol::Native };

@@ -43,8 +43,8 @@ pub(super) fn resource(op: &Op) -> Option<String> {
         Op::ManageDisk(request) => (&request.datanode, request.path.as_str(), request.force, request.dry_run),
         Op::RemoveNode(request) => (&request.datanode, "", request.force, request.dry_run),
         Op::ChangeHost(request) => {
-            let (forced, dry_run) =
-                (if request.force { " (forced)" } else { "" }, if request.dry_run { " (dry run)" } else { "" });
+            let forced = if request.force { " (forced)" } else { "" };
+            let dry_run = if request.dry_run { " (dry run)" } else { "" };
             return Some(format!("{:.253} {:?}{forced}{dry_run}", request.name, request.action()));
         }
         Op::SetNodeOperation(request) => {
@@ -74,7 +74,8 @@ pub(super) async fn manage(scm: &Arc<Scm>, request: wire::ManageDisk) -> Result<
     if request.path.len() > PATH_MAX {
         return Err(Error::invalid(format!("the path of the disk volume exceeds the maximum of {PATH_MAX} bytes")));
     }
-    let (mut report, mut may_give_up) = (wire::DiskReport::default(), false);
+    let mut report = wire::DiskReport::default();
+    let mut may_give_up = false;
     if matches!(request.action(), DiskAction::Replace | DiskAction::Remove) {
         let trial = disk_commands::run(scm, node, wire::ManageDisk { dry_run: true, ..request.clone() }, false).await?;
         if trial.gives_up && trial.disks.iter().any(|disk| is_working(disk, &request.path)) {
@@ -87,7 +88,8 @@ pub(super) async fn manage(scm: &Arc<Scm>, request: wire::ManageDisk) -> Result<
                 return Err(Error::invalid(text));
             }
         } else if trial.gives_up {
-            (report, may_give_up) = (check_loss(scm, node, &request).await?, true);
+            report = check_loss(scm, node, &request).await?;
+            may_give_up = true;
         }
         if request.dry_run {
             return Ok(wire::DiskReport { disks: trial.disks, ..report });

@@ -30,8 +30,10 @@ pub(super) async fn check(scm: &Arc<Scm>, request: &wire::CheckDrain) -> Result<
     });
     let found = found.await?;
 
-    let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
-    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let view = scm.log.view();
+    let removed = scm.removed_datanodes()?;
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
     let mut hosts = BTreeMap::<String, [usize; 2]>::new();
     let mut to_move = 0_u64;
     let mut staying = Vec::new();
@@ -64,14 +66,16 @@ pub(super) async fn check(scm: &Arc<Scm>, request: &wire::CheckDrain) -> Result<
         let (reason, text) = match drain::obstacle(*replication, &before, &after) {
             None => continue,
             Some(Obstacle::TooFewDatanodes) => {
-                let (needed, left) = (replication.replicas(), after.iter().sum::<usize>());
+                let needed = replication.replicas();
+                let left = after.iter().sum::<usize>();
                 ("NO_DATANODE", format!("{replication} needs {needed} datanodes, but {left} would stay in service"))
             }
             Some(Obstacle::TooFewHosts) => {
                 ("NO_HOST", format!("{replication} would no longer survive the loss of a host"))
             }
         };
-        let (text, containers) = (format!("{}: {text}", describe(sample)), Some(sample.clone()));
+        let text = format!("{}: {text}", describe(sample));
+        let containers = Some(sample.clone());
         obstacles.push(wire::StopObstacle { reason: reason.to_owned(), text, containers });
     }
     if let Some(free) = free.filter(|free| *free < to_move && !found.is_empty() && obstacles.is_empty()) {

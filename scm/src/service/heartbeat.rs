@@ -75,7 +75,9 @@ impl Heartbeats for HeartbeatService {
         let connection = ConnectionInfo::of(&request);
         let mut reports = request.into_inner();
         let (queue, commands) = mpsc::channel(COMMANDS_MAX);
-        let (scm, authenticator, shutdown) = (self.scm.clone(), self.authenticator.clone(), self.shutdown.clone());
+        let scm = self.scm.clone();
+        let authenticator = self.authenticator.clone();
+        let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
@@ -408,8 +410,9 @@ impl Scm {
             // without a record.
             let last_recorded = last_container.filter(|_| !datanode.has_full_report);
             if part.is_some_and(|part| datanode.report_progress.advance(part)) {
-                (datanode.has_full_report, datanode.is_report_current, datanode.needs_full_report) =
-                    (true, true, false);
+                datanode.has_full_report = true;
+                datanode.is_report_current = true;
+                datanode.needs_full_report = false;
             }
             if datanode.needs_full_report && !datanode.report_progress.is_in_progress() {
                 let request = node_command::Command::FullReport(SendFullReport {});

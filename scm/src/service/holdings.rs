@@ -41,9 +41,12 @@ pub(super) async fn get(scm: &Arc<Scm>, request: &wire::GetHoldings) -> Result<w
 
 fn describe(scm: &Scm, ids: &[ContainerId], want_original: bool) -> Result<Vec<wire::Holdings>> {
     // One view, because a repacking changes the container and drops the recorded deletes together.
-    let (nodes, removed, view) = (registered_nodes(scm)?, scm.removed_datanodes()?, scm.log.view());
+    let nodes = registered_nodes(scm)?;
+    let removed = scm.removed_datanodes()?;
+    let view = scm.log.view();
     let mut deleted = pending_deletes(&view, ids).map_err(storage_error)?;
-    let (mut list, mut bytes) = (Vec::new(), 0);
+    let mut list = Vec::new();
+    let mut bytes = 0;
     for id in ids {
         let deleted = deleted.remove(id).unwrap_or_default();
         bytes += deleted.len();

@@ -17,7 +17,8 @@ pub(super) fn locate(scm: &Scm, request: &wire::GetContainers) -> Result<wire::C
     if count > CONTAINERS_MAX {
         return Err(Error::invalid(format!("cannot locate {count} containers; the maximum is {CONTAINERS_MAX}")));
     }
-    let (nodes, view) = (registered_nodes(scm)?, scm.log.view());
+    let nodes = registered_nodes(scm)?;
+    let view = scm.log.view();
     let mut list = wire::ContainerList::default();
     for id in &request.containers {
         if let Some(container) = container::get(&view, container_id(*id)?).map_err(storage_error)? {

@@ -73,7 +73,9 @@ pub(crate) async fn scan<T: Default + Send + 'static>(
     scm.log.read_barrier().await?;
     let scm = scm.clone();
     let task = tokio::task::spawn_blocking(move || {
-        let (view, uptimes, now_ms) = (scm.log.view(), responsive(&scm), scm.now_ms());
+        let view = scm.log.view();
+        let uptimes = responsive(&scm);
+        let now_ms = scm.now_ms();
         let stale = scm.stale_datanodes(scm.env.clock.boot())?;
         let mut state = T::default();
         for container in container::scan(&view, 0).map_err(storage_error)? {
@@ -115,7 +117,9 @@ pub(super) async fn check_stop(scm: &Arc<Scm>, request: &wire::CheckStop) -> Res
     }
     let mut records = node::all(&scm.log.view()).map_err(storage_error)?;
     records.retain(|record| stopping.contains(&record.id));
-    let (nodes, cluster, domains) = (stopping.clone(), scm.installed_domains()?, scm.failure_domains(&records));
+    let nodes = stopping.clone();
+    let cluster = scm.installed_domains()?;
+    let domains = scm.failure_domains(&records);
     let found = scan(scm, move |found: &mut StopScan, comparison, status| {
         let container = comparison.container;
         let share = found.shares.entry(container.replication.number());
@@ -143,7 +147,8 @@ pub(super) async fn check_stop(scm: &Arc<Scm>, request: &wire::CheckStop) -> Res
     candidates.retain(|candidate| responsive.contains_key(&candidate.id));
     let remaining: Vec<_> = candidates.iter().filter(|candidate| !stopping.contains(&candidate.id)).copied().collect();
     for replication in replications {
-        let (needed, space) = (replication.min_replicas(), scm.config.min_free_space.get());
+        let needed = replication.min_replicas();
+        let space = scm.config.min_free_space.get();
         let is_writable = |nodes: &[_]| select_usable(replication, needed, space, nodes).is_ok();
         if is_writable(&candidates) && !is_writable(&remaining) {
             let text =
@@ -195,7 +200,7 @@ pub(super) async fn remove(scm: &Arc<Scm>, request: &wire::RemoveNode) -> Result
     let binding = binding.filter(|binding| !crate::hosts::has_running_sibling(scm, &binding.id));
     let record = node::get(&scm.log.view(), node).map_err(storage_error)?;
     let left = record.map(|record| crate::hosts::left_without(scm, &record)).transpose()?;
-    let (certificate_id, (host, host_certificates)) =
-        (binding.map(|it| it.id).unwrap_or_default(), left.unwrap_or_default());
+    let certificate_id = binding.map(|it| it.id).unwrap_or_default();
+    let (host, host_certificates) = left.unwrap_or_default();
     Ok(wire::RemovedNode { certificate_id, needed_by: Some(needed_by), host, host_certificates })
 }

@@ -127,10 +127,13 @@ pub(super) async fn has_silent_datanode(scm: &Arc<Scm>) -> Result<bool> {
         return Ok(true);
     }
     scm.log.read_barrier().await?;
-    let (nodes, removed) = (registered_nodes(scm)?, scm.removed_datanodes()?);
+    let nodes = registered_nodes(scm)?;
+    let removed = scm.removed_datanodes()?;
     let operations: BTreeMap<DatanodeId, OperationalState> =
         operational_state::all(&scm.log.view()).map_err(storage_error)?.into_iter().collect();
-    let (now, timeouts, observed) = (scm.env.clock.boot(), scm.health_timeouts(), scm.observed.lock());
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
+    let observed = scm.observed.lock();
     // A datanode that has just disconnected still counts as healthy.
     let is_reporting = |node: &ObservedNode| node.stream != 0 && node.health(now, &timeouts) == NodeHealth::Healthy;
     let is_in_use =

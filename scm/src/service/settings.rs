@@ -72,7 +72,8 @@ pub(super) fn get(scm: &Scm) -> Result<wire::StoredSettings> {
 pub(super) async fn list(scm: &Scm) -> Result<wire::SettingsReport> {
     scm.log.read_barrier().await?;
     let stored = read(scm)?;
-    let (differences, pending_hosts) = (differences(scm, &stored), pending_hosts(scm, &stored));
+    let differences = differences(scm, &stored);
+    let pending_hosts = pending_hosts(scm, &stored);
     Ok(wire::SettingsReport { stored: Some(to_wire(&stored)), differences, pending_hosts })
 }
 

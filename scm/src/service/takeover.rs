@@ -84,7 +84,8 @@ pub(super) async fn bind(scm: &Scm, node: &Node, caller: &Subject, peer: Option<
         datanode = %node.id, host = node.host, revoked = owner.id, successor = caller.id,
         "a reinstalled host took over its datanode"
     );
-    let (who, resource) = (&caller.id, &owner.id);
+    let who = &caller.id;
+    let resource = &owner.id;
     audit(&Record { role: "scm", who, op: "TAKE_OVER_DATANODE", resource, outcome: Outcome::Success, request_id: "" });
     certificates::bind(scm, node.id, &caller.id).await
 }

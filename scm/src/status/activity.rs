@@ -90,7 +90,8 @@ impl Reports {
         let mut entries: Vec<&Entry> = self.0.values().collect();
         // The newest report from an address replaces that of the process before a restart.
         entries.sort_by_key(|entry| entry.at);
-        let (mut services, mut roles) = (BTreeMap::<&str, ServiceRates>::new(), BTreeMap::new());
+        let mut services = BTreeMap::<&str, ServiceRates>::new();
+        let mut roles = BTreeMap::new();
         for Entry { address, report, at } in entries {
             let ReportActivity { service, version, alerts, full_disks, https_not_after_ms, .. } = report;
             let has_news = !alerts.is_empty() || !full_disks.is_empty() || *https_not_after_ms != 0;

@@ -45,14 +45,16 @@ pub(super) struct Knowledge {
 impl Knowledge {
     /// Reads the current state. ORDER: call this before reading the health report, which may then only be newer.
     pub fn read(scm: &Scm) -> Result<Self> {
-        let (view, removed) = (scm.log.view(), scm.removed_datanodes()?);
+        let view = scm.log.view();
+        let removed = scm.removed_datanodes()?;
         let mut nodes = Vec::new();
         for node in node::all(&view).map_err(storage_error)?.into_iter().filter(|node| !removed.contains(&node.id)) {
             let operation = operational_state::get(&view, node.id).map_err(storage_error)?;
             nodes.push((node, operation));
         }
         let now = scm.env.clock.boot();
-        let (stale, reporting) = (scm.stale_datanodes(now)?, reporting_datanodes(scm));
+        let stale = scm.stale_datanodes(now)?;
+        let reporting = reporting_datanodes(scm);
         let term = scm.leadership.current().map(|leading| leading.term);
         let age_max = scm.config.replication_interval.duration() + CHECK_DELAY_MAX;
         let is_checked = {
@@ -89,7 +91,8 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
     let containers = admin::replication_status(scm).await?;
     let mut datanodes = nodes::list(scm, &wire::ListNodes { waits: true }).await?.nodes;
     drop_old_corruption(scm, &mut datanodes);
-    let (mut repair, mut repair_waits) = (None, Vec::new());
+    let mut repair = None;
+    let mut repair_waits = Vec::new();
     if containers.under_replicated > 0 {
         repair_waits = nodes::describe_waits(repair_blockers(scm).await?, &admin::registered_nodes(scm)?);
         repair = Some(repair_progress(scm)?);
@@ -131,7 +134,8 @@ pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
 
 /// Clears the count of each datanode that has not found a corrupt block recently.
 fn drop_old_corruption(scm: &Scm, datanodes: &mut [wire::NodeInfo]) {
-    let (now, observed) = (scm.env.clock.boot(), scm.observed.lock());
+    let now = scm.env.clock.boot();
+    let observed = scm.observed.lock();
     for info in datanodes {
         let id = info.address.as_ref().and_then(|address| DatanodeId::from_slice(&address.datanode).ok());
         let node = id.and_then(|id| observed.nodes.get(id));
@@ -144,7 +148,8 @@ fn drop_old_corruption(scm: &Scm, datanodes: &mut [wire::NodeInfo]) {
 /// Returns the datanodes that started on older state. Removed ones count only while containers are affected, because
 /// nothing else would then explain the verdict.
 fn rolled_back_datanodes(scm: &Scm, knowledge: &Knowledge, affects_containers: bool) -> Result<Vec<NodeAddress>> {
-    let (view, mut addresses) = (scm.log.view(), Vec::new());
+    let view = scm.log.view();
+    let mut addresses = Vec::new();
     for (id, _) in tables::marks::rolled_back(&view).map_err(storage_error)? {
         if affects_containers || knowledge.nodes.iter().any(|(node, _)| node.id == id) {
             addresses.extend(node::get(&view, id).map_err(storage_error)?.as_ref().map(address));
@@ -171,7 +176,8 @@ fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
 
 /// Returns the space of the datanodes that are in service and not DEAD.
 pub(super) fn current_capacity(scm: &Scm, knowledge: &Knowledge) -> Sample {
-    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
     let time_ms = scm.now_ms();
     let observed = scm.observed.lock();
     let in_service = knowledge.nodes.iter().filter(|(_, operation)| *operation == OperationalState::InService);
@@ -204,7 +210,8 @@ pub(super) fn capacity_samples(scm: &Scm, knowledge: &Knowledge, limit: usize) -
 
 /// Returns the certificates of admins, and of roles that this leader has seen, that expire soon.
 fn expiring_certificates(scm: &Scm) -> Result<Vec<wire::ExpiringCertificate>> {
-    let (view, now_ms) = (scm.log.view(), scm.now_ms());
+    let view = scm.log.view();
+    let now_ms = scm.now_ms();
     let mut expiring = Vec::new();
     for (id, Holder { role, latest, .. }) in Holder::all(&view).map_err(storage_error)? {
         let is_admin = role == CertificateRole::Admin.name();

@@ -32,7 +32,8 @@ impl RepairProgress {
             self.repaired = self.repaired.saturating_add(self.bytes_left.saturating_sub(bytes));
         }
         self.has_begun |= is_copying;
-        (self.bytes_left, self.copying_at) = (bytes, is_copying.then_some(now));
+        self.bytes_left = bytes;
+        self.copying_at = is_copying.then_some(now);
         self.containers_at_peak = self.containers_at_peak.max(containers);
         self.bytes_at_peak = self.bytes_at_peak.max(bytes);
     }

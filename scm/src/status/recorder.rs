@@ -80,7 +80,8 @@ fn publish_backup_warning(scm: &Scm, warning: Option<String>) {
 }
 
 fn facts(scm: &Scm, knowledge: &Knowledge, scm_leader: (u64, String)) -> Result<Facts> {
-    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let now = scm.env.clock.boot();
+    let timeouts = scm.health_timeouts();
     let (under_replicated, unavailable) = {
         let report = scm.replication_report.lock();
         let unavailable = report.count(ContainerHealth::Missing) + report.count(ContainerHealth::Unhealthy);

@@ -23,12 +23,15 @@ const REFUSAL_TTL: Duration = Duration::from_secs(5 * 60);
 pub(super) fn overview(scm: &Scm) -> Result<(wire::Tolerance, String)> {
     let (stored, spreading) = {
         let report = scm.replication_report.lock();
-        let (containers_left, bytes_left) = (report.misplaced, report.misplaced_bytes);
+        let containers_left = report.misplaced;
+        let bytes_left = report.misplaced_bytes;
         (report.weakest, wire::SpreadProgress { containers_left, bytes_left, bytes_at_peak: report.misplaced_peak })
     };
     let default = *scm.observations.default_replication.lock();
-    let (now, refused) = (scm.env.clock.boot(), scm.observations.refused_allocations.lock().clone());
-    let (mut unwritable, mut allocation_error) = (Vec::new(), String::new());
+    let now = scm.env.clock.boot();
+    let refused = scm.observations.refused_allocations.lock().clone();
+    let mut unwritable = Vec::new();
+    let mut allocation_error = String::new();
     for (replication, _) in refused.into_iter().filter(|(_, at)| now.saturating_sub(*at) < REFUSAL_TTL) {
         let writes = writes(scm, replication)?;
         // One bucket that asks too much of the cluster is not an outage.
@@ -98,7 +101,8 @@ pub(crate) fn writes(scm: &Scm, replication: Replication) -> Result<wire::WriteT
 
 /// Returns the bytes that would be available again on each disk of `nodes` if all its blocks on `media` were deleted.
 fn blocks_by_disk(scm: &Scm, nodes: &[Candidate], media: Option<Media>) -> BTreeMap<FailureDomain, u64> {
-    let (observed, mut disks) = (scm.observed.lock(), BTreeMap::<_, u64>::new());
+    let observed = scm.observed.lock();
+    let mut disks = BTreeMap::<_, u64>::new();
     for node in nodes {
         let sum = disks.entry(node.failure_domain).or_default();
         for volume in observed.nodes.get(node.id).into_iter().flat_map(|seen| &seen.volumes) {
@@ -112,7 +116,8 @@ fn blocks_by_disk(scm: &Scm, nodes: &[Candidate], media: Option<Media>) -> BTree
 
 /// Returns what a cluster of the `installed` datanodes lacks for a replication.
 fn warning(replication: Replication, installed: &[FailureDomain], hosts: &[wire::HostDisks]) -> Option<String> {
-    let (needed, count) = (replication.replicas(), installed.len());
+    let needed = replication.replicas();
+    let count = installed.len();
     let has_spare_disks = hosts.iter().any(|host| host.volumes > host.datanodes);
     let per_disk = "run one datanode per disk with `cluster.disks`";
     if count < needed {

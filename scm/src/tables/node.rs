@@ -57,7 +57,8 @@ struct Stored {
 impl Node {
     /// Returns the record of a datanode that is known only because an adopted replica names it.
     pub(crate) fn unregistered(id: DatanodeId, now_ms: u64) -> Self {
-        let (host, version) = (UNKNOWN_HOST.to_owned(), String::new());
+        let host = UNKNOWN_HOST.to_owned();
+        let version = String::new();
         Self { id, host, data_port: 1, http_port: 0, incarnation: [0; 16], version, registered_ms: now_ms }
     }
 

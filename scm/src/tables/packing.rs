@@ -55,7 +55,8 @@ struct Stored {
 impl Packing {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let raw_id = |id: Option<ContainerId>| id.map_or(0, ContainerId::get);
-        let (packed, next) = (raw_id(self.packed), raw_id(self.next));
+        let packed = raw_id(self.packed);
+        let next = raw_id(self.next);
         let Self { is_written, excluded_through: without, deleted, deleted_since_ms, .. } = *self;
         Stored { packed, next, is_written, excluded_through: without, deleted, deleted_since_ms }.encode_to_vec()
     }
@@ -65,7 +66,8 @@ impl Packing {
             ContainerId::new(decode_u64(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "invalid container ID"))?;
         let Stored { packed, next, is_written, excluded_through: without, deleted, deleted_since_ms } =
             Stored::decode(value).map_err(|e| corrupt(PACKINGS, e))?;
-        let (packed, next) = (ContainerId::new(packed), ContainerId::new(next));
+        let packed = ContainerId::new(packed);
+        let next = ContainerId::new(next);
         Ok(Self { container, packed, next, is_written, excluded_through: without, deleted, deleted_since_ms })
     }
 
@@ -160,7 +162,8 @@ pub(crate) fn forget_deletes(batch: &mut Batch, container: ContainerId, up_to: u
 pub fn deleted_ranges(view: &dyn Read, container: ContainerId) -> Result<(Vec<Range>, u64)> {
     let (start, end) = (delete_key(container, 0), delete_key(container, u64::MAX));
     let rows = view.scan(PACKED_DELETES, Bound::Included(&start), Bound::Included(&end), Direction::Forward)?;
-    let (mut all, mut last) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut last = 0;
     for row in rows {
         let (key, value) = row?;
         last = decode_u64(PACKED_DELETES, key.get(8..).unwrap_or_default())?;

@@ -42,7 +42,8 @@ impl Planner<'_> {
 
     pub(super) async fn buckets(&mut self, declarations: &Declarations, buckets: &CurrentBuckets) -> Result<()> {
         for (path, bucket) in &declarations.buckets {
-            let (subject, current) = (("bucket", path.as_str()), buckets.get(path));
+            let subject = ("bucket", path.as_str());
+            let current = buckets.get(path);
             match (&bucket.link, current) {
                 (Some(source), _) => self.link(subject, bucket, source, current),
                 (None, None) => self.new_bucket(subject, bucket).await?,
@@ -61,7 +62,8 @@ impl Planner<'_> {
         source: &om::BucketAddress,
         current: Option<&om::BucketInfo>,
     ) {
-        let (address, detail) = (Some(bucket.address.clone()), format!("link to /{}/{}", source.volume, source.bucket));
+        let address = Some(bucket.address.clone());
+        let detail = format!("link to /{}/{}", source.volume, source.bucket);
         let Some(current) = current else {
             let request = om::CreateBucket {
                 address,
@@ -93,7 +95,8 @@ impl Planner<'_> {
         let block = bucket.block_public_access.map(|block| block.encode_to_vec());
         let policy = bucket.policy.clone().filter(|policy| !policy.is_empty()).map(String::into_bytes);
         let mut settings = vec![(SettingKind::PublicAccessBlock, block), (SettingKind::Policy, policy)];
-        let (lock, mut details) = (bucket.documents.object_lock.flatten(), vec![layout.to_owned()]);
+        let lock = bucket.documents.object_lock.flatten();
+        let mut details = vec![layout.to_owned()];
         if let Some(lock) = &lock {
             self.check_lock(subject, layout, bucket.versioning.unwrap_or(Versioning::Enabled));
             details.push(describe_lock(lock));
@@ -144,7 +147,8 @@ impl Planner<'_> {
             Some(Versioning::Off) => self.refuse(subject, "versioning cannot be turned off; suspend it instead"),
             Some(_) if layout == FILE_SYSTEM_OPTIMIZED => self.refuse(subject, NO_VERSIONING),
             Some(declared) => {
-                let (address, versioning) = (Some(bucket.address.clone()), Some(declared as i32));
+                let address = Some(bucket.address.clone());
+                let versioning = Some(declared as i32);
                 let request = om::UpdateBucket { address, versioning, ..Default::default() };
                 let detail = format!("versioning {} -> {}", versioning_name(current), versioning_name(declared));
                 self.update(subject, detail, Request::UpdateBucket(request));
@@ -163,7 +167,8 @@ impl Planner<'_> {
         if current.lock.is_some() && bucket.versioning == Some(Versioning::Suspended) {
             self.refuse(subject, "versioning cannot be suspended, because the bucket has object lock");
         }
-        let (address, mut differences) = (Some(bucket.address.clone()), Differences::default());
+        let address = Some(bucket.address.clone());
+        let mut differences = Differences::default();
         let space_quota = differences.changed("space_quota", ByteSize(current.quota_bytes), bucket.space_quota);
         let tags = bucket.tags.clone().filter(|tags| *tags != current.tags);
         differences.0.extend(tags.is_some().then(|| "new tags".to_owned()));

@@ -122,7 +122,8 @@ impl Planner<'_> {
             }
             if declared != stored {
                 let detail = if declared.is_some() { format!("new {name}") } else { format!("remove the {name}") };
-                let (address, document) = (address.clone(), declared.map(Into::into));
+                let address = address.clone();
+                let document = declared.map(Into::into);
                 self.update(
                     subject,
                     detail,

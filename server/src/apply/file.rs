@@ -257,7 +257,8 @@ fn check_owner(owner: Option<&String>) -> Result<()> {
 }
 
 fn check_identity(policies: Option<&[String]>, users: Option<&[String]>) -> Result<()> {
-    let (policies, users) = (policies.unwrap_or_default(), users.unwrap_or_default());
+    let policies = policies.unwrap_or_default();
+    let users = users.unwrap_or_default();
     if policies.len() > PER_IDENTITY_MAX {
         return Err(Error::invalid(format!("a user or group can have at most {PER_IDENTITY_MAX} policies")));
     }
@@ -372,7 +373,8 @@ impl BucketEntry {
         let parsed =
             policy.as_deref().filter(|text| !text.is_empty()).map(|text| parse_bucket_policy(text, &address.bucket));
         let lock = (self.object_lock, self.object_lock_file);
-        let (notification, logging) = ((self.notification, self.notification_file), (self.logging, self.logging_file));
+        let notification = (self.notification, self.notification_file);
+        let logging = (self.logging, self.logging_file);
         let documents = Documents {
             lifecycle: declared("lifecycle", (self.lifecycle, self.lifecycle_file), directory, parse_lifecycle)?,
             encryption: declared("encryption", (self.encryption, self.encryption_file), directory, parse_encryption)?,

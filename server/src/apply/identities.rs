@@ -37,11 +37,12 @@ impl Planner<'_> {
             self.suspension(name, user.suspended).await?;
         }
         for (name, group) in &declarations.groups {
-            let (identity, current) = (("group", name.as_str()), self.identity(name, true).await?);
+            let identity = ("group", name.as_str());
+            let current = self.identity(name, true).await?;
             self.policies(identity, &current.policies, group.policies.as_deref(), &declarations.policies).await?;
             if let Some(users) = &group.users {
-                let (add, remove) =
-                    ((IdentityChange::AddUser, "add user"), (IdentityChange::RemoveUser, "remove user"));
+                let add = (IdentityChange::AddUser, "add user");
+                let remove = (IdentityChange::RemoveUser, "remove user");
                 self.list(&List { identity, add, remove }, &current.others, users);
             }
         }
@@ -101,7 +102,8 @@ impl Planner<'_> {
         let (kind, name) = list.identity;
         for ((change, verb), from, except) in [(list.add, declared, current), (list.remove, current, declared)] {
             for what in from.iter().filter(|what| !except.contains(what)) {
-                let (name, group) = (name.to_owned(), kind == "group");
+                let name = name.to_owned();
+                let group = kind == "group";
                 let request = om::ChangeIdentity { name, group, change: change as i32, what: what.clone() };
                 self.update(list.identity, format!("{verb} {what}"), Request::ChangeIdentity(request));
             }

@@ -87,7 +87,8 @@ impl Planner<'_> {
 
     async fn access_key(&mut self, key: &om::PutAccessKey, is_newly_assigned: bool) -> Result<()> {
         use ErrorCode::{EntityNotFound, LimitExceeded, SecretAlreadyExists};
-        let (subject, request) = (("access key", key.access_key.as_str()), Request::PutAccessKey(key.clone()));
+        let subject = ("access key", key.access_key.as_str());
+        let request = Request::PutAccessKey(key.clone());
         let dry_run = om::PutAccessKey { dry_run: true, ..key.clone() };
         let change = match self.target.client.put_access_key(&self.context(), dry_run).await {
             Ok(change) => change,

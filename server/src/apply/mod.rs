@@ -105,7 +105,8 @@ fn is_conflict(error: &Error) -> bool {
 }
 
 async fn send(target: Target<'_>, request: Request) -> Result<()> {
-    let (client, ctx) = (target.client, &(target.context)());
+    let client = target.client;
+    let ctx = &(target.context)();
     match request {
         Request::PutPolicy(request) => client.put_policy(ctx, request).await.map(drop),
         Request::ChangeIdentity(request) => client.change_identity(ctx, request).await.map(drop),

@@ -154,7 +154,8 @@ impl Planner<'_> {
             }
             detail = format!("replicate to {}/{}", rules.remote(), rules.destination);
         }
-        let (address, kind) = (Some(bucket.address.clone()), SettingKind::SiteRules as i32);
+        let address = Some(bucket.address.clone());
+        let kind = SettingKind::SiteRules as i32;
         self.update(
             subject,
             detail,

@@ -51,7 +51,9 @@ impl Planner<'_> {
 
     async fn volume(&mut self, name: &str, declared: Option<&Volume>, new_buckets: u64, stage: Stage) -> Result<()> {
         let path = format!("/{name}");
-        let (subject, volume, tenant) = (("volume", path.as_str()), name.to_owned(), stage == Stage::Tenants);
+        let subject = ("volume", path.as_str());
+        let volume = name.to_owned();
+        let tenant = stage == Stage::Tenants;
         let request = om::InfoVolume { volume: volume.clone() };
         let current = existing(self.target.client.info_volume(&self.context(), request).await)?;
         let Volume { owner, space_quota, namespace_quota, acl } = declared.cloned().unwrap_or_default();
@@ -79,7 +81,8 @@ impl Planner<'_> {
             self.refuse(subject, "without an owner, it is created only with its first bucket; declare a bucket");
         } else if declared.is_some() || tenant {
             let owner = owner.clone().unwrap_or_else(|| self.target.default_owner.to_owned());
-            let (quota_bytes, quota_buckets) = (space_quota.unwrap_or_default().get(), namespace_quota.unwrap_or(0));
+            let quota_bytes = space_quota.unwrap_or_default().get();
+            let quota_buckets = namespace_quota.unwrap_or(0);
             let request = om::CreateVolume { volume, owner, quota_bytes, quota_buckets, tenant };
             self.create(subject, if tenant { "tenant" } else { "" }.to_owned(), Request::CreateVolume(request));
         } else if name != S3_VOLUME {

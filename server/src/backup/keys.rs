@@ -65,7 +65,8 @@ impl KeyFiles {
     /// Returns the files and directories that [`Self::write`] creates or extends.
     pub fn paths(&self) -> Vec<PathBuf> {
         let certificates = self.certificates.iter().flat_map(RestoredCertificates::paths);
-        let (secret, kms) = (self.secret.iter().map(|(path, _)| path), self.kms.iter().map(|(path, _)| path));
+        let secret = self.secret.iter().map(|(path, _)| path);
+        let kms = self.kms.iter().map(|(path, _)| path);
         certificates.chain(secret.chain(kms).cloned()).collect()
     }
 

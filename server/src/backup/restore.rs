@@ -65,8 +65,10 @@ impl<'a> Restore<'a> {
     /// # Errors
     /// Fails if the backup is damaged, too new or of another cluster, or if a member of a restored group is running.
     pub async fn plan(settings: &'a Settings, backup: &'a Backup, roles: &[Role], env: &'a Env) -> Result<Self> {
-        let (manifest, host_roles) = (&backup.manifest, settings.roles());
-        let (cluster, mut managers) = (manifest.cluster()?, Vec::new());
+        let manifest = &backup.manifest;
+        let host_roles = settings.roles();
+        let cluster = manifest.cluster()?;
+        let mut managers = Vec::new();
         for role in roles {
             if !host_roles.contains(role) {
                 return Err(Error::invalid(format!("this host does not run the role {role}; restore on a manager")));
@@ -79,7 +81,8 @@ impl<'a> Restore<'a> {
             let config = member_config(role, settings, env);
             // Unreadable addresses must not prevent the restore that replaces them.
             let members = known_members(&config, env).unwrap_or_else(|_| config.members.clone());
-            let (path, siblings) = (config.dir.clone(), siblings(role, settings, env).map_err(invalid)?);
+            let path = config.dir.clone();
+            let siblings = siblings(role, settings, env).map_err(invalid)?;
             let directory = DirectoryRestore::check(config, cluster, layout, env)?;
             if let Some(address) = find_running(&members).await {
                 let text = format!("the {} at {address} is running; stop it on all managers first", role.command());
@@ -159,7 +162,8 @@ impl<'a> Restore<'a> {
 
     /// Builds the new members beside the old files, and adds the keys that the host lacks.
     async fn prepare(&mut self) -> Result<()> {
-        let (id, env) = (self.backup.manifest.id, self.env);
+        let id = self.backup.manifest.id;
+        let env = self.env;
         for Manager { section, directory, .. } in &mut self.managers {
             self.backup.extract(*section, &directory.begin()?, &env.disk).await?;
             let mark_restored = match *section {

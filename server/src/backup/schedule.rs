@@ -54,7 +54,8 @@ fn describe(entry: &Entry) -> StoredBackup {
         State::Incomplete => ("INCOMPLETE", 0, 0, Vec::new()),
         State::Unreadable(error) => ("UNREADABLE", 0, 0, vec![error.message.clone()]),
     };
-    let (id, created_ms) = (entry.id.to_string(), entry.id.created_ms);
+    let id = entry.id.to_string();
+    let created_ms = entry.id.created_ms;
     StoredBackup { id, created_ms, state: state.to_owned(), bytes, expires_ms, warnings }
 }
 
@@ -110,7 +111,8 @@ impl Schedule {
         stop: CancellationToken,
     ) -> Result<BoxFuture<'static, Result<()>>> {
         let (scm, host) = BackupHost::start(settings.scm, credentials, env, stop).await?;
-        let (interval_ms, warn_if_missing) = (settings.backup.interval.as_millis(), settings.backup.warn_if_missing);
+        let interval_ms = settings.backup.interval.as_millis();
+        let warn_if_missing = settings.backup.warn_if_missing;
         host.set_schedule(BackupSchedule { interval_ms, warn_if_missing, ..BackupSchedule::default() });
         Ok(Box::pin(scm.join()))
     }
@@ -190,7 +192,9 @@ impl Schedule {
 
     /// Makes a backup if one is due, and then deletes the expired ones. Returns the pause until the next step.
     async fn step(&self, host: &BackupHost) -> Result<Duration> {
-        let (config, cluster, now_ms) = (self.config.clone(), self.credentials.cluster, host.now_ms());
+        let config = self.config.clone();
+        let cluster = self.credentials.cluster;
+        let now_ms = host.now_ms();
         // The files are read for each backup, so that they can be replaced without a restart.
         let open = move || Ok::<_, Error>((Key::load(&config.key_file)?, Target::open(&config.target, &config)?));
         let opened = tokio::task::spawn_blocking(open).await;

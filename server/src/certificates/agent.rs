@@ -74,7 +74,8 @@ impl Agent {
         let (roots, InUse { identity, is_previous }) = source.load(role, settings, &directory, token, env).await?;
         let subject = &identity.subject;
         if let Some((cluster, _)) = stored.as_ref().filter(|(cluster, _)| *cluster != subject.cluster) {
-            let (path, other) = (directory.path().display(), subject.cluster);
+            let path = directory.path().display();
+            let other = subject.cluster;
             let text = format!("the certificate is for cluster {other}, but the keys in `{path}` are for {cluster}");
             return Err(Error::invalid(text));
         }
@@ -96,7 +97,8 @@ impl Agent {
         let stored = stored.map(|(_, trust)| trust).unwrap_or_default();
         tls.set_revoked(stored.revoked.iter().cloned().collect());
         trust::update_ring(credentials.keys(), &stored.keys)?;
-        let (fallback, env) = (Fallback::new(&directory, settings, env), env.clone());
+        let fallback = Fallback::new(&directory, settings, env);
+        let env = env.clone();
         let mut agent =
             Self { credentials, tls, source, directory, fallback, identity, is_previous, stored, version: 0, scm, env };
         if !has_keys {
@@ -161,7 +163,8 @@ impl Agent {
     /// Runs until the future is dropped.
     async fn follow(&mut self) {
         ozone_common::telemetry::install_metrics();
-        let (role, id) = (self.identity.subject.role.name(), self.identity.subject.id.clone());
+        let role = self.identity.subject.role.name();
+        let id = self.identity.subject.id.clone();
         let expiry =
             metrics::gauge!("ozone_node_certificate_expiry_timestamp_seconds", "role" => role, "id" => id.clone());
         let lifetime = metrics::gauge!("ozone_node_certificate_lifetime_seconds", "role" => role, "id" => id.clone());
@@ -218,16 +221,19 @@ impl Agent {
         if self.identity.is_valid(now_ms) && !self.is_previous {
             return Ok(());
         }
-        let (fallback, subject) = (self.fallback.clone(), self.identity.subject.clone());
+        let fallback = self.fallback.clone();
+        let subject = self.identity.subject.clone();
         let Some(InUse { identity, is_previous }) = blocking(move || fallback.find(&subject)).await? else {
             return self.identity.check_validity(now_ms, "run `ozone join`, or restart the role with a join token");
         };
         if identity != self.identity {
             self.tls.set_identity(identity.chain(), &identity.key)?;
-            let (id, serial) = (&identity.subject.id, &identity.certificate().serial);
+            let id = &identity.subject.id;
+            let serial = &identity.certificate().serial;
             tracing::info!(id, serial, is_previous, "changed to a certificate that is valid at this host's time");
         }
-        (self.identity, self.is_previous) = (identity, is_previous);
+        self.identity = identity;
+        self.is_previous = is_previous;
         Ok(())
     }
 
@@ -270,7 +276,9 @@ impl Agent {
         trust::keep_data_keys(&mut trust, &self.stored);
         trust::update_ring(self.credentials.keys(), &trust.keys)?;
         if trust != self.stored {
-            let (directory, cluster, trust) = (self.directory.clone(), self.credentials.cluster, trust.clone());
+            let directory = self.directory.clone();
+            let cluster = self.credentials.cluster;
+            let trust = trust.clone();
             blocking(move || {
                 if has_roots {
                     directory.save_roots(&trust.roots)?;
@@ -280,7 +288,8 @@ impl Agent {
             .await?;
         }
         // ORDER: the version acknowledges the keys to the SCM, so it advances only once they are durable.
-        (self.version, self.stored) = (trust.version, trust);
+        self.version = trust.version;
+        self.stored = trust;
         Ok(())
     }
 
@@ -293,11 +302,15 @@ impl Agent {
         // ORDER: use the certificate first, which validates it and keeps a role with a full disk connected. Report it to
         // the SCM last, because the SCM may then retire the root of the stored one.
         self.tls.set_identity(identity.chain(), &identity.key)?;
-        let (directory, previous, renewed) = (self.directory.clone(), self.identity.clone(), identity.clone());
+        let directory = self.directory.clone();
+        let previous = self.identity.clone();
+        let renewed = identity.clone();
         blocking(move || directory.save_renewal(&previous, &renewed)).await?;
-        let (id, serial) = (&identity.subject.id, &identity.certificate().serial);
+        let id = &identity.subject.id;
+        let serial = &identity.certificate().serial;
         tracing::info!(id, serial, "renewed the role's certificate");
-        (self.identity, self.is_previous) = (identity, false);
+        self.identity = identity;
+        self.is_previous = false;
         Ok(())
     }
 }

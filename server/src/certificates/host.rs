@@ -109,7 +109,8 @@ impl<'a> HostCertificates<'a> {
         if self.env.disk.exists(&self.path(role).join(files::IDENTITY)) {
             return Ok(());
         }
-        let (id, roles) = (self.id(role), self.settings.roles());
+        let id = self.id(role);
+        let roles = self.settings.roles();
         let refuse = |cause: &str| Err(Error::invalid(format!("{} {cause}; run `ozone join`", role.name())));
         match self.issuer()?.filter(|_| roles.contains(&SCM)) {
             Some(issuer) if issuer.is_revoked(&id) => return refuse(&format!("had the revoked certificate ID `{id}`")),
@@ -226,7 +227,8 @@ impl<'a> HostCertificates<'a> {
     pub(crate) fn found(&self, admin: Option<&str>) -> Result<(ClusterId, Option<JoinToken>)> {
         let existing = self.issuer()?;
         let mut issuer = existing.map_or_else(|| Issuer::generate(None, self.env), Ok)?;
-        let (admin, others) = (self.admin(admin), self.settings.cluster.managers.len().saturating_sub(1));
+        let admin = self.admin(admin);
+        let others = self.settings.cluster.managers.len().saturating_sub(1);
         let token = (others > 0).then(|| issuer.first_token(others as u32, &admin.id)).transpose()?;
         self.create(&mut issuer, admin)?;
         self.refresh_admin()?;
@@ -236,11 +238,13 @@ impl<'a> HostCertificates<'a> {
     /// Issues the missing and invalid certificates with the root that is derived from `secret`. Issues none if the
     /// host's roles do not trust that root.
     pub(crate) fn issue_from_secret(&self, secret: &[u8]) -> Result<()> {
-        let (mut issuer, identities) = (Issuer::derive(secret, self.env)?, self.identities()?);
+        let mut issuer = Issuer::derive(secret, self.env)?;
+        let identities = self.identities()?;
         if identities.iter().all(|(_, identity)| identity.is_none()) {
             return self.create(&mut issuer, self.admin(None));
         }
-        let (root, now_ms) = (issuer.root()?, self.env.clock.now_ms());
+        let root = issuer.root()?;
+        let now_ms = self.env.clock.now_ms();
         for (role, _) in identities.iter().filter(|(_, identity)| identity.is_some()) {
             if !self.directory(*role).roots()?.iter().any(|trusted| trusted.public_key == root.public_key) {
                 tracing::warn!(
@@ -299,7 +303,8 @@ impl<'a> HostCertificates<'a> {
     /// # Errors
     /// Fails if a file is unreadable.
     pub fn has_joined(&self, token: &JoinToken) -> Result<bool> {
-        let (identities, now_ms) = (self.identities()?, self.env.clock.now_ms());
+        let identities = self.identities()?;
+        let now_ms = self.env.clock.now_ms();
         let are_valid = identities.iter().all(|(_, identity)| identity.as_ref().is_some_and(|it| it.is_valid(now_ms)));
         Ok(are_valid && self.known_revocations(&identities)?.is_empty() && self.trusts_root_of(token))
     }
@@ -333,7 +338,8 @@ impl<'a> HostCertificates<'a> {
         let mut described = join_host(addresses, token, JoinHostRequest { held_ids, ..Default::default() }).await?;
         // An SCM that was restored from a backup lacks the later revocations.
         described.revoked_ids.extend(self.known_revocations(&identities)?);
-        let (roots, now_ms) = (Certificate::from_pem(&described.roots)?, self.env.clock.now_ms());
+        let roots = Certificate::from_pem(&described.roots)?;
+        let now_ms = self.env.clock.now_ms();
         let mut pending = Vec::new();
         for (role, identity) in identities {
             let Some(identity) = identity else {
@@ -386,7 +392,8 @@ impl<'a> HostCertificates<'a> {
         token: &JoinToken,
         roles: Vec<(Role, Option<String>)>,
     ) -> Result<Vec<Role>> {
-        let (mut requests, mut keys) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut keys = Vec::new();
         for (role, id) in roles {
             let key = self.directory(role).join_key()?;
             let signing_request = key.signing_request()?;
@@ -396,7 +403,8 @@ impl<'a> HostCertificates<'a> {
             requests.push(RoleRequest { signing_request: signing_request.into(), role: role.command().to_owned(), id });
             keys.push((role, key));
         }
-        let (host, clock_ms) = (self.settings.cluster.host.clone(), self.env.clock.now_ms());
+        let host = self.settings.cluster.host.clone();
+        let clock_ms = self.env.clock.now_ms();
         let request = JoinHostRequest { roles: requests, clock_ms, host, ..Default::default() };
         let joined = join_host(addresses, token, request).await?;
         let mut roles = Vec::new();
@@ -445,7 +453,8 @@ impl<'a> HostCertificates<'a> {
         let Some(copy) = self.settings.authority_directory().filter(|copy| *copy != self.path(SCM)) else {
             return Ok(());
         };
-        let (copy, seed) = (Directory::new(&copy, self.env), Directory::new(&self.seed_directory(), self.env).trust()?);
+        let copy = Directory::new(&copy, self.env);
+        let seed = Directory::new(&self.seed_directory(), self.env).trust()?;
         match seed.filter(|seed| !copy.trust().is_ok_and(|stored| stored.as_ref() == Some(seed))) {
             Some((cluster, trust)) => copy.save_trust(cluster, &trust),
             None => Ok(()),

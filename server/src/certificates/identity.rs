@@ -54,7 +54,8 @@ impl Identity {
     /// Fails unless the certificate is valid now. The message compares its validity period with the clock, and ends
     /// with `advice` for the case that the clock is right.
     pub fn check_validity(&self, now_ms: u64, advice: &str) -> Result<()> {
-        let (certificate, now) = (self.certificate(), Utc::from_ms(now_ms));
+        let certificate = self.certificate();
+        let now = Utc::from_ms(now_ms);
         let problem = match now_ms < certificate.not_before_ms {
             _ if self.is_valid(now_ms) => return Ok(()),
             true => format!("is not valid before {}", Utc::from_ms(certificate.not_before_ms)),

@@ -48,7 +48,8 @@ impl Issuer {
         let mut keys = Vec::new();
         for purpose in Purpose::ALL {
             let mut add = |id: u32, bytes: &[u8]| {
-                let (purpose, secret) = (purpose.name().to_owned(), bytes.to_vec().into());
+                let purpose = purpose.name().to_owned();
+                let secret = bytes.to_vec().into();
                 keys.push(KeyVersion { purpose, id, secret, current: id != 0 });
             };
             let mut random = [0; 32];
@@ -72,7 +73,8 @@ impl Issuer {
     pub fn generate(secret: Option<&ClusterSecret>, env: &Env) -> Result<Self> {
         let mut issuer = Self::generate_keys(secret, env)?;
         let authority = Authority::generate(issuer.cluster, env.clock.now_ms(), ROOT_LIFETIME_MS)?;
-        (issuer.seed.root, issuer.seed.root_key) = (authority.certificate.to_pem(), authority.key.to_pem());
+        issuer.seed.root = authority.certificate.to_pem();
+        issuer.seed.root_key = authority.key.to_pem();
         Ok(issuer)
     }
 
@@ -80,7 +82,8 @@ impl Issuer {
     pub(super) fn resume(cluster: ClusterId, mut seed: AuthoritySeed, has_authority: bool, env: &Env) -> Result<Self> {
         if has_authority {
             let authority = Authority::generate(cluster, env.clock.now_ms(), ROOT_LIFETIME_MS)?;
-            (seed.root, seed.root_key) = (authority.certificate.to_pem(), authority.key.to_pem());
+            seed.root = authority.certificate.to_pem();
+            seed.root_key = authority.key.to_pem();
         }
         Ok(Self { cluster, seed, env: env.clone() })
     }
@@ -203,7 +206,8 @@ impl Issuer {
     /// # Errors
     /// Fails if a file is corrupt or cannot be written.
     pub fn refresh(&self, holder: &Holder, config: &ozone_scm::Config) -> Result<()> {
-        let (directory, now_ms) = (Directory::new(&holder.directory, &self.env), self.env.clock.now_ms());
+        let directory = Directory::new(&holder.directory, &self.env);
+        let now_ms = self.env.clock.now_ms();
         let root = self.root()?;
         let is_usable = |identity: Identity| {
             let is_fresh = identity.is_valid(now_ms) && !identity.is_due(now_ms);

@@ -111,7 +111,8 @@ pub(super) async fn join_host(addresses: &[String], token: &JoinToken, request: 
 /// Sends `request` to the leader. The token's secret is sent only to an SCM whose certificate leads to the root that
 /// the token names.
 async fn call_leader(addresses: &[String], token: &JoinToken, request: Request) -> Result<JoinedHost> {
-    let (tls, deadline) = (Tls::pinned(token.root), Instant::now() + STARTUP_TIMEOUT);
+    let tls = Tls::pinned(token.root);
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         let mut failures = Vec::new();
         let mut candidates = addresses.to_vec();

@@ -43,7 +43,8 @@ impl<'a> Reseed<'a> {
             let text = "this SCM has no keys; start the host once, which copies them from its other disks";
             return Err(Error::invalid(format!("{text}, or restore a backup")));
         }
-        let (mut roles, mut stored) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut stored = Vec::new();
         for role in OTHER_ROLES.into_iter().flat_map(|role| settings.instances(role)) {
             if let Some(found) = trust_of(role)? {
                 roles.push(role);

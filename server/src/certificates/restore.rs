@@ -53,8 +53,11 @@ impl RestoredCertificates {
         })?;
         let backup = backup.map(Trust::decode).transpose();
         let backup = backup.map_err(|error| Error::invalid(format!("the backup's keys are invalid: {error}")))?;
-        let (mut stored, mut own, mut holders) = (Vec::new(), None, Vec::new());
-        let (now_ms, suffix) = (env.clock.now_ms(), env.rng.next_u64() as u32);
+        let mut stored = Vec::new();
+        let mut own = None;
+        let mut holders = Vec::new();
+        let now_ms = env.clock.now_ms();
+        let suffix = env.rng.next_u64() as u32;
         // The first SCM in `roles` is the restored one.
         let restored = roles.iter().copied().find(|role| matches!(role, Role::Scm(_)));
         let all = [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
@@ -62,7 +65,8 @@ impl RestoredCertificates {
         for role in all.filter(|role| settings.is_on_live_disk(*role, env)) {
             let directory = Directory::new(&settings.certificates_in(base, role), env);
             let unreadable = |error: Error| error.context("move the unreadable file away, and restore again");
-            let (trust, identity) = (directory.trust().map_err(unreadable)?, directory.identity().map_err(unreadable)?);
+            let trust = directory.trust().map_err(unreadable)?;
+            let identity = directory.identity().map_err(unreadable)?;
             let clusters = [trust.as_ref().map(|(id, _)| *id), identity.as_ref().map(|own| own.subject.cluster)];
             if let Some(other) = clusters.into_iter().flatten().find(|other| *other != cluster) {
                 let path = directory.path().display();

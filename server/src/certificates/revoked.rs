@@ -62,7 +62,8 @@ pub(crate) async fn run_until_revoked<F: Future<Output = Result<RoleFuture, Erro
     if agent.is_revoked() {
         return Ok(Box::pin(standstill.serve()));
     }
-    let (stop_role, revoked) = (stop.child_token(), agent.revocation());
+    let stop_role = stop.child_token();
+    let revoked = agent.revocation();
     // The agent does not end with `stop`, because a role that is draining still needs new keys and revocations.
     let agent = AbortOnDropHandle::new(tokio::spawn(agent.run(stop_role.clone())));
     // Yields whether the role has ended because of a revocation, once that is on disk.

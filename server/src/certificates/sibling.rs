@@ -24,7 +24,8 @@ pub(super) async fn enroll(
     let credentials = load_credentials(sponsor, &settings, None, env).await;
     let credentials = credentials.map_err(|error| Error::invalid(error.to_string()))?;
     KnownManagers::load(sponsor, &settings, env).share(&credentials);
-    let (scm, key) = (Scm::connect(settings.scm_addresses(sponsor), &credentials, env.clone())?, directory.join_key()?);
+    let scm = Scm::connect(settings.scm_addresses(sponsor), &credentials, env.clone())?;
+    let key = directory.join_key()?;
     let request = RenewCertificate { signing_request: key.signing_request()?.into(), sibling: suffix.to_owned() };
     let issued = scm.renew_certificate(&CallContext::new("new-disk", None, REQUEST_TIMEOUT), request).await?;
     let identity = Identity::new(&issued.chain, key)?;

@@ -139,7 +139,8 @@ fn token_advice(role: Role) -> String {
 }
 
 fn check_role(identity: &Identity, role: Role) -> Result<()> {
-    let (subject, required) = (&identity.subject, role.certificate_role());
+    let subject = &identity.subject;
+    let required = role.certificate_role();
     if subject.role == required {
         return Ok(());
     }
@@ -156,7 +157,8 @@ async fn join_cluster(
     now_ms: u64,
 ) -> Result<Identity> {
     let token = token.read()?;
-    let (id, key) = (invalid.map_or("", |identity| &identity.subject.id), directory.join_key()?);
+    let id = invalid.map_or("", |identity| &identity.subject.id);
+    let key = directory.join_key()?;
     let issued = join(&settings.scm_addresses(role), &token, role.certificate_role(), id, &key, now_ms).await?;
     let identity = Identity::new(&issued.chain, key)?;
     if let Some(invalid) = invalid.filter(|invalid| invalid.subject != identity.subject) {

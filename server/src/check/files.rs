@@ -53,7 +53,9 @@ impl Check<'_> {
             .collect();
         for (index, (role, path)) in all.iter().enumerate() {
             if let Some((other, _)) = all[..index].iter().find(|(other, used)| other != role && used == path) {
-                let (first, second, path) = (other.name(), role.name(), path.display());
+                let first = other.name();
+                let second = role.name();
+                let path = path.display();
                 let text = format!("the {first} and the {second} cannot share the directory `{path}` on one host");
                 self.findings.add(self.are_roles_known, text);
             }
@@ -132,7 +134,8 @@ impl Check<'_> {
             let small: Vec<_> = disks.iter().filter(|(_, capacity)| reserve.get() > capacity / 2).collect();
             fitting.extend((small.len() < paths.len()).then_some(name));
             for (path, capacity) in small {
-                let (max, path) = (rounded(capacity / 2), path.display());
+                let max = rounded(capacity / 2);
+                let path = path.display();
                 let text = format!("{name}: must be at most {max}, which is half of the file system of `{path}`");
                 too_small.push((name, text));
             }

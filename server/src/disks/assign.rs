@@ -120,7 +120,8 @@ impl Settings {
 
     /// Returns whether this host runs the only OM and the only SCM that `cluster.managers` implies.
     fn is_sole_manager(&self) -> bool {
-        let (roles, is_derived) = (self.roles(), |name: &str| self.derived.contains_key(name));
+        let roles = self.roles();
+        let is_derived = |name: &str| self.derived.contains_key(name);
         let has_both = roles.contains(&Role::Om(1)) && roles.contains(&Role::Scm(1));
         self.cluster.managers.len() == 1 && has_both && is_derived("om.members") && is_derived("scm.members")
     }

@@ -84,7 +84,8 @@ impl DiskChange {
     /// # Errors
     /// Fails if a file cannot be read or written.
     pub fn apply(&self, settings: &Settings, env: &Env) -> Result<Settings, Error> {
-        let (mut layout, roles) = (settings.disk_layout.clone(), self.roles(settings));
+        let mut layout = settings.disk_layout.clone();
+        let roles = self.roles(settings);
         let old = roles.iter().flat_map(|role| directories(*role, settings));
         match self {
             Self::Retire(number) => {
@@ -95,7 +96,8 @@ impl DiskChange {
                     env.disk.remove_dir_all(path).map_err(io_error(path))?;
                 }
                 for pair in layout.pairs.iter_mut().filter(|pair| pair.number == *number) {
-                    (pair.is_retired, pair.disk) = (true, pair.disk.filter(|_| !is_live));
+                    pair.is_retired = true;
+                    pair.disk = pair.disk.filter(|_| !is_live);
                 }
                 settings.store_layout(layout, env)
             }
@@ -160,7 +162,8 @@ impl Settings {
         let mut moved = Self { disk_layout: layout.clone(), ..self.clone() };
         if number == 1 {
             let data = self.data_directory();
-            (moved.om.data, moved.scm.data) = (data.join("om"), data.join("scm"));
+            moved.om.data = data.join("om");
+            moved.scm.data = data.join("scm");
         }
         let all = |settings: &Self| [Role::Om(number), Role::Scm(number)].map(|it| directories(it, settings)).concat();
         let volume = || match self.disk_for(Role::Scm(number)).map(|(path, _)| offline::look(path, env)) {

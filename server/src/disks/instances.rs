@@ -82,7 +82,8 @@ impl Settings {
     /// Loads the layout, or plans it if the host has not been set up with `cluster.disks` yet. Only the planning
     /// accesses the disks.
     pub(crate) fn derive_disks(&mut self, env: &Env) -> Result<(), Error> {
-        let (is_listed, invalid) = (!self.cluster.disks.is_empty(), |text: &str| Err(Error::Settings(text.to_owned())));
+        let is_listed = !self.cluster.disks.is_empty();
+        let invalid = |text: &str| Err(Error::Settings(text.to_owned()));
         let Some(data) = &self.cluster.data else {
             return if is_listed { invalid("cluster.disks: needs `cluster.data`") } else { Ok(()) };
         };
@@ -133,7 +134,8 @@ impl Settings {
     /// Puts the directories of the first pair into the sections of the OM and the SCM, if it is on a disk.
     pub(super) fn place_first_pair(&mut self) {
         if let (Some(om), Some(scm)) = (self.directory_of(Role::Om(1)), self.directory_of(Role::Scm(1))) {
-            (self.om.data, self.scm.data) = (om, scm);
+            self.om.data = om;
+            self.scm.data = scm;
         }
     }
 
@@ -228,11 +230,14 @@ impl Settings {
     /// Given the host's settings, returns those of one of [`Self::roles`]: its section has that instance's directories
     /// and addresses. For an OM or an SCM, so has the section of the other in its pair.
     pub fn for_role(&self, role: Role) -> Self {
-        let (mut own, base, number) = (self.clone(), self.cluster.disk_ports, role.number());
+        let mut own = self.clone();
+        let base = self.cluster.disk_ports;
+        let number = role.number();
         let place = |role: Role, data: &mut PathBuf, service: &mut String, status: &mut String| {
             *data = self.directory_of(role).unwrap_or_else(|| data.clone());
             if number > 1 {
-                (*service, *status) = (address_of(role, service, base), address_of(role, status, base + STATUS_OFFSET));
+                *service = address_of(role, service, base);
+                *status = address_of(role, status, base + STATUS_OFFSET);
             }
         };
         let Self { om, scm, datanode, .. } = &mut own;

@@ -119,7 +119,8 @@ impl DiskLayout {
     /// Replaces the file in `directory`, unless it is equal.
     pub(super) fn write(&self, directory: &Path, env: &Env) -> io::Result<()> {
         let text = toml::to_string(self).map_err(io::Error::other)?;
-        let (path, text) = (directory.join(FILE), format!("{HEADER}{:08x}\n{text}", crc32c(text.as_bytes())));
+        let path = directory.join(FILE);
+        let text = format!("{HEADER}{:08x}\n{text}", crc32c(text.as_bytes()));
         let is_current = env.disk.read(&path).is_ok_and(|stored| stored == text.as_bytes());
         if is_current { Ok(()) } else { env.disk.write_atomic(&path, text.as_bytes()) }
     }

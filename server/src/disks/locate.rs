@@ -102,7 +102,8 @@ impl Settings {
         let mut layout = self.disk_layout.clone();
         let seen = Vec::from_iter(self.disk_paths().into_iter().map(|path| (offline::look(&path, env), path)));
         for (index, stored) in self.disk_layout.disks.iter().enumerate().filter(|(_, disk)| !disk.is_new) {
-            let (mut present, mut hanging): (Vec<(DiskVolumeId, &Path)>, Vec<&Path>) = (Vec::new(), Vec::new());
+            let mut present: Vec<(DiskVolumeId, &Path)> = Vec::new();
+            let mut hanging: Vec<&Path> = Vec::new();
             // If a volume is visible twice, as through a bind mount or in a copy, its present path wins.
             let own = seen.iter().filter(|(_, path)| stored.has(path));
             for (sighting, path) in own.chain(seen.iter().filter(|(_, path)| !stored.has(path))) {

@@ -87,7 +87,8 @@ impl Settings {
         let groups = link_overlapping(&Vec::from_iter(disks.iter().map(|disk| disk.parts(env))));
         for (disk, first) in disks.iter().zip(groups.into_iter().map(|index| disks[index].path())) {
             for path in disk.paths.iter().map(|folder| &folder.path).filter(|path| *path != first) {
-                let (path, first) = (path.display(), first.display());
+                let path = path.display();
+                let first = first.display();
                 warnings.push(format!("`{path}` and `{first}` are on one device, and count as one disk"));
             }
         }
@@ -110,7 +111,8 @@ impl Settings {
     }
 
     fn located_disk_warnings(&self, env: &Env) -> Vec<String> {
-        let (layout, mut warnings) = (&self.disk_layout, self.device_warnings(env));
+        let layout = &self.disk_layout;
+        let mut warnings = self.device_warnings(env);
         let system = parts_of(self.data_directory(), env);
         for disk in &layout.disks {
             let first = disk.path().display();

@@ -150,7 +150,8 @@ impl Settings {
     /// Stores `layout` unless it is the stored one, and returns the settings with it.
     pub(super) fn store_layout(&self, mut layout: DiskLayout, env: &Env) -> Result<Self, Error> {
         if layout != self.disk_layout || layout.source != Source::Stored {
-            (layout.version, layout.source) = (layout.version + 1, Source::Stored);
+            layout.version += 1;
+            layout.source = Source::Stored;
             let data = self.data_directory();
             layout.write(data, env).map_err(io_error(&data.join(FILE)))?;
         }

@@ -166,7 +166,9 @@ impl Founding<'_> {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn create(&self) -> Result<Founded, Error> {
-        let (settings, env, marker) = (self.settings, self.env, self.marker());
+        let settings = self.settings;
+        let env = self.env;
+        let marker = self.marker();
         env.disk.write_atomic(&marker, b"").map_err(io_error(&marker))?;
         let (cluster, token) = match HostCertificates::new(settings, env) {
             Some(certificates) => certificates.found(self.admin).map_err(host_error)?,

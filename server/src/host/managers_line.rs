@@ -46,7 +46,8 @@ fn write_list(file: &Path, key: &str, list: Vec<String>, env: &Env) -> Result<()
 /// Atomically replaces the text of a settings file, which keeps its owner and its mode.
 pub(super) fn replace_file(file: &Path, text: &str, env: &Env) -> io::Result<()> {
     let path = fs::canonicalize(file)?;
-    let (old, temporary) = (fs::metadata(&path)?, path.with_added_extension("tmp"));
+    let old = fs::metadata(&path)?;
+    let temporary = path.with_added_extension("tmp");
     if temporary.symlink_metadata().is_ok() {
         env.disk.remove_file(&temporary)?;
     }

@@ -79,7 +79,8 @@ fn names_this_machine(host: &str) -> bool {
 
 impl Saved {
     fn of(sources: &Sources, env: &Env) -> Result<Self, Error> {
-        let (host, origins) = (Settings::load_with(sources, env)?, Origins::load(sources)?);
+        let host = Settings::load_with(sources, env)?;
+        let origins = Origins::load(sources)?;
         let mut saved = Self { settings: host.values()?, ..Self::default() };
         let is_needed = |name: &str| name == "backup.key_file" && host.backup.is_scheduled();
         saved.settings.retain(|name, _| (origins.is_set(name) || is_needed(name)) && !is_among(name, &LOCAL));
@@ -220,7 +221,8 @@ impl Settings {
             return Ok(());
         }
         saved.changed_ms = env.clock.now_ms().max(previous.changed_ms + 1);
-        let (path, disk) = (pair.join(FILE), self.env_for(scm, env)?.disk);
+        let path = pair.join(FILE);
+        let disk = self.env_for(scm, env)?.disk;
         let write = || {
             // A host that was reinstalled without `ozone init` has not got these settings back.
             if previous.settings.keys().any(|name| !saved.settings.contains_key(name)) {

@@ -154,7 +154,8 @@ impl ToJson for key::Slice {
 
 impl ToJson for deleted::BlockSpan {
     fn to_json(&self) -> Value {
-        let (container, local) = (self.first >> LOCAL_BITS, self.first & u64::from(LOCAL_MAX));
+        let container = self.first >> LOCAL_BITS;
+        let local = self.first & u64::from(LOCAL_MAX);
         json!({ "container": container, "firstLocal": local, "count": self.count() })
     }
 }

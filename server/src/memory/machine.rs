@@ -40,8 +40,12 @@ fn lists_memory(controllers: &str) -> bool {
 impl<'a> Mount<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (mount, filesystem) = line.split_once(" - ")?;
-        let (mut mount, mut filesystem) = (mount.split(' '), filesystem.split(' '));
-        let (root, point, kind, options) = (mount.nth(3)?, mount.next()?, filesystem.next()?, filesystem.nth(1)?);
+        let mut mount = mount.split(' ');
+        let mut filesystem = filesystem.split(' ');
+        let root = mount.nth(3)?;
+        let point = mount.next()?;
+        let kind = filesystem.next()?;
+        let options = filesystem.nth(1)?;
         let is_v2 = kind == "cgroup2";
         (is_v2 || kind == "cgroup" && lists_memory(options)).then_some(Self { root, point, is_v2 })
     }

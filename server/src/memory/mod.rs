@@ -133,7 +133,8 @@ impl Settings {
 
     /// Returns a warning if the budgets and the overhead of `roles` exceed the host's memory.
     pub(crate) fn memory_warning(&self, roles: &[Role]) -> Option<String> {
-        let (total, mut settings) = (self.host_memory()?.get(), self.clone());
+        let total = self.host_memory()?.get();
+        let mut settings = self.clone();
         let in_overhead = |budget: &Budget| if budget.weight == 0 { budget.range_mib.0 << 20 } else { 0 };
         let sizes = BUDGETS.iter().map(|budget| {
             let size = (budget.field)(&mut settings).get().saturating_sub(in_overhead(budget));

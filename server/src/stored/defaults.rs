@@ -41,7 +41,8 @@ impl Settings {
         if managers.any(|role| copy(role).is_ok_and(|stored| stored.has_defaults)) {
             return Ok(());
         }
-        let (path, cluster) = (Proposal::path(self), cluster.to_string());
+        let path = Proposal::path(self);
+        let cluster = cluster.to_string();
         let defaults = Values::from([(name.to_owned(), toml::Value::from(value).to_string())]);
         let text = toml::to_string(&Proposal { cluster, defaults }).map_err(std::io::Error::other);
         let written = text.and_then(|text| match env.disk.read(&path) {

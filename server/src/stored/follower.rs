@@ -68,7 +68,8 @@ pub(crate) async fn follow(
     env: &Env,
 ) -> Result<(Settings, Link, impl Future<Output = ()> + Send + use<>), Error> {
     let ignore = |error: &Error| tracing::warn!(%role, %error, "ignoring a file with cluster settings");
-    let (path, own) = (Stored::path(role, &own), Arc::new(own));
+    let path = Stored::path(role, &own);
+    let own = Arc::new(own);
     let saved: Stored = read_file(&path, env).inspect_err(ignore).unwrap_or_default();
     let proposal = Proposal::read(&own, env).inspect_err(ignore).unwrap_or_default();
     let proposed = if proposal.cluster == credentials.cluster.to_string() { proposal.defaults } else { Values::new() };
@@ -104,7 +105,8 @@ async fn fetch(addresses: Vec<String>, credentials: &Credentials, env: &Env) -> 
     for address in addresses {
         calls.push(fetch_from(address, credentials, env));
     }
-    let (mut deadline, mut responses) = (Instant::now() + FETCH_TIMEOUT, Vec::new());
+    let mut deadline = Instant::now() + FETCH_TIMEOUT;
+    let mut responses = Vec::new();
     while let Ok(Some(outcome)) = timeout_at(deadline, calls.next()).await {
         match outcome {
             Ok(stored) => {
@@ -191,7 +193,9 @@ impl Follower {
         if self.saved == self.stored && !is_proposal_stored {
             return;
         }
-        let (disk, path, text) = (self.env.disk.clone(), self.path.clone(), toml::to_string(&self.stored));
+        let disk = self.env.disk.clone();
+        let path = self.path.clone();
+        let text = toml::to_string(&self.stored);
         let proposal = is_proposal_stored.then(|| Proposal::path(&self.own));
         let write = move || {
             disk.write_atomic(&path, (HEADER.to_owned() + &text.map_err(std::io::Error::other)?).as_bytes())?;
@@ -219,10 +223,14 @@ impl Follower {
 
     /// Updates the report, and logs what is new in it.
     fn publish(&mut self, combined: &Combined) -> Result<(), Error> {
-        let (role, own, values) = (self.role, self.own.cluster_values()?, combined.settings.cluster_values()?);
+        let role = self.role;
+        let own = self.own.cluster_values()?;
+        let values = combined.settings.cluster_values()?;
         let mut settings = Vec::new();
         for name in names::ALL.iter().map(|setting| setting.name).filter(|name| is_read_by(name, role)) {
-            let (value, own, at_start) = (values.get(name), own.get(name), self.at_start.get(name));
+            let value = values.get(name);
+            let own = own.get(name);
+            let at_start = self.at_start.get(name);
             let setting = RoleSetting {
                 name: name.to_owned(),
                 value: (!names::may_differ(name)).then(|| shorten(value)),

@@ -97,7 +97,8 @@ impl Settings {
         self.named = names::ALL.iter().map(|setting| setting.name).filter(|name| origins.is_set(name)).collect();
         // `ozone dev` writes every setting into its file.
         if origins.is_set("dev") {
-            let (values, defaults) = (self.cluster_values()?, Self::default().cluster_values()?);
+            let values = self.cluster_values()?;
+            let defaults = Self::default().cluster_values()?;
             self.named.retain(|name| values.get(name) != defaults.get(name));
         }
         Ok(())
@@ -164,7 +165,8 @@ impl Settings {
     /// # Errors
     /// Fails if a role's copy of the stored settings cannot be read, and no other role has one.
     pub fn with_stored(&self, roles: &[Role], env: &Env) -> Result<Combined, Error> {
-        let (mut newest, mut failure) = (Stored::default(), None);
+        let mut newest = Stored::default();
+        let mut failure = None;
         for role in roles {
             match read_file::<Stored>(&Stored::path(*role, &self.for_role(*role)), env) {
                 Ok(stored) if stored.version > newest.version => newest = stored,

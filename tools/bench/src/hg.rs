@@ -33,7 +33,8 @@ pub async fn run(
     append: bool,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
-    let (contents, size) = (keys.contents(), keys.size.get());
+    let contents = keys.contents();
+    let size = keys.size.get();
     let workers = (0..).map(|n| {
         let name = keys.name(n);
         let record = contents.slices(&name, size).collect();

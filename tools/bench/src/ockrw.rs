@@ -39,7 +39,8 @@ impl Options {
     /// # Errors
     /// Fails if the shares exceed 100 percent.
     pub fn plan(self, size: u64) -> Result<impl Fn(usize, u64) -> Step> {
-        let (reads, lists) = (u64::from(self.percentage_read), u64::from(self.percentage_list));
+        let reads = u64::from(self.percentage_read);
+        let lists = u64::from(self.percentage_list);
         ensure!(reads + lists <= 100, "--percentage-read and --percentage-list add up to more than 100");
         Ok(move |_, n: u64| {
             let (operation, action) = match random(!n) % 100 {

@@ -50,7 +50,8 @@ impl OmKeys {
             append(format_args!("{:08}/{:02}/", directory / 100, directory % 100));
         }
         let number_end = append(format_args!("{n:010}"));
-        let (mut end, mut padding) = (number_end, n);
+        let mut end = number_end;
+        let mut padding = n;
         while end < length {
             padding = mix64(padding.wrapping_add(0x9e37_79b9_7f4a_7c15));
             end = append(format_args!("{padding:016x}"));

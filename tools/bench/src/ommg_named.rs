@@ -94,7 +94,8 @@ impl Options {
         common: &ommg::Options,
         progress: impl Fn(u64) + Send + Sync + 'static,
     ) -> Result<Report> {
-        let (first, count) = (common.first, common.keys.unwrap_or(load.number_of_tests).max(1));
+        let first = common.first;
+        let count = common.keys.unwrap_or(load.number_of_tests).max(1);
         let plan = move |thread: usize, n: u64| {
             let (operation, action) = threads.0[thread];
             let offset = match action {

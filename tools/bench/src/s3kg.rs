@@ -254,7 +254,8 @@ impl S3Worker {
     /// Sends one request of type `kind`. Returns `None` if no keys are left to delete.
     async fn execute(&mut self, kind: RequestKind) -> Result<Option<CompletedOperation>> {
         let shared = self.shared.clone();
-        let (bucket, size) = (shared.options.bucket.as_str(), shared.keys.size.get());
+        let bucket = shared.options.bucket.as_str();
+        let size = shared.keys.size.get();
         let completed = |items, bytes| Ok(Some(CompletedOperation { operation: kind.name(), items, bytes }));
         match kind {
             RequestKind::Put => {
@@ -319,7 +320,8 @@ impl S3Worker {
         let id = id.context("the response to CreateMultipartUpload has no upload ID")?;
         let mut list = "<CompleteMultipartUpload>".to_owned();
         for index in 0..parts {
-            let (number, size) = ((index + 1).to_string(), shared.keys.size.get() / parts);
+            let number = (index + 1).to_string();
+            let size = shared.keys.size.get() / parts;
             let request = Request {
                 query: &[("partNumber", &number), ("uploadId", &id)],
                 body: shared.contents.slices_at(key, index * size, size).collect(),

@@ -177,7 +177,8 @@ impl Workload {
                 return check_page(&client.list_keys(ctx, request).await?, limit);
             }
             Action::ListStatus(limit) => {
-                let (path, start_after) = (key.slice(..directory_end()), key.slice(directory_end()..));
+                let path = key.slice(..directory_end());
+                let start_after = key.slice(directory_end()..);
                 let request = om::ListStatus { bucket: bucket(), path, start_after, limit };
                 return check_page(&client.list_status(ctx, request).await?, limit);
             }
@@ -223,7 +224,8 @@ impl Workload {
     }
 
     async fn put(&self, ctx: &CallContext, key: Bytes) -> Result<()> {
-        let (bucket, bucket_id) = (self.bucket.address.clone(), self.bucket.id);
+        let bucket = self.bucket.address.clone();
+        let bucket_id = self.bucket.id;
         let request = om::CommitKey { bucket, bucket_id, key, meta: self.meta(), ..Default::default() };
         check_key(&self.client, ctx, &request, self.size).await?;
         let mut writer = self.client.writer(ctx, &self.bucket, Some(self.size))?;

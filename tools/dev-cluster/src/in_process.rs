@@ -30,7 +30,8 @@ impl InProcess {
         let starting: Vec<_> = Role::all(settings.dev.counts())
             .map(|role| {
                 let stop = CancellationToken::new();
-                let (mut settings, env) = (settings.for_dev_role(role, home.path()), env.clone());
+                let mut settings = settings.for_dev_role(role, home.path());
+                let env = env.clone();
                 let path = home.path().to_owned();
                 settings.updates = settings.updates.map(move |reloaded| reloaded.for_dev_role(role, &path));
                 let start = tokio::spawn(start_role(role, settings, None, env, stop.clone()));

@@ -88,7 +88,8 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
 /// to the HDFS root.
 fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec, home: &Home) -> Result<Settings, Error> {
     let sources = Sources { flags: spec.set.clone(), ..Sources::of_process(file) };
-    let (mut settings, origins) = (Settings::load(&sources)?, Origins::load(&sources)?);
+    let mut settings = Settings::load(&sources)?;
+    let origins = Origins::load(&sources)?;
     settings.cap_memory_budgets(&origins);
     // Without a settings file, the default would be in the working directory.
     if !origins.is_set("backup.key_file") {
@@ -100,7 +101,8 @@ fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec, home: &Home) -> Resu
         settings.named.insert("backup.warn_if_missing");
     }
     if !origins.is_set("fs.root_mode") {
-        (settings.fs.root_mode, settings.om.filesystem_root_mode) = (1777, 0o1777);
+        settings.fs.root_mode = 1777;
+        settings.om.filesystem_root_mode = 0o1777;
     }
     Ok(settings)
 }
@@ -125,7 +127,8 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
     }
     // Count the saved addresses, one per existing datanode, because a flag or a setting may have changed
     // `dev.datanodes`.
-    let (requested, existing) = (settings.dev.datanodes, settings.dev.datanode_data_binds.len());
+    let requested = settings.dev.datanodes;
+    let existing = settings.dev.datanode_data_binds.len();
     if (requested as usize) < existing {
         return Err(Error::Settings(format!(
             "this cluster has {existing} datanodes that store its data; cannot reduce the number to {requested}"
@@ -148,9 +151,11 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
     let [certificate, key] = home.certificate_files();
     let Settings { s3, fs, .. } = settings;
     if spec.tls && s3.tls_certificate.is_none() {
-        (s3.tls_certificate, s3.tls_key) = (Some(certificate.clone()), Some(key.clone()));
+        s3.tls_certificate = Some(certificate.clone());
+        s3.tls_key = Some(key.clone());
     }
-    let (ports, defaults) = (&spec.ports, Settings::default());
+    let ports = &spec.ports;
+    let defaults = Settings::default();
     let has_default_port =
         |bind: &String, default: &String, requested: Option<u16>| requested.is_none() && bind == default;
     for (own_certificate, own_key, bind, default_bind, is_default) in [
@@ -170,7 +175,8 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
         ),
     ] {
         if spec.secure && own_certificate.is_none() {
-            (*own_certificate, *own_key) = (Some(certificate.clone()), Some(key.clone()));
+            *own_certificate = Some(certificate.clone());
+            *own_key = Some(key.clone());
             // Leave the default port to the cluster that has the other default ports.
             if bind == default_bind && !is_default {
                 *bind = "127.0.0.1:0".into();
@@ -200,7 +206,8 @@ fn reserve_ports<'a>(
     let Settings { console, s3, fs, .. } = Settings::default();
     let new_tls = [s3.tls_bind, fs.tls_bind].into_iter().zip(had_tls).filter(|(_, had)| !had).map(|(bind, _)| bind);
     let unclaimed: Vec<String> = new_tls.chain([console.bind, console.http_bind]).collect();
-    let (mut requests, mut targets) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut targets = Vec::new();
     let mut add_request =
         |bind: &'a mut String, requested: Option<u16>, requires_default: bool, listener: String, flag: &'static str| {
             let address = resolve(bind)?;
@@ -241,7 +248,8 @@ fn reserve_ports<'a>(
     add_request(&mut fs.ofs_bind, any, false, "the filesystem gateway's OFS RPC".into(), "--set fs.ofs_bind")?;
     add_request(&mut fs.data_bind, any, false, "the filesystem gateway's data transfer".into(), "--set fs.data_bind")?;
     add_request(&mut fs.http_bind, any, false, "the filesystem gateway's status server".into(), "--set fs.http_bind")?;
-    let (console, any) = (&mut settings.console, ports.console.filter(|port| *port == 0));
+    let console = &mut settings.console;
+    let any = ports.console.filter(|port| *port == 0);
     add_request(&mut console.bind, ports.console, false, "the console".into(), "--console-port")?;
     add_request(&mut console.http_bind, any, false, "the console's status server".into(), "--set console.http_bind")?;
     add_request(&mut settings.om.rpc_bind, ports.om, false, "the OM".into(), "--om-port")?;
@@ -269,7 +277,8 @@ fn reserve_ports<'a>(
     }
 
     let count = dev.datanodes as usize;
-    let (data, http) = (resolve(&settings.datanode.data_bind)?, resolve(&settings.datanode.http_bind)?);
+    let data = resolve(&settings.datanode.data_bind)?;
+    let http = resolve(&settings.datanode.http_bind)?;
     for (binds, first, requested, suffix, flag) in [
         (&mut dev.datanode_data_binds, data, ports.datanode, "", "--datanode-port"),
         (&mut dev.datanode_http_binds, http, ports.datanode_http, "'s status server", "--datanode-http-port"),
@@ -367,7 +376,8 @@ fn save_settings(home: &Home, settings: &Settings) -> Result<(), Error> {
     let to_text = |settings: &Settings| {
         toml::to_string(settings).map_err(|error| Error::Settings(format!("failed to serialize the settings: {error}")))
     };
-    let (path, text) = (home.settings_file(), to_text(settings)?);
+    let path = home.settings_file();
+    let text = to_text(settings)?;
     if home.disk().exists(&path) {
         let saved = home.disk().read(&path).map_err(Error::io("read", &path))?;
         // Comparing the texts ignores the fields that are derived at startup and not saved.

@@ -151,7 +151,8 @@ pub(crate) async fn apply(
     credentials: &Credentials,
     env: &Env,
 ) -> Result<(), Error> {
-    let (client, user) = (connect(settings, credentials, env)?, invoking_user());
+    let client = connect(settings, credentials, env)?;
+    let user = invoking_user();
     let applied = declared.apply(&client.acting_as(&user), &user).await;
     client.shutdown().await;
     applied.map_err(|error| Error::Settings(error.message))

@@ -55,8 +55,8 @@ impl Cluster {
         let Prepared { home, mut settings, credentials, declared, lock, reservations } = prepare(spec, env)?;
         before_start(&home, &settings)?;
         // The flags of this start have been saved in the file.
-        let (sources, all) =
-            (Sources::of_process(Some(home.settings_file())), Role::all(settings.dev.counts()).collect());
+        let sources = Sources::of_process(Some(home.settings_file()));
+        let all = Role::all(settings.dev.counts()).collect();
         hangups.reload(&mut settings, all, move || Settings::load(&sources))?;
         let pids = Pids(vec![("all".into(), Process::current())]);
         home.save_pids(&pids)?;

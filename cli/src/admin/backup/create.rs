@@ -34,8 +34,10 @@ pub struct CreateArgs {
 }
 
 pub fn run(args: &CreateArgs, settings: &Settings, cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let (config, env) = (&settings.backup, Env::system());
-    let (name, key) = (target_name(&args.location.target, settings)?, args.location.key(settings)?);
+    let config = &settings.backup;
+    let env = Env::system();
+    let name = target_name(&args.location.target, settings)?;
+    let key = args.location.key(settings)?;
     let pin = args.pin_for.or((config.pin && !args.no_pin).then_some(config.retention));
     if pin.is_some_and(|pin| pin.as_millis() == 0) {
         return Err(Usage("--pin-for must be greater than 0; use --no-pin instead".into()).into());

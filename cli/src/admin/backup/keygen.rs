@@ -32,7 +32,8 @@ pub fn run(file: Option<PathBuf>, settings: &Settings, output: Output) -> Result
         let shared = shared.and_then(|()| set_permissions(&path, Permissions::from_mode(0o440)));
         shared.with_context(|| format!("failed to let the SCM's user read `{}`", path.display()))?;
     }
-    let (id, state) = (key.id(), if is_new { "created" } else { "kept the existing" });
+    let id = key.id();
+    let state = if is_new { "created" } else { "kept the existing" };
     let report = json!({ "file": path.to_string_lossy(), "keyId": id, "created": is_new });
     Ok(output.show(&report, || {
         format!(

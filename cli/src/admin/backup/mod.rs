@@ -113,6 +113,7 @@ fn target_name<'a>(given: &'a Option<String>, settings: &'a Settings) -> Result<
 }
 
 fn managers(connection: &Connection) -> Cluster {
-    let (client, user) = (connection.client.clone(), connection.context().user);
+    let client = connection.client.clone();
+    let user = connection.context().user;
     Cluster { client, om_user: user.clone(), scm_user: user, timeout: connection.timeout() }
 }

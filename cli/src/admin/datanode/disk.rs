@@ -132,7 +132,8 @@ async fn change(
     must_ask: bool,
     must_wait: bool,
 ) -> Result<DiskReport> {
-    let (path, dry_run) = (request.path.clone(), request.dry_run);
+    let path = request.path.clone();
+    let dry_run = request.dry_run;
     let name = format!("`{path}` on {}", node_address(node));
     if must_ask && !dry_run {
         let trial = send(connection, ManageDisk { dry_run: true, ..request.clone() }).await?;

@@ -25,7 +25,8 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     let row = |node: &NodeInfo| {
         let containers = format!("{} of {}", node.containers_left, node.containers_at_first.max(node.containers_left));
         let done = percent_done(node).map_or_else(|| "-".to_owned(), |done| format!("{done} %"));
-        let (bytes, until) = (render::bytes(node.bytes_left), render::time(node.until_ms));
+        let bytes = render::bytes(node.bytes_left);
+        let until = render::time(node.until_ms);
         vec![uuid(node), node_address(node), node.operation.clone(), containers, bytes, done, until]
     };
     let mut text = render::table(&columns, nodes.iter().map(row));

@@ -73,7 +73,8 @@ pub(super) async fn find<'a>(
     let found = find_preferring(nodes, name, is_healthy);
     if let Some(node) = named().find(|node| is_healthy(node)).filter(|_| found.is_err()) {
         if let Some(owner) = named().find(|node| !is_healthy(node) && has_disk(node, &request.path)) {
-            let (address, health) = (node_address(owner), &owner.health);
+            let address = node_address(owner);
+            let health = &owner.health;
             bail!(
                 "`{}` belongs to datanode {address}, which is {health}; see `ozone health` on its host",
                 request.path
@@ -98,8 +99,10 @@ pub(super) async fn remove(
     must_ask: bool,
     must_wait: bool,
 ) -> Result<DiskReport> {
-    let (ids, address) = ([wire_id(node)], node_address(node));
-    let (name, is_drained) = (format!("`{}` on {address}", request.path), node.operation == "DECOMMISSIONED");
+    let ids = [wire_id(node)];
+    let address = node_address(node);
+    let name = format!("`{}` on {address}", request.path);
+    let is_drained = node.operation == "DECOMMISSIONED";
     let trial = send(connection, ManageDisk { dry_run: true, ..request.clone() }).await?;
     if !request.force && !is_drained {
         refuse_obstacles(connection, &ids, &format!("remove {name}")).await?;

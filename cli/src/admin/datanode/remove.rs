@@ -46,7 +46,9 @@ impl RemoveArgs {
         if !self.dry_run && (selected.len() > 1 || self.force && !self.yes) {
             self.check_and_confirm(connection, &selected).await?;
         }
-        let (mut text, mut json, mut responses) = (String::new(), Vec::new(), Vec::new());
+        let mut text = String::new();
+        let mut json = Vec::new();
+        let mut responses = Vec::new();
         for node in selected {
             let response = self.send(connection, node, self.dry_run).await?;
             text.push_str(&format!("{} {}\n", name(node), if self.dry_run { "can be removed" } else { "was removed" }));

@@ -37,7 +37,8 @@ struct ReasonJson {
 
 impl StopArgs {
     pub(super) async fn run(self, connection: &Connection, output: Output) -> Result<()> {
-        let (mut waiter, mut check) = (self.wait.start(), StopCheck::default());
+        let mut waiter = self.wait.start();
+        let mut check = StopCheck::default();
         let obstacles = loop {
             let checked = check.run(&connection.client, || connection.context(), &self.hosts).await;
             let Some(waiter) = &mut waiter else { break checked? };
@@ -46,7 +47,9 @@ impl StopArgs {
                 break obstacles;
             }
         };
-        let (hosts, ok_to_stop, reasons) = (self.hosts.join(", "), obstacles.is_empty(), describe(&obstacles));
+        let hosts = self.hosts.join(", ");
+        let ok_to_stop = obstacles.is_empty();
+        let reasons = describe(&obstacles);
         let to_json =
             |StopObstacle { reason, text, containers }| ReasonJson { reason, text, containers: containers.into() };
         let json = VerdictJson { ok_to_stop, reasons: obstacles.into_iter().map(to_json).collect() };

@@ -94,7 +94,8 @@ pub(super) fn describe(usages: &[NodeUsage]) -> String {
     ];
     let row = |usage: &NodeUsage| {
         let [capacity, used, remaining] = [usage.capacity, usage.ozone_used, usage.remaining].map(render::bytes);
-        let (full, containers) = (format!("{:.1} %", usage.used_percent), usage.container_count.to_string());
+        let full = format!("{:.1} %", usage.used_percent);
+        let containers = usage.container_count.to_string();
         vec![usage.id.clone(), usage.address.clone(), capacity, used, remaining, full, containers]
     };
     render::table(&columns, usages.iter().map(row))

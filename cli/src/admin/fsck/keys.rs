@@ -68,7 +68,8 @@ impl<'a> AffectedKeyJson<'a> {
 
 /// Prints the keys with the selected blocks as a JSON array, or one per line. `None` selects no blocks.
 pub(super) async fn print_keys(connection: &Connection, output: Output, blocks: Option<Blocks>) -> Result<()> {
-    let (mut request, mut list) = (om::ListAffectedKeys { blocks, ..Default::default() }, JsonList::default());
+    let mut request = om::ListAffectedKeys { blocks, ..Default::default() };
+    let mut list = JsonList::default();
     loop {
         let page = match request.blocks {
             Some(_) => connection.client.list_affected_keys(&connection.context(), request.clone()).await?,

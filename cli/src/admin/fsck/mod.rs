@@ -91,7 +91,8 @@ impl Fsck {
         let totals = status.totals.unwrap_or_default();
         let orphans = self.only != Some(Repairable::Counters) && totals.orphan_blocks > totals.freed_blocks;
         let counters = self.only != Some(Repairable::Orphans) && totals.drifted_counters > totals.repaired_counters;
-        let (count, size) = (totals.orphan_blocks, render::bytes(totals.orphan_bytes));
+        let count = totals.orphan_blocks;
+        let size = render::bytes(totals.orphan_bytes);
         let effects = [
             orphans.then(|| format!("permanently delete {count} orphaned blocks ({size})")),
             counters.then(|| format!("correct {} counters", totals.drifted_counters)),
@@ -121,7 +122,8 @@ impl Fsck {
 pub(super) async fn check(connection: &Connection, request: om::StartFsck) -> Result<FsckStatus> {
     let client = &connection.client;
     let mut status = client.start_fsck(&connection.context(), request.clone()).await.map_err(explain_unsupported)?;
-    let (progress, mut failures) = (Progress::operations("containers checked:".into(), None), 0);
+    let progress = Progress::operations("containers checked:".into(), None);
+    let mut failures = 0;
     while !matches!(status.phase(), FsckPhase::Done | FsckPhase::Failed) {
         progress.set(status.totals.unwrap_or_default().containers);
         let next = match client.get_fsck(&connection.context(), om::GetFsck { id: status.id }).await {
@@ -152,7 +154,8 @@ pub(super) async fn repair(
     orphans: bool,
     counters: bool,
 ) -> Result<FsckStatus> {
-    let (client, id) = (&connection.client, checked.id);
+    let client = &connection.client;
+    let id = checked.id;
     let mut status = client.repair_fsck(&connection.context(), om::RepairFsck { id, orphans, counters }).await?;
     while status.phase() == FsckPhase::Repairing {
         let next = client.get_fsck(&connection.context(), om::GetFsck { id }).await;

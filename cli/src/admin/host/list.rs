@@ -46,8 +46,10 @@ impl From<&HostInfo> for HostJson {
             never_ran: role.has_never_run,
             outside_group: role.is_outside_group,
         };
-        let (roles, certificates) = (host.roles.iter().map(role).collect(), host.certificates.clone());
-        let (unused_disks, restarting) = (host.unused_disks.clone(), host.restarting.clone());
+        let roles = host.roles.iter().map(role).collect();
+        let certificates = host.certificates.clone();
+        let unused_disks = host.unused_disks.clone();
+        let restarting = host.restarting.clone();
         Self { name: host.name.clone(), state: state_name(host), roles, certificates, unused_disks, restarting }
     }
 }

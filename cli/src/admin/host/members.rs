@@ -20,7 +20,8 @@ pub(super) const fn name(manager: Manager) -> &'static str {
 }
 
 async fn send(connection: &Connection, manager: Manager, request: GroupRequest) -> Result<Group> {
-    let (context, command) = (connection.context(), GroupCommand { command: Some(request) });
+    let context = connection.context();
+    let command = GroupCommand { command: Some(request) };
     Ok(match manager {
         Manager::Om => connection.client.om_group(&context, command).await?,
         Manager::Scm => connection.client.scm()?.group(&context, command).await?,

@@ -57,7 +57,8 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         cluster.run(Manager::Scm, None, async |connection| {
-            let (client, context) = (&connection.client, connection.context());
+            let client = &connection.client;
+            let context = connection.context();
             match self {
                 Self::List => {
                     let hosts = client.scm()?.list_hosts(&context, ListHosts {}).await?.hosts;

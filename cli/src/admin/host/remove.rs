@@ -68,7 +68,8 @@ impl RemoveArgs {
         let mut plan = self.send(connection, action, true).await?;
         let host = plan.host.clone().unwrap_or_default();
         for manager in MANAGERS {
-            let (group, role) = (members::describe(connection, manager).await?, members::name(manager));
+            let group = members::describe(connection, manager).await?;
+            let role = members::name(manager);
             match quorum_without(role, &group, &host, action == HostAction::Remove) {
                 Quorum::Kept => {}
                 Quorum::Fragile(text) => plan.obstacles.push(text),
@@ -89,7 +90,8 @@ impl RemoveArgs {
         output: Output,
         action: HostAction,
     ) -> Result<()> {
-        let (is_replaced, mut waiter) = (action == HostAction::Replace, Waiter::new(Some(STOP_DELAY)));
+        let is_replaced = action == HostAction::Replace;
+        let mut waiter = Waiter::new(Some(STOP_DELAY));
         let verb = if is_replaced { "replace" } else { "remove" };
         let plan = loop {
             let plan = self.plan(connection, action).await.with_context(|| format!("cannot {verb} the host"))?;
@@ -98,7 +100,8 @@ impl RemoveArgs {
                 break plan;
             }
         };
-        let (host, own) = (plan.host.clone().unwrap_or_default(), cluster.certificates()?);
+        let host = plan.host.clone().unwrap_or_default();
+        let own = cluster.certificates()?;
         let obstacles = render::reasons(&plan.obstacles);
         if !obstacles.is_empty() && !self.force {
             bail!("cannot {verb} {} without --force: {obstacles}", host.name);
@@ -148,7 +151,8 @@ impl RemoveArgs {
     }
 
     async fn finish_removal(&self, connection: &Connection) -> Result<()> {
-        let (name, action) = (self.host.clone(), HostAction::Remove.into());
+        let name = self.host.clone();
+        let action = HostAction::Remove.into();
         let request = ChangeHost { name, action, force: self.force, dry_run: false };
         match connection.client.scm()?.change_host(&connection.context(), request).await {
             // A host that had only gateways has left the records with their certificates.
@@ -189,7 +193,8 @@ async fn create_join_command(
 
 impl Outcome {
     fn describe(&self, is_replaced: bool) -> String {
-        let (name, mut lines) = (&self.name, Vec::new());
+        let name = &self.name;
+        let mut lines = Vec::new();
         if !self.removed_members.is_empty() {
             lines.push(format!("Removed the group members at {}.", self.removed_members.join(", ")));
         }

@@ -24,7 +24,9 @@ pub fn fields(container: &ContainerInfo) -> Value {
 
 /// Returns [`fields`] and the further fields of `info`. Only an open container has a pipeline for writes.
 pub fn info_fields(container: &ContainerInfo) -> Value {
-    let (mut all, mut inner, pipeline) = (fields(container), fields(container), Pipeline::of(container));
+    let mut all = fields(container);
+    let mut inner = fields(container);
+    let pipeline = Pipeline::of(container);
     inner["containerID"] = json!(container.id);
     inner["state"] = json!(container.state);
     inner["usedBytes"] = json!(container.used_bytes);

@@ -41,7 +41,8 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 /// Returns the fields of `list`, `status` and `printTopology`.
 pub fn fields(node: &NodeInfo) -> Value {
-    let (Space { capacity, available, .. }, failed) = (Space::of(node), failed_volumes(node));
+    let Space { capacity, available, .. } = Space::of(node);
+    let failed = failed_volumes(node);
     let used = capacity.saturating_sub(available);
     json!({
         "ipAddress": ip_address(host(node)),
@@ -105,7 +106,8 @@ fn heading(node: &NodeInfo, suffix: &str) -> String {
 pub fn list(nodes: &[NodeInfo], pipelines: &[Pipeline], with_usage: bool) -> String {
     lines(nodes.iter().map(|node| {
         let has_node = |pipeline: &&Pipeline| node.address.as_ref().is_some_and(|own| pipeline.members.contains(own));
-        let (related, failed) = (Vec::from_iter(pipelines.iter().filter(has_node)), failed_volumes(node));
+        let related = Vec::from_iter(pipelines.iter().filter(has_node));
+        let failed = failed_volumes(node);
         let mut text = vec![
             heading(node, &format!("/{} pipelines", related.len())),
             format!("Operational State: {}", node.operation),

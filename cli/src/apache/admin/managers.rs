@@ -26,7 +26,10 @@ pub fn member_fields(address: &str, role: &str) -> Value {
 
 /// Prints `roles`.
 pub fn show_roles(output: Output, manager: Manager, members: &[Member<'_>], as_table: bool) -> io::Result<()> {
-    let (mut oms, mut scms, mut text, mut table) = (Vec::new(), Map::new(), Vec::new(), Table::new());
+    let mut oms = Vec::new();
+    let mut scms = Map::new();
+    let mut text = Vec::new();
+    let mut table = Table::new();
     for (id, address, role) in members {
         let (host, port) = split(address);
         if manager == Manager::Om {
@@ -90,7 +93,8 @@ pub fn open_files(files: &[OpenFileInfo], prefix: &str, limit: u32, next: Option
             "hsync": *length > 0,
         });
         keys.push(json!({ "keyInfo": info, "clientId": lease }));
-        let (synced, path) = (if *length > 0 { "Yes" } else { "No" }, render::name(path));
+        let synced = if *length > 0 { "Yes" } else { "No" };
+        let path = render::name(path);
         text += &format!("{lease}\t{opened_ms}\t{synced}\t\t/{}/{}/{path}\n", address.volume, address.bucket);
     }
     let mut json = json!({ "openKeys": keys, "hasMore": next.is_some() });

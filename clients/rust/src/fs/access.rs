@@ -14,7 +14,9 @@ impl FileSystem {
     /// # Errors
     /// `PermissionDenied` if a policy, a native ACL or the POSIX permissions deny the access.
     pub async fn check_access(&self, ctx: &CallContext, location: &ResolvedPath, access: u32) -> Result<(), Error> {
-        let (read, write, execute) = (access & 4 != 0, access & 2 != 0, access & 1 != 0);
+        let read = access & 4 != 0;
+        let write = access & 2 != 0;
+        let execute = access & 1 != 0;
         let request = om::CheckAccess { object: acl_object(location), read, write, execute, delete: false };
         self.client.check_access(ctx, request).await.map(drop)
     }

@@ -160,12 +160,10 @@ fn split_acl(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
         let is_unnamed = |entry: &&AclEntry| !entry.is_default && entry.kind == kind && entry.name.is_empty();
         all.iter().find(is_unnamed).map(|entry| u32::from(entry.rights))
     };
-    let (user, group, mask, other) = (
-        permissions_of(Kind::User),
-        permissions_of(Kind::Group),
-        permissions_of(Kind::Mask),
-        permissions_of(Kind::Other),
-    );
+    let user = permissions_of(Kind::User);
+    let group = permissions_of(Kind::Group);
+    let mask = permissions_of(Kind::Mask);
+    let other = permissions_of(Kind::Other);
     let bits = user.unwrap_or(0) << 6 | mask.or(group).unwrap_or(0) << 3 | other.unwrap_or(0);
     let is_stored = |entry: &AclEntry| {
         let is_in_mode = match entry.kind {

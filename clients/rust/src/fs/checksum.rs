@@ -72,7 +72,8 @@ impl BlockChecksum {
             let (crc, length) = &mut self.chunk;
             let (first, rest) = bytes.split_at(bytes.len().min(size - *length));
             crc.update(first);
-            (*length, bytes) = (*length + first.len(), rest);
+            *length += first.len();
+            bytes = rest;
             if *length == size {
                 self.end_chunk();
             }
@@ -110,7 +111,9 @@ impl FileChecksum {
     /// Any error of [`KeyReader::next`].
     pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
         let mut sum = reader.as_ref().map(BlockChecksum::for_reader).unwrap_or_default();
-        let (mut blocks, format, mut block_remaining) = (FileHasher::default(), sum.format, status.block_size);
+        let mut blocks = FileHasher::default();
+        let format = sum.format;
+        let mut block_remaining = status.block_size;
         while let Some(reader) = &mut reader
             && let Some(mut bytes) = reader.next().await?
         {

@@ -181,7 +181,9 @@ impl FileSystem {
                 Ok(LocatedListing::without_blocks(Vec::new(), false))
             }
             ResolvedPath::In(bucket, path) => {
-                let (bucket, path, start_after) = (Some(bucket.clone()), path.clone(), Bytes::copy_from_slice(after));
+                let bucket = Some(bucket.clone());
+                let path = path.clone();
+                let start_after = Bytes::copy_from_slice(after);
                 match self.directory_page(ctx, om::ListEntries { bucket, path, start_after, limit, with_blocks }).await
                 {
                     Err(error) if error.code == ErrorCode::NotADirectory => {

@@ -309,7 +309,9 @@ impl FileSystem {
         if from.is_empty() || to.is_empty() {
             return Err(Error::invalid("the root of a bucket cannot be renamed or replaced"));
         }
-        let (bucket, from, to) = (Some(bucket.clone()), from.clone(), to.clone());
+        let bucket = Some(bucket.clone());
+        let from = from.clone();
+        let to = to.clone();
         let request = om::RenameKey { bucket, from, to, replace, call, ..om::RenameKey::default() };
         self.client.rename_key(ctx, request).await.map(drop)
     }
@@ -384,7 +386,8 @@ impl FileSystem {
     pub async fn delete(&self, ctx: &CallContext, location: &ResolvedPath, recursive: bool) -> Result<bool, Error> {
         let deleted = match location {
             ResolvedPath::In(bucket, path) if !path.is_empty() => {
-                let (bucket, path) = (Some(bucket.clone()), path.clone());
+                let bucket = Some(bucket.clone());
+                let path = path.clone();
                 let request = om::DeletePath { bucket, path, recursive, ..Default::default() };
                 self.client.delete_path(ctx, request).await.map(drop)
             }

@@ -117,7 +117,8 @@ impl FileSystem {
         if let Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) = opened
             && let Some(bucket) = request.bucket.clone().filter(|_| !creation.only_last)
         {
-            let (fs, root) = (self.with_umask(0), ResolvedPath::In(bucket, Bytes::new()));
+            let fs = self.with_umask(0);
+            let root = ResolvedPath::In(bucket, Bytes::new());
             Box::pin(fs.make_directory(ctx, &root, DIRECTORY_MODE, false)).await?;
             opened = self.client.open_file(ctx, request).await;
         }
@@ -353,7 +354,8 @@ impl FileSystem {
         })?;
         for (source, before) in sources.iter().zip(statuses) {
             let (bucket, path) = self.bucket_and_path(source, "file data")?;
-            let (bucket, if_closed_at) = (Some(bucket), before.generation);
+            let bucket = Some(bucket);
+            let if_closed_at = before.generation;
             let request = om::DeletePath { bucket, path: path.clone(), if_closed_at, ..Default::default() };
             self.client.delete_path(&ctx.renewed(STEP_TIMEOUT), request).await.map_err(|error| {
                 let path = String::from_utf8_lossy(&path);

@@ -158,7 +158,8 @@ impl Extent {
     /// Returns a part of the extent, or `None` if the data does not match its checksums.
     fn verified_slice(&self, part: Range<usize>) -> Option<VerifiedChunk> {
         let (first, last) = (part.start / WINDOW, part.end.div_ceil(WINDOW));
-        let (aligned, stored) = (first * WINDOW..self.bytes.len().min(last * WINDOW), &self.windows[first..last]);
+        let aligned = first * WINDOW..self.bytes.len().min(last * WINDOW);
+        let stored = &self.windows[first..last];
         let bytes = self.bytes.slice(part.clone());
         // ORDER: compute the new checksums before verifying the stored ones, so that the verification covers both.
         let windows = if part == aligned { stored.to_vec() } else { windows(&bytes) };

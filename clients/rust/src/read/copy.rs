@@ -37,7 +37,8 @@ pub(crate) async fn read_shard_end(
     (index, length): (usize, u64),
     count: u64,
 ) -> Result<Vec<u8>, Error> {
-    let (shard, start) = (Arc::new(source.member(index, length)), length.saturating_sub(count));
+    let shard = Arc::new(source.member(index, length));
+    let start = length.saturating_sub(count);
     let chunks = collect(Fetch::for_shard(client, request_id, &shard, index as u32 + 1, start, length)).await?;
     Ok(chunks.iter().flat_map(|chunk| &chunk.bytes).copied().collect())
 }

@@ -38,7 +38,8 @@ pub fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
         // A rewrite keeps the content ID of an inline file, which can then grow.
         return found.is_inline && !is_too_short();
     };
-    let (range, end) = (stored_range(found, range), last.offset + last.block.as_ref().map_or(0, |block| block.length));
+    let range = stored_range(found, range);
+    let end = last.offset + last.block.as_ref().map_or(0, |block| block.length);
     first.offset <= range.start && range.end <= end
 }
 

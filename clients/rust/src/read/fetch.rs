@@ -425,7 +425,8 @@ impl Fetch {
         };
         if !is_allowed {
             let wait = latencies.hedge_max();
-            (self.is_hedge_free, self.hedge_timer) = (true, Some((Box::pin(sleep_until(Instant::now() + wait)), wait)));
+            self.is_hedge_free = true;
+            self.hedge_timer = Some((Box::pin(sleep_until(Instant::now() + wait)), wait));
             return Poll::Ready(());
         }
         metrics::counter!("ozone_client_hedged_reads_total").increment(1);

@@ -302,7 +302,8 @@ impl KeyReader {
         if self.has_started {
             return std::future::poll_fn(|cx| self.poll_next(cx)).await;
         }
-        let (started, mut deadline) = (Instant::now(), self.ctx.deadline);
+        let started = Instant::now();
+        let mut deadline = self.ctx.deadline;
         let time = deadline.saturating_duration_since(started).min(PROGRESS_INTERVAL);
         if started + MOVE_CHECK_AFTER < deadline {
             let first = timeout_at(started + MOVE_CHECK_AFTER, std::future::poll_fn(|cx| self.poll_next(cx))).await;
@@ -475,7 +476,8 @@ impl KeyReader {
     fn accept_chunk(&mut self, chunk: VerifiedChunk) -> Result<(), Error> {
         let range_read =
             self.fetches.front().ok_or_else(|| Error::internal("received a chunk while no read was in flight"))?;
-        let (source, cache) = (range_read.source(), self.client.inner.cache.as_ref());
+        let source = range_read.source();
+        let cache = self.client.inner.cache.as_ref();
         let block_offset = self.position - source.offset;
         let length = chunk.bytes.len() as u64;
         let before = match self.running {
@@ -566,7 +568,8 @@ impl KeyReader {
             let to = ((from / step + 1) * step).min(source.block.length).min(self.end - source.offset);
             let unit = if read_max < ALIGNED_READ_MIN { BYTES_PER_CHECKSUM as u64 } else { ALIGNED_READ_MIN };
             let to = to.min(from.saturating_add(read_max) / unit * unit);
-            let (client, request_id) = (&self.client, &self.ctx.request_id);
+            let client = &self.client;
+            let request_id = &self.ctx.request_id;
             if let Some(chunk) = client.inner.cache.as_ref().and_then(|cache| cache.get(&source.block, from..to)) {
                 self.planned += chunk.bytes.len() as u64;
                 self.fetches.push_back(RangeRead::Cached(source.clone(), Some(chunk)));
@@ -637,7 +640,9 @@ impl KeyReader {
         };
         // Before the first byte the caller can start again with the key's new content.
         let lease = self.lease.clone().filter(|_| self.has_started || self.is_lease_shared);
-        let (remaining, content, last_segment) = (self.position..self.end, self.content, self.last_segment.clone());
+        let remaining = self.position..self.end;
+        let content = self.content;
+        let last_segment = self.last_segment.clone();
         async move {
             tokio::time::sleep(pause).await;
             let found = match (client.lookup_key(&ctx, request).await, last_segment) {

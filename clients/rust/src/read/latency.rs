@@ -88,7 +88,8 @@ impl Latencies {
             bulk: None,
             failed_until: None,
         });
-        (stat.measured_at, stat.failed_until) = (measured_at, None);
+        stat.measured_at = measured_at;
+        stat.failed_until = None;
         stat.mean = (stat.mean * 7 + latency) / 8;
         // A step up is 19 times a step down, so the estimate settles at the value that one in twenty samples exceeds.
         let step = (stat.p95 / 64).max(Duration::from_micros(20));

@@ -46,7 +46,8 @@ pub(crate) async fn read(
     let scheme =
         source.scheme.ok_or_else(|| Error::internal("cannot read a stripe of a block that is not erasure-coded"))?;
     let layout = Layout::new(scheme, source.block.length);
-    let (mut cells, mut offset) = (Vec::with_capacity(scheme.code().data()), range.start);
+    let mut cells = Vec::with_capacity(scheme.code().data());
+    let mut offset = range.start;
     while offset < range.end {
         let cell = layout.cell(offset);
         let length = cell.length.min(range.end - offset);
@@ -92,7 +93,8 @@ impl ShardData {
         {
             return chunk.bytes.slice(skip..skip + count);
         }
-        let (mut padded, mut skip) = (BytesMut::with_capacity(count), skip);
+        let mut padded = BytesMut::with_capacity(count);
+        let mut skip = skip;
         for chunk in &self.chunks {
             let rest = chunk.bytes.get(skip..).unwrap_or_default();
             padded.extend_from_slice(&rest[..rest.len().min(count - padded.len())]);
@@ -187,7 +189,8 @@ impl StripeReader<'_> {
 
     /// Returns whether to request further shards, after `delay` has passed once more since the read `started`.
     fn allows_hedge(&self, delay: Duration, started: Instant) -> bool {
-        let (targets, latencies) = (&self.source.replicas, &self.client.inner.latencies);
+        let targets = &self.source.replicas;
+        let latencies = &self.client.inner.latencies;
         let length = self.requested.values().map(|range| range.end - range.start).max().unwrap_or(0);
         let is_transferring =
             |shard: &usize| self.client.is_transferring(&targets[*shard], &self.source.block, started, delay);
@@ -312,7 +315,9 @@ pub(super) struct StripeFetch {
 impl StripeFetch {
     /// Creates a fetch for the bytes `start..end` of a block, which must lie within one stripe.
     pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<BlockSource>, start: u64, end: u64) -> Self {
-        let (client, request_id, block) = (client.clone(), request_id.clone(), source.clone());
+        let client = client.clone();
+        let request_id = request_id.clone();
+        let block = source.clone();
         let reading = async move { read(&client, &request_id, &block, start..end).await };
         Self { source: source.clone(), reading: Some(reading.boxed()), result: Ok(VecDeque::new()) }
     }

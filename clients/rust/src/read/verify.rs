@@ -59,12 +59,14 @@ impl Client {
         let fetch = |start, end| Fetch::for_shard(self, &ctx.request_id, &source, shard, start, end);
         let data_length = layout.map_or(length, |layout| layout.shard_length(index));
 
-        let (mut data, mut actual) = (fetch(0, data_length), 0);
+        let mut data = fetch(0, data_length);
+        let mut actual = 0;
         while let Some(chunk) = poll_fn(|cx| data.poll_next(cx)).await? {
             let crc = chunk.crc32c.unwrap_or_else(|| crc32c(&chunk.bytes));
             actual = crc32c_combine(actual, crc, chunk.bytes.len() as u64);
         }
-        let (mut rest, mut trailer) = (fetch(data_length, length), Vec::new());
+        let mut rest = fetch(data_length, length);
+        let mut trailer = Vec::new();
         while let Some(chunk) = poll_fn(|cx| rest.poll_next(cx)).await? {
             trailer.extend_from_slice(&chunk.bytes);
         }

@@ -86,7 +86,8 @@ impl<'a> Batch<'a> {
     }
 
     async fn rewrite(&self, item: &om::WorkItem) -> Result<(), Error> {
-        let (client, address) = (self.client, item.bucket.clone().unwrap_or_default());
+        let client = self.client;
+        let address = item.bucket.clone().unwrap_or_default();
         let replication: Replication = item.replication.parse()?;
         self.pacer.before_object(item.length).await;
         let lookup = om::LookupWork { id: item.id.clone() };
@@ -100,7 +101,8 @@ impl<'a> Batch<'a> {
     /// Renews the leases of the running objects, and ends the others. If the call fails or is dropped, the next one
     /// repeats its results. If that was the last call, the OM leases the objects again.
     async fn report(&self, timeout: Duration) {
-        let (mut request, mut ended) = (om::ReportWork::default(), Vec::new());
+        let mut request = om::ReportWork::default();
+        let mut ended = Vec::new();
         for entry in &self.entries {
             let id = entry.item.id.clone();
             match &*entry.state.lock() {

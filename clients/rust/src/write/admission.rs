@@ -131,7 +131,8 @@ struct Turn<'a> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let (semaphore, now) = (&self.admission.semaphore, Instant::now());
+        let semaphore = &self.admission.semaphore;
+        let now = Instant::now();
         let sample = Sample { latency: now - self.started, in_flight: self.in_flight };
         let mut state = self.admission.state.lock();
         if self.has_succeeded {

@@ -93,7 +93,8 @@ impl<'a> Attempts<'a> {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (started, lag) = (Instant::now(), self.client.inner.tuning.late_replica.duration());
+        let started = Instant::now();
+        let lag = self.client.inner.tuning.late_replica.duration();
         let timeout = self.ctx.deadline.saturating_duration_since(started);
         let stall = match self.grant_class.1 {
             SizeClass::Small => lag,
@@ -104,8 +105,11 @@ impl<'a> Attempts<'a> {
         (0..calls.len()).for_each(|member| pace.start(member, started, length));
         let mut waiting: FuturesUnordered<_> =
             calls.into_iter().enumerate().map(|(member, call)| async move { (member, call.await) }).collect();
-        let (mut succeeded, mut failed, mut searched_for) = (Vec::with_capacity(waiting.len()), Vec::new(), Vec::new());
-        let (mut cutoff, mut search_at) = (Pace::transport_deadline(self.client), started);
+        let mut succeeded = Vec::with_capacity(waiting.len());
+        let mut failed = Vec::new();
+        let mut searched_for = Vec::new();
+        let mut cutoff = Pace::transport_deadline(self.client);
+        let mut search_at = started;
         while !waiting.is_empty() {
             if let Ok(Some((member, outcome))) = timeout_at(pace.next_check().min(cutoff), waiting.next()).await {
                 match outcome {
@@ -184,7 +188,8 @@ impl<'a> Attempts<'a> {
         }
         self.exclude_token_refusers(client, lease, &failed);
         let is_busy = failed.iter().all(|(_, error)| failure_cause(error) == FailureCause::Overload);
-        let (ctx, container) = (&self.ctx, lease.block.container());
+        let ctx = &self.ctx;
+        let container = lease.block.container();
         let Some((_, error)) = failed.pop() else {
             self.containers.push(container);
             return Ok(());

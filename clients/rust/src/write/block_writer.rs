@@ -137,13 +137,16 @@ impl BlockWriter {
 
     async fn shrink_and_seal(&mut self) -> Result<u32, Error> {
         let pipeline = &mut self.pipeline;
-        let (block, is_finished) = (pipeline.lease.block, pipeline.is_final);
-        let (mut epoch, mut reported) = (pipeline.lease.epoch, 0);
+        let block = pipeline.lease.block;
+        let is_finished = pipeline.is_final;
+        let mut epoch = pipeline.lease.epoch;
+        let mut reported = 0;
         loop {
             check_min_replicas(pipeline, pipeline.survivors().len())?;
             let (failed, reason) = pipeline.describe_failures(reported);
             reported = pipeline.failed.len();
-            let (grant, container) = (pipeline.lease.hold.id(), block.container().get());
+            let grant = pipeline.lease.hold.id();
+            let container = block.container().get();
             let report = ReportFailedWrite { grant, container, epoch, failed, reason };
             let reply = pipeline.client.report_failed_write(&pipeline.step_context(), report).await?;
             epoch = reply.epoch;

@@ -153,7 +153,8 @@ impl FileKeys {
         size_hint: Option<u64>,
     ) -> Result<KeyWriter, Error> {
         if self.is_encrypted && self.unused.segments.is_empty() {
-            let (bucket, lease) = (bucket.address.clone(), self.lease);
+            let bucket = bucket.address.clone();
+            let lease = self.lease;
             let request = om::IssueSegmentKeys { bucket, lease, encryption: None, count: KEYS_PER_REQUEST };
             self.unused = Box::pin(client.issue_segment_keys(ctx, request)).await?;
             self.is_encrypted = self.unused.encryption.is_some();

@@ -100,7 +100,8 @@ impl Drop for FileWriter {
             close: true,
             ..om::SyncFile::default()
         };
-        let (client, ctx) = (self.client.clone(), self.ctx.clone());
+        let client = self.client.clone();
+        let ctx = self.ctx.clone();
         runtime.spawn(async move {
             // Retry until the OM responds, because the file would otherwise stay open until its lease expires.
             while let Err(error) = client.sync_file(&ctx.renewed(STEP_TIMEOUT), request.clone()).await {
@@ -167,7 +168,9 @@ impl Client {
         let synced = if opened.inline.is_empty() { info.length } else { 0 };
         let replication = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
         let mut writer = self.leased_writer(ctx, with_replication(bucket, replication), info.lease, synced);
-        (writer.inline, writer.renewal, writer.holder) = (opened.inline.clone(), Some(renewal), Some(holder));
+        writer.inline = opened.inline.clone();
+        writer.renewal = Some(renewal);
+        writer.holder = Some(holder);
         writer.set_encrypted(encryption_of(info).is_some());
         writer.merge_last_blocks(&opened).await;
         Ok(writer)
@@ -287,7 +290,9 @@ impl FileWriter {
 
     /// Makes the next sync replace the file's contents instead of appending to them. Call this before the first write.
     pub fn replace_contents(&mut self) {
-        (self.is_replacing, self.synced, self.inline) = (true, 0, Bytes::new());
+        self.is_replacing = true;
+        self.synced = 0;
+        self.inline = Bytes::new();
     }
 
     /// Former name of [`Self::replace_contents`].

@@ -57,7 +57,8 @@ impl Estimate {
         let seconds = usage.busy.saturating_sub(self.usage.busy).as_secs_f64();
         let bytes = usage.bytes.saturating_sub(self.usage.bytes) as f64;
         if self.delay == 0.0 || !self.usage.is_busy && now >= self.usage.active_at + IDLE_RESET {
-            (self.delay, self.delayed_since) = (0.0, now);
+            self.delay = 0.0;
+            self.delayed_since = now;
         }
         let kept = (HISTORY_BYTES / (self.bytes + bytes)).min(1.0);
         self.seconds = (self.seconds + seconds) * kept;

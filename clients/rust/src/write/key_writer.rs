@@ -315,7 +315,9 @@ impl KeyWriter {
         if !pipeline.failed.is_empty() {
             return Unsynced::Elsewhere;
         }
-        let (block, grant, is_growing) = (pipeline.lease.block.get(), pipeline.lease.hold.id(), !pipeline.is_idle());
+        let block = pipeline.lease.block.get();
+        let grant = pipeline.lease.hold.id();
+        let is_growing = !pipeline.is_idle();
         Unsynced::InBlock { block, grant, length: open.acknowledged(), is_growing }
     }
 
@@ -380,7 +382,8 @@ impl KeyWriter {
     /// Disables inline storage, so that even a small value is written to blocks. This is meant for data that continues
     /// a file, so the write is also exempt from admission control.
     pub fn use_blocks(&mut self) {
-        (self.inline_max, self.is_continuation) = (0, true);
+        self.inline_max = 0;
+        self.is_continuation = true;
     }
 
     /// Returns the number of bytes written so far.
@@ -457,7 +460,8 @@ impl KeyWriter {
         if self.staging.length() == 0 {
             return Ok(());
         }
-        let (staging, buffered) = (std::mem::take(&mut self.staging), std::mem::take(&mut self.chunk));
+        let staging = std::mem::take(&mut self.staging);
+        let buffered = std::mem::take(&mut self.chunk);
         for located in staging.locate(&self.client, &self.step_context()).await? {
             for staged in copy::read_whole(&self.client, &self.ctx.request_id, &located).await? {
                 self.feed_wide(staged.bytes).await?;
@@ -576,7 +580,8 @@ impl KeyWriter {
             Box::pin(self.write_inner(frame)).await?;
         }
         let mut written = self.finish_stored().await?;
-        (written.length, written.hold.content) = (length, content);
+        written.length = length;
+        written.hold.content = content;
         Ok(written)
     }
 
@@ -629,7 +634,8 @@ impl KeyWriter {
 
     /// Writes the data as one small block.
     async fn put_only_block(&mut self, bytes: Bytes) -> Result<(Block, GrantHold), Error> {
-        let (inner, replication) = (&self.client.inner, self.replication.small());
+        let inner = &self.client.inner;
+        let replication = self.replication.small();
         // Boxed, so that the future is not stored once for each branch.
         let put = Box::pin(small::put(&self.client, &self.ctx, replication, self.durability, bytes));
         if self.is_continuation {

@@ -112,7 +112,8 @@ impl LargeBlock {
     /// cannot be committed, its data is written again with `mover`. Without one, the task fails. The moves of narrow
     /// writers take turns, because they need far more memory than those writers have.
     pub fn finish(mut self, mover: Option<Box<KeyWriter>>, is_narrow: bool) -> FinishTask {
-        let (client, ctx) = (self.pipeline().client.clone(), self.pipeline().ctx.clone());
+        let client = self.pipeline().client.clone();
+        let ctx = self.pipeline().ctx.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             let ended = match &mut self {
                 Self::Replicated(block) => block.finish().await?,
@@ -156,7 +157,8 @@ async fn move_block(
         Err(error) => tracing::debug!(%error, "failed to renew the token of a block that is moved; using the old one"),
     }
     let step = copy::step(client, &source);
-    let (length, source) = (source.block.length, Arc::new(source));
+    let length = source.block.length;
+    let source = Arc::new(source);
     for start in (0..length).step_by(step as usize) {
         for chunk in copy::read(client, &ctx.request_id, &source, start..length.min(start + step)).await? {
             mover.write(chunk.bytes).await?;

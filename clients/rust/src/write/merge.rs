@@ -66,9 +66,12 @@ impl Schedule {
 
 /// Returns the number and the total length of the last blocks to merge into a block of at most `length_max` bytes.
 fn plan(lengths: &[u64], length_max: u64) -> Option<(usize, u64)> {
-    let (mut total, mut longest, mut best) = (0_u64, 0, None);
+    let mut total = 0_u64;
+    let mut longest = 0;
+    let mut best = None;
     for (length, count) in lengths.iter().rev().zip(1..) {
-        (total, longest) = (total.saturating_add(*length), longest.max(*length));
+        total = total.saturating_add(*length);
+        longest = longest.max(*length);
         if total > length_max {
             break;
         }
@@ -117,7 +120,8 @@ async fn copy_last_bytes(
     length: u64,
 ) -> Result<Written, Error> {
     let too_long = || Error::internal("the OM reported blocks that are longer than their file");
-    let (address, start) = (bucket.address.clone(), file.length.checked_sub(length).ok_or_else(too_long)?);
+    let address = bucket.address.clone();
+    let start = file.length.checked_sub(length).ok_or_else(too_long)?;
     let request = LookupKey {
         bucket: address.clone(),
         key: file.key.clone(),

@@ -56,7 +56,9 @@ impl Client {
         let stored_length = opened.inline.len() as u64;
         let info = opened.info.as_ref().filter(|info| encryption_of(info).is_some() && stored_length > info.length);
         let Some(info) = info else { return Ok(()) };
-        let (key, content, range) = (info.key.clone(), info.content, 0..info.length);
+        let key = info.key.clone();
+        let content = info.content;
+        let range = 0..info.length;
         let request = om::LookupKey { bucket: bucket.clone(), key, content, want_data: true, ..Default::default() };
         let read = async {
             let found = self.lookup_key(ctx, request).await?;
@@ -67,7 +69,8 @@ impl Client {
             }
             Ok::<_, Error>(Bytes::from(plaintext))
         };
-        (opened.inline, opened.inline_crc32c) = (Box::pin(read).await?, None);
+        opened.inline = Box::pin(read).await?;
+        opened.inline_crc32c = None;
         Ok(())
     }
 }

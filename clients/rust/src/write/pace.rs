@@ -235,7 +235,8 @@ impl Pace {
 
     /// Returns the members that lag or have stalled, if a check is due.
     pub fn check(&mut self) -> Vec<(usize, Verdict)> {
-        let (now, inner) = (Instant::now(), &self.client.inner);
+        let now = Instant::now();
+        let inner = &self.client.inner;
         if now < self.next_check() {
             return Vec::new();
         }
@@ -279,7 +280,8 @@ impl Pace {
     /// Makes the client's new blocks avoid `member`, as long as other datanodes can store all their replicas. One
     /// late small block does not keep large blocks away.
     pub fn avoid(&self, member: usize) {
-        let (inner, target) = (&self.client.inner, &self.targets[member]);
+        let inner = &self.client.inner;
+        let target = &self.targets[member];
         if !inner.slow[self.size() as usize].contains(target.datanode) {
             metrics::counter!("ozone_client_slow_datanodes_total").increment(1);
             tracing::info!(
@@ -294,7 +296,8 @@ impl Pace {
     pub fn time_out(&mut self, member: usize) -> Error {
         let (age, idle) = self.wait(member).map(|wait| (wait.request.time, wait.idle)).unwrap_or_default();
         self.remove(member);
-        let (inner, target) = (&self.client.inner, &self.targets[member]);
+        let inner = &self.client.inner;
+        let target = &self.targets[member];
         if idle >= inner.tuning.late_finish.duration().min(self.limits.timeout)
             && let Some(connection) = inner.data.connected(target, self.lane)
         {

@@ -111,8 +111,8 @@ impl Pipeline {
                 media: Media::from(replication.media) as i32,
                 new_shard: None,
             };
-            let (request, deadline) =
-                (new_request(ctx, request::Op::OpenBlock(open)), Pace::transport_deadline(client));
+            let request = new_request(ctx, request::Op::OpenBlock(open));
+            let deadline = Pace::transport_deadline(client);
             let guard = AbandonGuard { request: abandon_request(ctx, &lease), connections: Mutex::default() };
             let lane = attempts.lane(&lease);
             let opening = lease.replicas.iter().map(async |target| {
@@ -195,7 +195,8 @@ impl Pipeline {
     ///
     /// Not cancel-safe. After a cancellation, drop the pipeline.
     pub async fn send_chunk(&mut self, member: usize, payload: Payload, crcs: &[u32]) {
-        let (length, window) = (payload.len() as u64, self.window);
+        let length = payload.len() as u64;
+        let window = self.window;
         let is_full = |state: &Member| !state.calls.is_empty() && state.sent - state.acknowledged + length > window;
         while is_full(&self.members[member]) {
             self.next_response().await;
@@ -208,7 +209,9 @@ impl Pipeline {
 
     async fn send(&mut self, member: usize, op: request::Op, payload: Payload) {
         let Some(connection) = self.members[member].connection.clone() else { return };
-        let (request, started, length) = (new_request(&self.ctx, op), Instant::now(), payload.len());
+        let request = new_request(&self.ctx, op);
+        let started = Instant::now();
+        let length = payload.len();
         // Sending waits for the connection's credit, which runs out if the datanode stalls.
         let mut sending = pin!(connection.send(&request, payload, Pace::transport_deadline(&self.client)));
         while self.members[member].connection.is_some() {
@@ -252,7 +255,8 @@ impl Pipeline {
         let faulty = self.failed.iter().filter(|(_, error)| failure_cause(error) != FailureCause::Container);
         let members = faulty.map(|(member, _)| *member).chain(slow);
         let unwanted = Vec::from_iter(members.map(|member| self.lease.members[member].clone()));
-        let (class, count) = ((self.replication, SizeClass::Large), self.replication.replicas());
+        let class = (self.replication, SizeClass::Large);
+        let count = self.replication.replicas();
         self.search_at.is_some() && self.client.alternative_lease(&self.ctx, class, count, &unwanted).await.is_some()
     }
 
@@ -297,7 +301,8 @@ impl Pipeline {
                 && let Poll::Ready(response) = call.response.poll(cx)
             {
                 outcome = Poll::Ready(());
-                let (length, member) = (call.length as u64, &mut self.members[index]);
+                let length = call.length as u64;
+                let member = &mut self.members[index];
                 member.calls.pop_front();
                 match response {
                     Ok(_) => {
@@ -336,7 +341,8 @@ impl Pipeline {
     /// Sends each surviving member the request that `op` builds from its length, and waits for all responses.
     pub async fn end(&mut self, op: impl Fn(u64) -> request::Op) {
         let tuning = &self.client.inner.tuning;
-        let (sync, step) = (tuning.late_finish.duration(), tuning.step_timeout.duration());
+        let sync = tuning.late_finish.duration();
+        let step = tuning.step_timeout.duration();
         self.pace.limits = Limits { stall: sync, timeout: step + sync, ..self.pace.limits };
         let mut members = self.survivors();
         // Sending to a member with a backlog may have to wait.

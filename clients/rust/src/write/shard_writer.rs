@@ -121,7 +121,8 @@ impl ShardWriter {
 
     async fn send_cells(&mut self, payload: &Payload, crcs: &[u32]) -> Result<(), Error> {
         let mut fragments = payload.clone().into_buffers().into_iter();
-        let (mut fragment, mut next_crcs) = (Bytes::new(), crcs);
+        let mut fragment = Bytes::new();
+        let mut next_crcs = crcs;
         let mut remaining = payload.len();
         while remaining > 0 {
             let cell = Layout::new(self.scheme, u64::MAX).cell(self.length);
@@ -137,7 +138,8 @@ impl ShardWriter {
             }
             let (cell_crcs, rest) = next_crcs.split_at(count.div_ceil(BYTES_PER_CHECKSUM));
             self.send(cell.shard, part, cell_crcs, count / BYTES_PER_CHECKSUM).await;
-            (next_crcs, remaining) = (rest, remaining - count);
+            next_crcs = rest;
+            remaining -= count;
             self.length += count as u64;
             if self.length.is_multiple_of(self.scheme.stripe_size() as u64) {
                 self.send_parity().await;
@@ -173,7 +175,8 @@ impl ShardWriter {
 
     /// Sends a payload that consists of whole checksum windows or ends the shard.
     async fn send_windows(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
-        let (state, length) = (&mut self.shards[shard], payload.len() as u64);
+        let state = &mut self.shards[shard];
+        let length = payload.len() as u64;
         state.crc32c = crc32c_combine(state.crc32c, combine_windows(crcs, length), length);
         self.pipeline.send_chunk(shard, payload, crcs).await;
     }
@@ -190,7 +193,8 @@ impl ShardWriter {
         if failed.is_empty() {
             return Ok(Ended::Stored(block, lease.hold.share()));
         }
-        let ((mut failed_ids, reason), survivors) = (self.pipeline.describe_failures(0), self.pipeline.survivors());
+        let (mut failed_ids, reason) = self.pipeline.describe_failures(0);
+        let survivors = self.pipeline.survivors();
         let text = format!(
             "failed to write block {}: {} of {} shards are left, and {} are required to move it; last error: {reason}",
             lease.block,
@@ -206,7 +210,8 @@ impl ShardWriter {
         let container = lease.block.container();
         client.inner.leases.discard_container(container);
         failed_ids.retain(|id| self.pipeline.left_behind.iter().all(|member| lease.members[*member] != *id));
-        let (grant, epoch) = (lease.hold.id(), lease.epoch);
+        let grant = lease.hold.id();
+        let epoch = lease.epoch;
         let report = ReportFailedWrite { grant, container: container.get(), epoch, failed: failed_ids, reason };
         if !self.pipeline.has_only_slow_failures()
             && let Err(error) = client.report_failed_write(&self.pipeline.step_context(), report).await
@@ -242,7 +247,8 @@ impl ShardWriter {
 
     /// Returns a source from which the written block can be read back.
     fn source(&self, block: Block, survivors: &[usize]) -> BlockSource {
-        let (lease, shards) = (&self.pipeline.lease, 0..self.shards.len());
+        let lease = &self.pipeline.lease;
+        let shards = 0..self.shards.len();
         // Shards keep their positions, but failed replicas are omitted.
         let listed = shards.clone().filter(|shard| !self.is_replicated || survivors.contains(shard));
         BlockSource {

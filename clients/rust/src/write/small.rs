@@ -52,7 +52,8 @@ pub(super) async fn put_with_token(
     let inner = &client.inner;
     let mut attempts = Attempts::new(client, ctx, (replication, SizeClass::Small), class);
     loop {
-        let (lease, deadline) = (attempts.lease().await?, Pace::transport_deadline(client));
+        let lease = attempts.lease().await?;
+        let deadline = Pace::transport_deadline(client);
         let put = PutSmall {
             block: lease.block.get(),
             epoch: lease.epoch,

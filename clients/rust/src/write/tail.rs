@@ -73,13 +73,15 @@ impl Tail {
         }
         if length > SHORT_MAX {
             // The next block will count as too large to be merged.
-            (self.unsynced, self.unsynced_length) = (Vec::new(), self.unsynced_length.max(MERGED_MAX + 1));
+            self.unsynced = Vec::new();
+            self.unsynced_length = self.unsynced_length.max(MERGED_MAX + 1);
         }
     }
 
     /// Returns the merge to perform at the next sync, if any.
     pub fn plan(&self) -> Option<Merge> {
-        let (mut count, mut level) = (0, 0);
+        let mut count = 0;
+        let mut level = 0;
         while self.blocks.iter().rev().skip(count).take_while(|block| block.level == level).count() >= FAN_IN - 1 {
             count += FAN_IN - 1;
             level += 1;
@@ -95,7 +97,8 @@ impl Tail {
 
     /// Records that the unsynced data was committed as a block, which replaced the blocks of `merge`.
     pub fn record_sync(&mut self, merge: Option<Merge>) {
-        let (fragments, length) = (std::mem::take(&mut self.unsynced), std::mem::take(&mut self.unsynced_length));
+        let fragments = std::mem::take(&mut self.unsynced);
+        let length = std::mem::take(&mut self.unsynced_length);
         let block = match merge {
             Some(Merge { blocks, length: replaced_length, fragments }) => {
                 let first_replaced = self.blocks.len() - blocks as usize;

@@ -118,9 +118,11 @@ impl Client {
         index: usize,
         length: Option<u64>,
     ) -> Result<u64, Error> {
-        let (BlockSource { block, token, .. }, target) = (source, &source.replicas[index]);
+        let BlockSource { block, token, .. } = source;
+        let target = &source.replicas[index];
         let seal = SealBlock { block: block.id, epoch: block.epoch, length, token: Some(token.clone()) };
-        let (request, data) = (new_request(ctx, request::Op::SealBlock(seal)), &self.inner.data);
+        let request = new_request(ctx, request::Op::SealBlock(seal));
+        let data = &self.inner.data;
         let deadline = ctx.renewed(self.inner.tuning.late_finish.duration()).deadline;
         let connection = data.connection(target, ConnectionClass::Small, deadline).await?;
         let (response, _) = data.unless_down(&connection, connection.call(&request, Bytes::new(), deadline)).await?;

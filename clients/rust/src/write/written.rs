@@ -34,7 +34,8 @@ impl Written {
         let Self { blocks, grants, inline, crc32c, hold, .. } = self;
         hold.content.describe(&mut request);
         let inline_crc32c = inline.is_some().then_some(crc32c);
-        let (is_inline, inline) = (inline.is_some(), inline.unwrap_or_default());
+        let is_inline = inline.is_some();
+        let inline = inline.unwrap_or_default();
         (om::CommitKey { length, blocks, grants, is_inline, inline, inline_crc32c, ..request }, hold)
     }
 }

@@ -84,7 +84,8 @@ fn time(ms: u64) -> Option<Time> {
 #[utoipa::path(get, path = "/backups", tag = "cluster", security(("admin" = [])),
     responses((status = 200, description = "The backups", body = Backups)))]
 async fn get_backups(state: State, admin: Admin) -> Result<Json<Backups>, ApiError> {
-    let (context, scm) = (admin.context(), state.client.scm()?);
+    let context = admin.context();
+    let scm = state.client.scm()?;
     let (list, space) = futures::try_join!(
         scm.list_backups(&context, scm::ListBackups {}),
         state.client.get_space(&context, GetSpace {})

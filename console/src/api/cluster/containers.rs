@@ -160,7 +160,9 @@ impl From<ContainerInfo> for Container {
         let mut replicas: Vec<ContainerReplica> = reported.collect();
         for datanode in info.members.iter().map(DatanodeRef::from) {
             if !replicas.iter().any(|replica| replica.datanode.id == datanode.id) {
-                let (state, shard, digest) = ("NOT_REPORTED".to_owned(), None, None);
+                let state = "NOT_REPORTED".to_owned();
+                let shard = None;
+                let digest = None;
                 replicas.push(ContainerReplica { datanode, state, is_member: true, shard, blocks: 0, used: 0, digest });
             }
         }

@@ -86,9 +86,11 @@ fn state_name(state: DiskState) -> String {
 
 impl From<DiskInfo> for DatanodeDisk {
     fn from(disk: DiskInfo) -> Self {
-        let (state, media) = (state_name(disk.state()), media_name(disk.media()));
+        let state = state_name(disk.state());
+        let media = media_name(disk.media());
         let DiskInfo { path, detail, capacity, used, available, replicas, hardware, .. } = disk;
-        let (detail, devices) = (non_empty(detail), hardware.iter().map(DiskDevice::from).collect());
+        let detail = non_empty(detail);
+        let devices = hardware.iter().map(DiskDevice::from).collect();
         Self { path, state, devices, detail, media, capacity, used, available, replicas: Some(replicas) }
     }
 }

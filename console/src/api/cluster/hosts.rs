@@ -130,7 +130,8 @@ impl Datanodes {
     responses((status = 200, description = "One page of hosts", body = Page<Host>)))]
 async fn list_hosts(state: State, admin: Admin, Query(paging): Query<Paging>) -> Result<Json<Page<Host>>, ApiError> {
     let all = state.client.scm()?.list_hosts(&admin.context(), ListHosts {}).await?.hosts;
-    let (nodes, after) = (Datanodes::read(&state, &admin).await?, paging.after.unwrap_or_default());
+    let nodes = Datanodes::read(&state, &admin).await?;
+    let after = paging.after.unwrap_or_default();
     let mut rest = all.iter().filter(|host| host.name > after);
     let items: Vec<Host> = rest.by_ref().take(paging.limit as usize).map(|host| nodes.describe(host)).collect();
     let next = rest.next().and(items.last()).map(|last| last.name.clone());

@@ -88,7 +88,8 @@ fn describe(described: Result<Group, Error>) -> ManagerGroup {
     responses((status = 200, description = "Both groups", body = Managers)))]
 async fn get_managers(state: State, admin: Admin) -> Result<Json<Managers>, ApiError> {
     let command = GroupCommand::DESCRIBE;
-    let (context, scm) = (admin.context().renewed(DESCRIBE_TIMEOUT), state.client.scm()?);
+    let context = admin.context().renewed(DESCRIBE_TIMEOUT);
+    let scm = state.client.scm()?;
     let (om, scm) = futures::join!(state.client.om_group(&context, command), scm.group(&context, command));
     Ok(Json(Managers { om: describe(om), scm: describe(scm) }))
 }

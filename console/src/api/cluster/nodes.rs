@@ -227,7 +227,8 @@ async fn check_datanode_stop(
     Query(query): Query<StopQuery>,
 ) -> Result<Json<StopVerdict>, ApiError> {
     let node = Datanode::from(&find(&state, &admin, &path.id, false).await?);
-    let (names, mut check) = ([if query.host == Some(true) { node.host } else { node.id }], StopCheck::default());
+    let names = [if query.host == Some(true) { node.host } else { node.id }];
+    let mut check = StopCheck::default();
     let obstacles = check.run(&state.client, || admin.context(), &names).await?;
     let reasons = Vec::from_iter(obstacles.into_iter().map(StopReason::from));
     Ok(Json(StopVerdict { ok_to_stop: reasons.is_empty(), reasons }))

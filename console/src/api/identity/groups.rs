@@ -54,7 +54,8 @@ async fn list_groups(
     Query(filter): Query<NamePrefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<UserGroupSummary>>, ApiError> {
-    let (prefix, start_after) = (filter.prefix.unwrap_or_default(), paging.after.unwrap_or_default());
+    let prefix = filter.prefix.unwrap_or_default();
+    let start_after = paging.after.unwrap_or_default();
     let request =
         om::ListIdentities { groups: true, prefix, start_after, limit: paging.limit.min(GROUPS_PER_CALL_MAX) };
     let page = state.client.list_identities(&admin.context(), request).await?;

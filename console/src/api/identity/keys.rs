@@ -54,7 +54,8 @@ async fn create_access_key(
     caller: Caller,
     Json(AccessKeyOwner { user, expires }): Json<AccessKeyOwner>,
 ) -> Result<(StatusCode, Json<NewAccessKey>), ApiError> {
-    let (client, context) = (&state.client, caller.context());
+    let client = &state.client;
+    let context = caller.context();
     let secret = match expires {
         None => client.get_secret(&context, om::GetSecret { user, create: true, another: true }).await?,
         Some(Time(expires_ms)) => {

@@ -53,7 +53,9 @@ async fn change(
     change: IdentityChange,
     what: &str,
 ) -> Result<(), Error> {
-    let (name, group, what) = (name.to_owned(), kind == IdentityKind::Group, what.to_owned());
+    let name = name.to_owned();
+    let group = kind == IdentityKind::Group;
+    let what = what.to_owned();
     let request = om::ChangeIdentity { name, group, change: change.into(), what };
     state.client.change_identity(&caller.context(), request).await.map(drop)
 }

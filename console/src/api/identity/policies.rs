@@ -65,7 +65,8 @@ async fn list_identity_policies(
     Query(filter): Query<NamePrefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<IdentityPolicy>>, ApiError> {
-    let (prefix, start_after) = (filter.prefix.unwrap_or_default(), paging.after.unwrap_or_default());
+    let prefix = filter.prefix.unwrap_or_default();
+    let start_after = paging.after.unwrap_or_default();
     let request = om::ListPolicies { prefix, start_after, limit: paging.limit };
     let page = state.client.list_policies(&admin.context(), request).await?;
     let next = page.policies.last().filter(|_| page.truncated).map(|last| last.name.clone());
@@ -185,7 +186,8 @@ async fn list_policy_attachments(
         Some(("user", name)) => (IdentityKind::User, name.to_owned()),
         _ => return Err(ApiError::bad_request("`after` must be the `next` of an earlier page")),
     };
-    let (total, mut items) = (require(&state, &admin, &policy).await?.attached, Vec::new());
+    let total = require(&state, &admin, &policy).await?.attached;
+    let mut items = Vec::new();
     'search: for _ in 0..SEARCH_CALLS_MAX {
         let groups = kind == IdentityKind::Group;
         let limit = if groups { GROUPS_PER_CALL_MAX } else { 0 };
@@ -204,7 +206,8 @@ async fn list_policy_attachments(
             return Ok(Json(Page { items, next: None }));
         }
         if !page.truncated {
-            (kind, after) = (IdentityKind::User, String::new());
+            kind = IdentityKind::User;
+            after = String::new();
         }
     }
     let next = format!("{}:{after}", if kind == IdentityKind::Group { "group" } else { "user" });

@@ -59,7 +59,8 @@ struct Tenant {
 
 impl From<om::VolumeInfo> for Tenant {
     fn from(volume: om::VolumeInfo) -> Self {
-        let (created, quota) = (Time(volume.created_ms), Some(volume.quota_bytes).filter(|quota| *quota != 0));
+        let created = Time(volume.created_ms);
+        let quota = Some(volume.quota_bytes).filter(|quota| *quota != 0);
         Self { name: volume.name, created, buckets: volume.bucket_count, used: volume.used_bytes, quota }
     }
 }
@@ -168,8 +169,8 @@ async fn list_tenant_users(
     Query(filter): Query<NamePrefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<TenantUser>>, ApiError> {
-    let (prefix, start_after) =
-        (format!("{tenant}${}", filter.prefix.unwrap_or_default()), paging.after.unwrap_or_default());
+    let prefix = format!("{tenant}${}", filter.prefix.unwrap_or_default());
+    let start_after = paging.after.unwrap_or_default();
     let request = om::ListIdentities { groups: false, prefix, start_after, limit: paging.limit };
     let page = state.client.list_identities(&caller.context(), request).await?;
     if page.identities.is_empty() && caller.is_admin {
@@ -177,7 +178,8 @@ async fn list_tenant_users(
     }
     let next = page.identities.last().filter(|_| page.truncated).map(|last| last.name.clone());
     let to_user = |identity: om::Identity| {
-        let (role, user) = (RoleInTenant::of(identity.role())?, identity.name.split_once('$')?.1.to_owned());
+        let role = RoleInTenant::of(identity.role())?;
+        let user = identity.name.split_once('$')?.1.to_owned();
         Some(TenantUser { user, access_id: identity.name, role })
     };
     Ok(Json(Page { items: page.identities.into_iter().filter_map(to_user).collect(), next }))
@@ -190,7 +192,8 @@ pub(super) async fn change_user(
     user: &str,
     change: TenantUserChange,
 ) -> Result<om::Secret, Error> {
-    let (tenant, user) = (tenant.to_owned(), user.to_owned());
+    let tenant = tenant.to_owned();
+    let user = user.to_owned();
     let request = om::ChangeTenantUser { tenant, user, change: change.into(), secret_key: String::new() };
     state.client.change_tenant_user(&caller.context(), request).await
 }

@@ -111,7 +111,8 @@ async fn list_users(
     Query(filter): Query<NamePrefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<User>>, ApiError> {
-    let (prefix, start_after) = (filter.prefix.unwrap_or_default(), paging.after.unwrap_or_default());
+    let prefix = filter.prefix.unwrap_or_default();
+    let start_after = paging.after.unwrap_or_default();
     let request = om::ListUsers { prefix, start_after, limit: paging.limit };
     let page = state.client.list_users(&admin.context(), request).await?;
     let next = page.users.last().filter(|_| page.truncated).map(|last| last.name.clone());

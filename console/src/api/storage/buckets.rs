@@ -326,7 +326,8 @@ async fn set_bucket_replication(
     responses((status = 204, description = "The bucket was deleted.")),
 )]
 async fn delete_bucket(state: State, caller: Caller, Path(path): Path<BucketPath>) -> Result<StatusCode, ApiError> {
-    let (client, address) = (&state.client, || Some(path.address()));
+    let client = &state.client;
+    let address = || Some(path.address());
     loop {
         let not_empty = match client.delete_bucket(&caller.context(), om::DeleteBucket { address: address() }).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT),

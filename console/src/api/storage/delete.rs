@@ -65,7 +65,9 @@ async fn delete_each(
             continue;
         }
         let Error { code, message, .. } = Error::from(error);
-        let (key, version_id, code) = (lossy(&key), non_empty(version), code.name().to_owned());
+        let key = lossy(&key);
+        let version_id = non_empty(version);
+        let code = code.name().to_owned();
         result.failures.push(DeleteFailure { key, version_id, code, message });
     }
     Ok(result)

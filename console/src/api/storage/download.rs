@@ -141,7 +141,8 @@ async fn download_object(
     // With `If-Range`, the response may be the whole object.
     let certain_range = requested_range(&headers, "").filter(|_| !headers.contains_key(header::IF_RANGE));
     let source = Source::open(&state, &caller, &path, &query, certain_range).await?;
-    let (etag, length) = (ETag::from_key(&source.info).quoted(), source.info.length);
+    let etag = ETag::from_key(&source.info).quoted();
+    let length = source.info.length;
     let head = Response::builder()
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .header(header::CONTENT_DISPOSITION, attachment(&query.key))

@@ -70,7 +70,8 @@ async fn start_upload(
     Path(path): Path<BucketPath>,
     Json(new): Json<NewUpload>,
 ) -> Result<(StatusCode, Json<StartedUpload>), ApiError> {
-    let (key, mut meta) = (KeyName::new(new.key)?.to_shared(), new_meta(new.content_type)?);
+    let key = KeyName::new(new.key)?.to_shared();
+    let mut meta = new_meta(new.content_type)?;
     meta.checksum = Some(ChecksumKind::DEFAULT.to_om());
     let bucket = path.info(&state, &caller).await?;
     meta.encryption = state.client.new_encryption(&caller.context(), &bucket).await?;
@@ -119,7 +120,9 @@ async fn upload_part(
     if !(1..=PART_NUMBER_MAX).contains(&query.number) {
         return Err(ApiError::bad_request(format!("`number` must be from 1 to {PART_NUMBER_MAX}")));
     }
-    let (key, upload, length) = (Bytes::from(address.key), address.upload_id, HttpBody::size_hint(&body).exact());
+    let key = Bytes::from(address.key);
+    let upload = address.upload_id;
+    let length = HttpBody::size_hint(&body).exact();
     let request = UploadSettings::request(path.address(), key.clone(), upload.clone());
     let settings = UploadSettings::new(state.client.list_parts(&caller.context(), request).await?);
     let bucket = settings.bucket_for_parts(path.info(&state, &caller).await?);
@@ -192,7 +195,8 @@ async fn abort_upload(
     Path(path): Path<BucketPath>,
     Query(address): Query<UploadAddress>,
 ) -> Result<StatusCode, ApiError> {
-    let (key, upload) = (Bytes::from(address.key), address.upload_id);
+    let key = Bytes::from(address.key);
+    let upload = address.upload_id;
     state.client.abort_upload(&caller.context(), om::AbortUpload { bucket: Some(path.address()), key, upload }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -50,8 +50,11 @@ impl Selection {
     ) -> Result<Listing, ApiError> {
         let after = paging.after.unwrap_or_default();
         let (key, version) = after.split_once('.').unwrap_or((&after, ""));
-        let (key_marker, version_marker) = (Bytes::from(decode_cursor(key)?), version.to_owned());
-        let (bucket, prefix, limit) = (Some(path.address()), Bytes::from(self.prefix), paging.limit);
+        let key_marker = Bytes::from(decode_cursor(key)?);
+        let version_marker = version.to_owned();
+        let bucket = Some(path.address());
+        let prefix = Bytes::from(self.prefix);
+        let limit = paging.limit;
         let delimiter = if self.is_recursive { Bytes::new() } else { Bytes::from_static(b"/") };
         if self.with_versions {
             let request = om::ListVersions { bucket, prefix, delimiter, key_marker, version_marker, limit };
@@ -138,7 +141,8 @@ async fn list_objects(
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<ObjectEntry>>, ApiError> {
     let with_versions = query.versions == Some(true);
-    let (prefix, is_recursive) = (query.prefix.unwrap_or_default(), query.recursive == Some(true));
+    let prefix = query.prefix.unwrap_or_default();
+    let is_recursive = query.recursive == Some(true);
     let selection = Selection { prefix, is_recursive, with_versions };
     let Listing { objects, folders, next } = selection.list(&state, &caller, &path, paging).await?;
     let objects = objects.into_iter().filter_map(|version| {
@@ -203,7 +207,8 @@ async fn get_object(
     Query(query): Query<ObjectQuery>,
 ) -> Result<Json<ObjectDetails>, ApiError> {
     let (info, _) = query.look_up(&state, &caller, &path, false).await?;
-    let (etag, encryption) = (ETag::from_key(&info).to_string(), ObjectEncryption::of(&info));
+    let etag = ETag::from_key(&info).to_string();
+    let encryption = ObjectEncryption::of(&info);
     let preview = ObjectPreview::of(&query.key, &info).map(|(preview, _)| preview);
     let meta = info.meta.unwrap_or_default();
     let lock = meta.lock.unwrap_or_default();

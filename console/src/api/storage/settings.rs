@@ -63,7 +63,8 @@ impl<'a> Setting<'a> {
 
     /// Stores the setting, or removes it if `document` is `None`.
     pub async fn put(&self, document: Option<Vec<u8>>) -> Result<(), Error> {
-        let (address, document) = (Some(self.path.address()), document.map(Bytes::from));
+        let address = Some(self.path.address());
+        let document = document.map(Bytes::from);
         let request = om::PutSetting { address, kind: self.kind as i32, document };
         self.state.client.put_setting(&self.caller.context(), request).await.map(drop)
     }

@@ -56,7 +56,8 @@ async fn list_snapshots(
     Path(path): Path<BucketPath>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Snapshot>>, ApiError> {
-    let (start_after, limit) = (paging.after.unwrap_or_default(), paging.limit);
+    let start_after = paging.after.unwrap_or_default();
+    let limit = paging.limit;
     let request = om::ListSnapshots { bucket: Some(path.address()), start_after, limit, ..Default::default() };
     let list = state.client.list_snapshots(&caller.context(), request).await?;
     let next = list.snapshots.last().filter(|_| list.truncated).map(|last| last.name.clone());
@@ -155,7 +156,8 @@ async fn diff_snapshots(
     Query(query): Query<DiffQuery>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<SnapshotChange>>, ApiError> {
-    let (bucket, to) = (Some(path.address()), query.to.unwrap_or_default());
+    let bucket = Some(path.address());
+    let to = query.to.unwrap_or_default();
     let mut request = om::DiffSnapshots { bucket, from: query.from, to, limit: paging.limit, ..Default::default() };
     // A token is the OM's cursor or, in a diff that is small enough to be sorted for each page, a number of entries.
     match paging.after {

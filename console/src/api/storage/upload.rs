@@ -117,7 +117,8 @@ impl Upload<'_> {
         // ORDER: wait before taking memory, so that a write that is waiting for datanodes holds none.
         state.client.await_placement(&caller.context(), bucket, *length).await?;
         let mut transfer = transfers.open(&caller.user, *length).await?;
-        let (md5, checksum) = (ozone_md5::Context::default(), Hasher::new(algorithm));
+        let md5 = ozone_md5::Context::default();
+        let checksum = Hasher::new(algorithm);
         let idle_timeout = state.config.body_timeout.duration();
         let mut source = Hashed { chunks, md5, checksum, idle_timeout, idle_since: None };
         let received = admitted.receive(transfer.flow(), &mut source, &mut writer).await?;
@@ -245,7 +246,9 @@ async fn restore_object_version(
     let (info, found) = source.look_up(&state, &caller, &path, true).await?;
     reject_customer_key(&info)?;
     check_readable(&found)?;
-    let (bucket, length, ctx) = (path.info(&state, &caller).await?, Some(info.length), caller.context());
+    let bucket = path.info(&state, &caller).await?;
+    let length = Some(info.length);
+    let ctx = caller.context();
     let om::ObjectMeta { mut headers, user, tags, encryption, .. } = info.meta.unwrap_or_default();
     // The copy has the bucket's replication, which the version's storage class may not describe.
     headers.remove("x-amz-storage-class");

@@ -154,7 +154,8 @@ impl Scanner {
     pub(crate) fn step(&mut self) -> Result<bool, Error> {
         let is_metadata_first = self.metadata_lead <= 0.0;
         for is_metadata in [is_metadata_first, !is_metadata_first] {
-            let (started, read_before) = (self.shared.clock.boot(), self.throttle.read_bytes);
+            let started = self.shared.clock.boot();
+            let read_before = self.throttle.read_bytes;
             if !(if is_metadata { self.step_metadata()? } else { self.step_data()? }) {
                 // An idle scan earns no credit for later.
                 self.metadata_lead = 0.0;
@@ -242,7 +243,9 @@ impl Scanner {
     /// Verifies every byte of a replica, and measures the cost. Returns like [`verify`].
     fn scan_data(&mut self, replica: &Replica) -> Result<bool, Error> {
         let Self { shared, volume, data, throttle, cost, .. } = self;
-        let (started, read_before, paused_before) = (shared.clock.boot(), throttle.read_bytes, throttle.paused);
+        let started = shared.clock.boot();
+        let read_before = throttle.read_bytes;
+        let paused_before = throttle.paused;
         let is_complete = verify(shared, volume, replica, &mut data.checker, throttle)?;
         cost.live_bytes += data.checker.verified.1;
         cost.read_bytes += throttle.read_bytes - read_before;

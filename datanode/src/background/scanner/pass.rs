@@ -72,7 +72,8 @@ impl Pass {
     /// Resumes the pass that `file` describes, or begins the volume's first pass.
     pub(super) fn resume(shared: &Shared, volume: &DiskVolume, file: &'static str, interval_ms: u64) -> Self {
         let first = Progress { started_ms: shared.clock.now_ms(), last_scanned: 0 };
-        let (progress, interval) = (Progress::load(volume, file).unwrap_or(first), Duration::from_millis(interval_ms));
+        let progress = Progress::load(volume, file).unwrap_or(first);
+        let interval = Duration::from_millis(interval_ms);
         let mut pass =
             Self { file, interval, progress, saved_at: Duration::ZERO, left: VecDeque::new(), bytes_left: 0 };
         pass.list_replicas(shared, volume);

@@ -144,7 +144,8 @@ impl Client {
     }
 
     fn send(&mut self, wants_sync: bool, is_last: bool) {
-        let (seqno, range) = (self.next_seqno, self.packet_start..self.written);
+        let seqno = self.next_seqno;
+        let range = self.packet_start..self.written;
         let packet = Arrival { seqno, range, bytes_per_checksum: CHUNK as usize, wants_sync, is_last };
         self.in_flight.push_back(packet.clone());
         self.unacknowledged.push_back(packet);
@@ -170,7 +171,8 @@ impl Client {
             self.report = Some(self.acknowledged).filter(|length| may_be_hidden_flush(*length));
         }
         if self.report.is_none() {
-            (self.flushed, self.flush) = (flush.length, None);
+            self.flushed = flush.length;
+            self.flush = None;
         }
     }
 }

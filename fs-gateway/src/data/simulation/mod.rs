@@ -119,7 +119,8 @@ impl Simulation {
     }
 
     fn check(&self) {
-        let (acknowledged, world) = (self.client.acknowledged, &self.world);
+        let acknowledged = self.client.acknowledged;
+        let world = &self.world;
         assert!(!self.has_backup() || acknowledged <= world.recoverable(), "{acknowledged} are lost in {world:?}");
         // Without a write stream, `fsync` cannot find the gateway.
         assert!(!self.case.is_finalized || self.client.flushed <= world.length, "a flush has returned too early");

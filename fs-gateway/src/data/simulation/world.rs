@@ -92,13 +92,16 @@ impl World {
         } else if self.sent == self.length {
             Unsynced::Buffered
         } else {
-            let (length, is_growing) = (self.stored - self.length, self.stored < self.sent);
+            let length = self.stored - self.length;
+            let is_growing = self.stored < self.sent;
             Unsynced::InBlock { block: self.block, grant: 0, length, is_growing }
         }
     }
 
     pub fn sync(&mut self) {
-        (self.length, self.sent, self.stored) = (self.buffered, self.buffered, self.buffered);
+        self.length = self.buffered;
+        self.sent = self.buffered;
+        self.stored = self.buffered;
         self.block += 1;
         self.has_failed_member = false;
         self.release();

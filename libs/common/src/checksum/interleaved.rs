@@ -30,8 +30,10 @@ pub(super) fn checksum_windows<'a>(bytes: &'a [u8], size: usize, crcs: &mut Vec<
 #[target_feature(enable = "sse4.2")]
 fn checksum_quarters(words: &[[u8; 8]]) -> [u32; 4] {
     let length = words.len() / 4;
-    let (a, b, c, d) =
-        (&words[..length], &words[length..][..length], &words[2 * length..][..length], &words[3 * length..][..length]);
+    let a = &words[..length];
+    let b = &words[length..][..length];
+    let c = &words[2 * length..][..length];
+    let d = &words[3 * length..][..length];
     let mut sums = [u64::from(u32::MAX); 4];
     for index in 0..length {
         sums[0] = _mm_crc32_u64(sums[0], u64::from_le_bytes(a[index]));

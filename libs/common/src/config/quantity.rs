@@ -26,7 +26,8 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 pub(super) fn parse_duration(text: &str) -> Result<u64, String> {
     const SECOND: u64 = 1_000_000;
     let terms = terms(text)?;
-    let (mut total, mut previous_factor) = (0u64, u64::MAX);
+    let mut total = 0u64;
+    let mut previous_factor = u64::MAX;
     for (number, unit) in &terms {
         let factor = match &*unit.to_ascii_lowercase() {
             "" if terms.len() > 1 => return Err(format!("`{number}` has no unit")),
@@ -53,7 +54,8 @@ fn terms(text: &str) -> Result<Vec<(&str, &str)>, String> {
     if text.contains(',') {
         return Err("a comma could separate decimals or thousands".to_owned());
     }
-    let (mut terms, mut rest) = (Vec::new(), text.trim());
+    let mut terms = Vec::new();
+    let mut rest = text.trim();
     loop {
         let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
         if number.is_empty() {

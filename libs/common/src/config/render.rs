@@ -121,7 +121,10 @@ fn parse_fields<'a>(definition: &Definition<'a>) -> Option<Vec<Field<'a>>> {
     let header = format!("pub struct {} {{", definition.name);
     let mut lines = definition.source.lines().skip_while(|line| line.trim() != header);
     lines.next()?;
-    let (mut fields, mut doc_lines, mut skipped, mut renamed) = (Vec::new(), Vec::new(), false, None);
+    let mut fields = Vec::new();
+    let mut doc_lines = Vec::new();
+    let mut skipped = false;
+    let mut renamed = None;
     for line in lines {
         let line = line.trim();
         if let Some(comment) = line.strip_prefix("///") {

@@ -175,7 +175,8 @@ impl RealDisk {
         self.create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let (target, kind) = (to.join(entry.file_name()), entry.file_type()?);
+            let target = to.join(entry.file_name());
+            let kind = entry.file_type()?;
             if kind.is_dir() {
                 self.copy_directory(&entry.path(), &target)?;
             } else if let Err(error) = fs::copy(entry.path(), target) {
@@ -393,7 +394,8 @@ impl DiskFile for RealFile {
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, length) {
             // The file system does not support `fallocate`, so allocate the space by writing zeros.
             Err(rustix::io::Errno::OPNOTSUPP) => {
-                let (zeros, mut offset) = (vec![0; 1 << 20], self.len()?);
+                let zeros = vec![0; 1 << 20];
+                let mut offset = self.len()?;
                 while offset < length {
                     let count = (length - offset).min(zeros.len() as u64);
                     self.write_all_at(&mut [IoSlice::new(&zeros[..count as usize])], offset)?;

@@ -163,7 +163,8 @@ impl Record<'_> {
 
     /// Returns the same line as the log has for this record in JSON.
     fn to_json(self, source: Source<'_>) -> String {
-        let ((result, reason), resource) = (self.result(), self.resource.to_string());
+        let (result, reason) = self.result();
+        let resource = self.resource.to_string();
         let client = source.client.map(|client| client.to_string()).unwrap_or_default();
         let fields = [
             ("role", self.role),

@@ -88,8 +88,11 @@ pub enum Violation {
 /// # Errors
 /// [`Violation::IndexOrder`] if the indexes are out of order.
 pub fn index_order(raft: &Raft) -> Result<(), Violation> {
-    let (compacted, applied, commit) = (raft.log.compacted().index, raft.last_applied, raft.commit);
-    let (persisted, last) = (raft.log.persisted(), raft.log.last().index);
+    let compacted = raft.log.compacted().index;
+    let applied = raft.last_applied;
+    let commit = raft.commit;
+    let persisted = raft.log.persisted();
+    let last = raft.log.last().index;
     if compacted <= applied && applied <= persisted && persisted <= last && applied <= commit && commit <= last {
         return Ok(());
     }

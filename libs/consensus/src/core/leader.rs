@@ -55,7 +55,8 @@ impl Raft {
         if let Some(transfer) = &lead.transfer {
             return Err(RequestError::Transferring { to: transfer.to });
         }
-        let (bytes, max) = (lead.uncommitted.bytes, self.config.uncommitted_bytes_max);
+        let bytes = lead.uncommitted.bytes;
+        let max = self.config.uncommitted_bytes_max;
         if bytes > 0 && bytes + payload.size_bytes() > max {
             return Err(RequestError::TooManyUncommittedBytes { bytes, max });
         }

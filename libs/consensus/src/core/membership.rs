@@ -129,7 +129,8 @@ impl Membership {
     /// Returns the membership that results from `change`, or `None` if the change is invalid, for example because it
     /// names an unknown member, removes the last voter or exceeds [`MEMBERS_MAX`].
     pub fn with_change(&self, change: Change) -> Option<Self> {
-        let (mut voters, mut learners) = (self.voters.clone(), self.learners.clone());
+        let mut voters = self.voters.clone();
+        let mut learners = self.learners.clone();
         let changed = match change {
             Change::AddLearner(member) => !self.contains(member) && learners.insert(member),
             Change::Promote(member) => learners.remove(&member) && voters.insert(member),
@@ -166,7 +167,8 @@ impl Membership {
         if len < 3 || bytes[0] != 1 {
             return Err(MembershipError::Encoding(len));
         }
-        let (voters, learners) = (usize::from(bytes[1]), usize::from(bytes[2]));
+        let voters = usize::from(bytes[1]);
+        let learners = usize::from(bytes[2]);
         bytes.advance(3);
         if bytes.len() != 8 * (voters + learners) {
             return Err(MembershipError::Encoding(len));

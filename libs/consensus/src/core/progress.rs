@@ -74,7 +74,8 @@ impl Progress {
     /// Discards the match index, because the follower may have lost acknowledged entries, and probes again.
     /// `match_hint` is the last index at which the logs may match.
     pub(super) fn reset(&mut self, match_hint: Index) {
-        (self.matched, self.commit_sent) = (Index::ZERO, Index::ZERO);
+        self.matched = Index::ZERO;
+        self.commit_sent = Index::ZERO;
         self.probe_from(match_hint.next());
     }
 

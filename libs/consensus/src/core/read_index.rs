@@ -120,7 +120,8 @@ impl Raft {
         };
         let timeout = self.config.heartbeat_interval;
         if last > self.forwarded_reads.last_requested || self.now >= self.forwarded_reads.requested_at + timeout {
-            (self.forwarded_reads.last_requested, self.forwarded_reads.requested_at) = (last, self.now);
+            self.forwarded_reads.last_requested = last;
+            self.forwarded_reads.requested_at = self.now;
             self.send(leader, Body::ReadIndex { incarnation: self.forwarded_reads.incarnation, read: last });
         }
     }

@@ -51,7 +51,9 @@ impl Raft {
     }
 
     pub(super) fn on_append_accepted(&mut self, from: MemberId, matched: Index) {
-        let (last, compacted, now) = (self.log.last().index, self.log.compacted().index, self.now);
+        let last = self.log.last().index;
+        let compacted = self.log.compacted().index;
+        let now = self.now;
         let State::Leader(lead) = &mut self.state else { return };
         let Some(progress) = lead.progress.get_mut(&from) else { return };
         if matched > last {

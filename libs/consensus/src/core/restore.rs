@@ -127,7 +127,9 @@ impl RestoredState {
     }
 
     pub(super) fn validate(&self) -> Result<(), RestoreError> {
-        let (compacted, last, mark) = (self.terms.compacted(), self.terms.last(), self.mark.last);
+        let compacted = self.terms.compacted();
+        let last = self.terms.last();
+        let mark = self.mark.last;
         if compacted.index > mark.index {
             return Err(RestoreError::LogStartsAfterSnapshot { cut: compacted, mark });
         }

@@ -87,7 +87,8 @@ impl<E: Executor> Group<E> {
         match request.command {
             Some(Command::Create(_)) => {
                 self.read_barrier().await?;
-                let (store, runtime) = (self.store(), tokio::runtime::Handle::current());
+                let store = self.store();
+                let runtime = tokio::runtime::Handle::current();
                 blocking(move || {
                     let reply = exports.create(&*store)?;
                     // Started here, because the caller may have gone by now.
@@ -132,7 +133,9 @@ impl Exports {
 
     fn create(&self, store: &dyn Store) -> Result<CheckpointReply> {
         let slot = self.take_slot()?;
-        let (disk, root, id) = (&self.env.disk, self.dirs.path(), self.env.rng.next_u64());
+        let disk = &self.env.disk;
+        let root = self.dirs.path();
+        let id = self.env.rng.next_u64();
         // A checkpoint flushes the store, and a store whose flush fails accepts no more writes.
         let available = disk.space(root).map_err(|error| io_error(root, &error))?.available;
         if available < store.unflushed_bytes() + OVERHEAD_BYTES {

@@ -66,13 +66,17 @@ impl PeerTracker {
 
     pub fn record_report(&mut self, member: MemberId, applied: Index, clock: Option<i64>, now: Duration) {
         let peer = self.peers.entry(member).or_default();
-        (peer.report, peer.clock, peer.failure) = (Some((now, applied)), clock, None);
+        peer.report = Some((now, applied));
+        peer.clock = clock;
+        peer.failure = None;
         peer.progress = peer.report;
     }
 
     pub fn record_failure(&mut self, member: MemberId, failure: String) {
         let peer = self.peers.entry(member).or_default();
-        (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
+        peer.report = None;
+        peer.clock = None;
+        peer.failure = Some(failure);
     }
 
     pub fn record_disk(&mut self, member: MemberId, is_full: Option<bool>) {

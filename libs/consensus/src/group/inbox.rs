@@ -254,7 +254,8 @@ impl<C> Inbox<C> {
                 None => self.not_empty.wait_while(&mut state, is_empty),
             }
         }
-        (state.leader_waits_since, state.is_stalled) = (None, false);
+        state.leader_waits_since = None;
+        state.is_stalled = false;
         std::mem::take(&mut state.inputs)
     }
 

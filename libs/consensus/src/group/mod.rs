@@ -390,7 +390,8 @@ impl<E: Executor> Group<E> {
     pub async fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Bytes, Error> {
         let call = call.filter(|call| call.sequence != ozone_rpc::session::UNNUMBERED);
         let (reply_tx, reply_rx) = oneshot::channel();
-        let (stall, is_deduplicated) = (self.inbox.next_stall(), call.is_some());
+        let stall = self.inbox.next_stall();
+        let is_deduplicated = call.is_some();
         self.inbox.push_proposal(Proposal { call, command, reply_tx })?;
         tokio::select! {
             biased;
@@ -676,14 +677,19 @@ impl<E: Executor> Group<E> {
         on_hint: impl Fn(E::Hint) + Send + 'static,
         stopped: CancellationToken,
     ) -> Result<Self, StopReason> {
-        let (name, cluster) = (config.name, config.group);
+        let name = config.name;
+        let cluster = config.group;
         let mut member =
             open::open(config, env, opener, transport, executor, Box::new(on_hint), member::SnapshotMode::Thread)?;
-        let (store, snapshots) = (member.shared_store().clone(), member.folders().clone());
-        let (inbox, shared) = (member.inbox().clone(), member.shared().clone());
-        let (disk, dir) = (env.disk.clone(), member.folders().path().to_path_buf());
+        let store = member.shared_store().clone();
+        let snapshots = member.folders().clone();
+        let inbox = member.inbox().clone();
+        let shared = member.shared().clone();
+        let disk = env.disk.clone();
+        let dir = member.folders().path().to_path_buf();
         let (result_tx, thread) = oneshot::channel();
-        let (thread_inbox, thread_shared) = (inbox.clone(), shared.clone());
+        let thread_inbox = inbox.clone();
+        let thread_shared = shared.clone();
         let run = move || {
             // The guard also cancels `stopped` if the thread panics.
             let guard = stopped.drop_guard();

@@ -130,7 +130,8 @@ fn guard_against_rollback(config: &GroupConfig, env: &Env, raft: &mut Raft) -> R
     let dir = config.dir.clone();
     let failed = |source| StopReason::Disk { attempted: "read the commit marks in", path: dir.clone(), source };
     let marks = CommitMarks::read(&*env.disk, &dir).map_err(failed)?;
-    let (last, committed) = (raft.last(), marks.highest());
+    let last = raft.last();
+    let committed = marks.highest();
     if last < committed {
         if raft.members().is_sole_voter(config.member) {
             return Err(StopReason::LogBehind { dir, last, committed });
@@ -152,7 +153,9 @@ fn open_log(
     identity: Identity,
     open_store: impl FnOnce() -> Result<Arc<dyn Store>, StopReason>,
 ) -> Result<LogStore, StopReason> {
-    let (disk, rng, dir) = (env.disk.clone(), env.rng.clone(), dirs.log());
+    let disk = env.disk.clone();
+    let rng = env.rng.clone();
+    let dir = dirs.log();
     if LogStore::exists(&*disk, &dir)? {
         dirs.write_log_marker()?;
         return Ok(LogStore::open(disk, rng, &dir, identity, config.limits.log)?);

@@ -54,7 +54,8 @@ impl Restore {
             return Err(StopReason::Layout { found: layout, known: config.layout }.into());
         }
         let mut restore = Self { config, cluster, env: env.clone(), lock: None };
-        let (dir, label) = (restore.config.dir.clone(), restore.label());
+        let dir = restore.config.dir.clone();
+        let label = restore.label();
         if !env.disk.exists(&dir) {
             return Ok(restore);
         }
@@ -114,7 +115,8 @@ impl Restore {
     /// # Errors
     /// Fails on a disk error.
     pub fn mark(&self, suffix: &str) -> Result<()> {
-        let (disk, marker) = (&self.env.disk, self.config.dir.join(RESTORING));
+        let disk = &self.env.disk;
+        let marker = self.config.dir.join(RESTORING);
         if disk.exists(&marker) {
             return Ok(());
         }
@@ -139,7 +141,8 @@ impl Restore {
     /// # Errors
     /// Fails on a disk error.
     pub fn finish(&self) -> Result<()> {
-        let (disk, dir) = (&self.env.disk, &self.config.dir);
+        let disk = &self.env.disk;
+        let dir = &self.config.dir;
         self.io(disk.remove_file(&dir.join(RESTORING)).and_then(|()| disk.sync_dir(dir)))
     }
 
@@ -148,12 +151,15 @@ impl Restore {
     /// # Errors
     /// Fails on a disk error.
     pub fn discard(&self) -> Result<()> {
-        let (disk, staging) = (&self.env.disk, self.staging());
+        let disk = &self.env.disk;
+        let staging = self.staging();
         if self.lock.is_some() && disk.exists(&staging) { self.io(disk.remove_dir_all(&staging)) } else { Ok(()) }
     }
 
     fn swap(&self) -> io::Result<Option<PathBuf>> {
-        let (disk, dir, staging) = (&self.env.disk, &self.config.dir, self.staging());
+        let disk = &self.env.disk;
+        let dir = &self.config.dir;
+        let staging = self.staging();
         let name = String::from_utf8_lossy(&disk.read(&dir.join(RESTORING))?).into_owned();
         if !name.starts_with(ASIDE_PREFIX) || name.contains('/') {
             return Err(io::Error::other(format!("the file `{RESTORING}` is corrupt; remove it and restore again")));

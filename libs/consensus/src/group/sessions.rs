@@ -148,7 +148,8 @@ impl Sessions {
     /// Resets times that a wrong clock left in the future to `now_ms`, because they would lock out all new sessions.
     pub fn rewind(&mut self, now_ms: u64) {
         if self.eviction_cutoff_ms > now_ms {
-            (self.eviction_cutoff_ms, self.cutoff_unsaved) = (now_ms, true);
+            self.eviction_cutoff_ms = now_ms;
+            self.cutoff_unsaved = true;
         }
         let future = (now_ms + CLOCK_AHEAD_MAX_MS + 1, ClientId::from_bytes([0; 16]));
         for (_, client) in self.by_last_call.split_off(&future) {

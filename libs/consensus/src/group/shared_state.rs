@@ -37,7 +37,9 @@ pub(super) struct SharedState {
 impl SharedState {
     /// Publishes the Raft state. Returns whether the term, this member's leadership or the number of voters changed.
     pub fn set(&self, raft: &Raft, applied: Index, leader: bool) -> bool {
-        let (term, members, own_id) = (raft.term(), raft.members(), raft.id());
+        let term = raft.term();
+        let members = raft.members();
+        let own_id = raft.id();
         self.has_leader.store(raft.leader().is_some(), Ordering::Release);
         self.voter.store(members.is_voter(own_id), Ordering::Release);
         let voters = members.voters().len() as u32;

@@ -213,7 +213,8 @@ impl GroupDirs {
 
     /// Makes the fetched snapshot this member's latest snapshot.
     fn adopt(&self, position: &Position) -> Result<(), StopReason> {
-        let (fetched, dir) = (self.snapshots().join(FETCHED), self.snapshots());
+        let fetched = self.snapshots().join(FETCHED);
+        let dir = self.snapshots();
         self.disk.rename(&fetched, &self.snapshot(position)).map_err(self.disk_error("rename snapshot", &fetched))?;
         self.disk.sync_dir(&dir).map_err(self.disk_error("sync directory", &dir))?;
         self.remove_older_snapshots()
@@ -251,7 +252,8 @@ impl GroupDirs {
     /// Returns the directory into which a snapshot of `member` is fetched. It may contain files from an earlier
     /// attempt. Partial fetches from other members are removed.
     pub fn fetch_dir(&self, member: MemberId) -> Result<PathBuf, StopReason> {
-        let (dir, name) = (self.snapshots(), format!("{FROM}{:016x}", member.0));
+        let dir = self.snapshots();
+        let name = format!("{FROM}{:016x}", member.0);
         self.discard_partial_fetches(Some(&name))?;
         let path = dir.join(name);
         self.disk.create_dir_all(&path).map_err(self.disk_error("create directory", &path))?;
@@ -284,7 +286,8 @@ impl GroupDirs {
 
     /// Writes the META of a complete snapshot and renames the snapshot to `path`. ORDER: sync first, then rename.
     fn publish(&self, written: &Path, position: &Position, path: &Path) -> Result<(), StopReason> {
-        let (meta, dir) = (written.join(META), self.snapshots());
+        let meta = written.join(META);
+        let dir = self.snapshots();
         self.disk.write_atomic(&meta, &encode_meta(position)).map_err(self.disk_error("write", &meta))?;
         self.unpublish(path)?;
         self.disk.rename(written, path).map_err(self.disk_error("rename the snapshot to", path))?;
@@ -407,7 +410,8 @@ impl GroupDirs {
     /// Makes the staged store, which must not be open, the current store.
     pub fn publish_staged_store(&self) -> Result<(), StopReason> {
         let next = self.generations()?.pop().map_or(0, |last| last + 1);
-        let (new, store) = (self.store_new(), self.generation(next));
+        let new = self.store_new();
+        let store = self.generation(next);
         self.disk.sync_dir(&new).map_err(self.disk_error("sync directory", &new))?;
         self.disk.rename(&new, &store).map_err(self.disk_error("rename the store to", &store))?;
         self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))

@@ -174,7 +174,8 @@ impl TimeRow {
     /// [`RESTORE_GAP_MAX_MS`] is exceeded.
     pub fn confirmed_by_restore(self, now_ms: u64) -> Option<Self> {
         let is_plausible = now_ms.checked_sub(self.confirmed_ms).is_some_and(|gap_ms| gap_ms <= RESTORE_GAP_MAX_MS);
-        let (epoch, latest_ms) = (self.epoch + 1, self.latest_ms);
+        let epoch = self.epoch + 1;
+        let latest_ms = self.latest_ms;
         is_plausible.then(|| Self { confirmed_ms: now_ms, epoch, latest_ms, ..Self::default() })
     }
 }
@@ -341,7 +342,8 @@ impl Timekeeper {
     }
 
     fn set(&mut self, offset: i64) {
-        (self.estimate, self.confirmed) = (offset, Some(offset));
+        self.estimate = offset;
+        self.confirmed = Some(offset);
         self.is_evidence_refuted = false;
         self.epoch += 1;
     }

@@ -105,9 +105,11 @@ impl Header {
         let mut group = [0; 16];
         rest.copy_to_slice(&mut group);
         let member = MemberId(rest.get_u64());
-        let (file, first_frame) = (rest.get_u64(), rest.get_u64());
+        let file = rest.get_u64();
+        let first_frame = rest.get_u64();
         let previous = EntryId::new(rest.get_u64(), rest.get_u64());
-        let (term, vote) = (Term(rest.get_u64()), rest.get_u64());
+        let term = Term(rest.get_u64());
+        let vote = rest.get_u64();
         Ok(Self {
             identity: Identity { group, member },
             file,

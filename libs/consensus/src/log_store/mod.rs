@@ -261,7 +261,8 @@ impl LogStore {
     /// # Errors
     /// Fails if a disk read fails or an entry is corrupt.
     pub fn read(&self, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let mut index = from;
         while let Some(location) = self.location(index).filter(|_| index <= to) {
             bytes += location.bytes as usize;
@@ -401,7 +402,8 @@ impl LogStore {
     /// # Errors
     /// [`LogError::Full`] if the disk is full, in which case the log is unchanged. Any other error is fatal.
     pub(crate) fn seal(&mut self) -> Result<(), LogError> {
-        let (bytes_min, last) = (self.config.segment_bytes / 8, self.last());
+        let bytes_min = self.config.segment_bytes / 8;
+        let last = self.last();
         let active = self.active();
         if active.has_frames() && active.end() >= bytes_min { self.roll(last, false) } else { Ok(()) }
     }

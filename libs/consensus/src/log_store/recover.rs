@@ -136,9 +136,11 @@ fn read_segment(
     let mut bytes = vec![0; file.len().map_err(|source| io_error("get the size of", &path, source))? as usize];
     file.read_exact_at(&mut bytes, 0).map_err(|source| io_error("read", &path, source))?;
     let bytes = Bytes::from(bytes);
-    let (mut last_frame, mut end) = (HEADER_BYTES, HEADER_BYTES);
+    let mut last_frame = HEADER_BYTES;
+    let mut end = HEADER_BYTES;
     while let Some(next) = read_frame(log, &header, &path, &bytes, end)? {
-        (last_frame, end) = (end, next);
+        last_frame = end;
+        end = next;
     }
     let rest = &bytes[end..];
     let mut length = bytes.len();

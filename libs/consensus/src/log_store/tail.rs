@@ -53,11 +53,13 @@ pub(crate) fn last_entry(disk: &dyn Disk, dir: &Path) -> Result<EntryId, LogErro
     let bytes = Bytes::from(disk.read(&path).map_err(|error| io_error("read", &path, error))?);
     let header = Header::decode(&bytes[..bytes.len().min(HEADER_BYTES)]);
     let header = header.map_err(|detail| LogError::Corrupt { path, offset: 0, detail })?;
-    let (mut last, mut start) = (header.previous, HEADER_BYTES);
+    let mut last = header.previous;
+    let mut start = HEADER_BYTES;
     while let Some((records, end)) = frame_at(&bytes, start, header.salt) {
         let entries =
             records.iter().filter_map(|record| if let Record::Entry(it) = record { Some(it.id) } else { None });
-        (last, start) = (entries.fold(last, |_, id| id), end);
+        last = entries.fold(last, |_, id| id);
+        start = end;
     }
     Ok(last)
 }
@@ -65,7 +67,9 @@ pub(crate) fn last_entry(disk: &dyn Disk, dir: &Path) -> Result<EntryId, LogErro
 /// Returns the records and the end of the frame at `start`, or `None` if there is no complete frame.
 fn frame_at(bytes: &Bytes, start: usize, salt: u32) -> Option<(Vec<Record>, usize)> {
     let header = FrameHeader::decode(bytes.get(start..)?, salt)?;
-    let (mut records, mut offset, end) = (Vec::new(), start + FRAME_HEADER_BYTES, start + header.bytes);
+    let mut records = Vec::new();
+    let mut offset = start + FRAME_HEADER_BYTES;
+    let end = start + header.bytes;
     for _ in 0..header.records {
         let (record, length) = format::decode_record(&bytes.slice_ref(bytes.get(offset..end)?), salt)?.ok()?;
         records.push(record);

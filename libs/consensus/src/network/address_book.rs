@@ -106,7 +106,8 @@ impl AddressBook {
     /// Records a member's address without waiting for the write, because only later connections need the address.
     pub fn learn(self: &Arc<Self>, member: MemberId, address: &str) {
         if !address.is_empty() && self.get(member).as_deref() != Some(address) {
-            let (book, address) = (self.clone(), address.to_owned());
+            let book = self.clone();
+            let address = address.to_owned();
             tokio::task::spawn_blocking(move || book.set_address(member, &address));
         }
     }

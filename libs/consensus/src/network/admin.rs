@@ -40,7 +40,8 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
 pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Description> {
     let status = group.status().await?;
     let problems = status.problems(group.name());
-    let (disk_full, directory) = (group.is_disk_full(), group.directory().display().to_string());
+    let disk_full = group.is_disk_full();
+    let directory = group.directory().display().to_string();
     let is_out_of_space = group.is_out_of_space();
     let time = Time {
         clock_ms: status.clock_ms,

@@ -142,7 +142,9 @@ pub(super) async fn negotiate(
     may_found: bool,
     listener: Option<&TcpListener>,
 ) -> Result<Option<Lineage>> {
-    let (mut remind_at, mut server, mut is_waiting) = (Instant::now() + RESPONSE_TIMEOUT, None, may_found);
+    let mut remind_at = Instant::now() + RESPONSE_TIMEOUT;
+    let mut server = None;
+    let mut is_waiting = may_found;
     let group = loop {
         if let Some(listener) = listener.filter(|_| is_waiting && server.is_none()) {
             server = Some(TemporaryServer::start(local, may_found, listener)?);
@@ -200,7 +202,8 @@ pub async fn init(
     env: &Env,
     founding: FoundingPolicy,
 ) -> Result<String> {
-    let (dir, role) = (&config.dir, config.label());
+    let dir = &config.dir;
+    let role = config.label();
     if identity::load(env, dir, &role, credentials.cluster)?.is_some() {
         return Ok(format!("`{}` already belongs to an {role} and was not changed", dir.display()));
     }

@@ -119,7 +119,8 @@ impl MemberConfig {
     /// Returns the handshake identity of the member with this ID.
     pub(super) fn local_member(&self, member: ClientId, credentials: &Credentials, env: &Env) -> LocalMember {
         let Self { service, role, address, layout, .. } = self;
-        let (credentials, env) = (credentials.clone(), env.clone());
+        let credentials = credentials.clone();
+        let env = env.clone();
         LocalMember {
             service,
             role: *role,
@@ -185,7 +186,8 @@ impl<E: Executor + Clone> Member<E> {
     ) -> Result<Self> {
         // The group may have changed since the settings were written.
         config.members = AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members);
-        let (label, on_hint) = (config.label(), Arc::new(on_hint));
+        let label = config.label();
+        let on_hint = Arc::new(on_hint);
         let opener = Opener { config, credentials, env: env.clone(), store, executor, on_hint, stopped };
         let mut identity = opener.load_or_create_identity(listener).await?;
         if let Some(detail) = opener.recorded_corruption().await? {
@@ -209,7 +211,9 @@ impl<E: Executor> Member<E> {
     /// Returns a future that waits for the member's tasks and then closes the group. `stopped` must already be
     /// cancelled, and nothing else may still use the member.
     pub fn close(&self) -> impl Future<Output = Result<()>> + Send + use<E> {
-        let (group, tasks, superseded) = (self.group.clone(), self.tasks.clone(), self.superseded.clone());
+        let group = self.group.clone();
+        let tasks = self.tasks.clone();
+        let superseded = self.superseded.clone();
         async move {
             tasks.close();
             tasks.wait().await;
@@ -236,7 +240,9 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         &self,
         work: impl FnOnce(&Env, &Path, &str, ClusterId) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (env, dir, role) = (self.env.clone(), self.config.dir.clone(), self.config.label());
+        let env = self.env.clone();
+        let dir = self.config.dir.clone();
+        let role = self.config.label();
         let cluster = self.credentials.cluster;
         run_blocking(move || work(&env, &dir, &role, cluster)).await
     }
@@ -359,8 +365,10 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         let address_book = Arc::new(AddressBook::open(env.disk.clone(), &self.config.dir)?);
         let transport = Arc::new(GrpcTransport::new(local.clone(), address_book.clone(), self.config.members.clone()));
         let group = self.config.group_config(self.credentials.cluster, identity);
-        let (store, executor) = (self.store.clone(), self.executor.clone());
-        let (on_hint, stopped) = (self.on_hint.clone(), self.stopped.clone());
+        let store = self.store.clone();
+        let executor = self.executor.clone();
+        let on_hint = self.on_hint.clone();
+        let stopped = self.stopped.clone();
         let open = move || Ok(Group::open(group, &env, store, transport, executor, move |hint| on_hint(hint), stopped));
         Ok(run_blocking(open).await?.map(|group| (group, local, address_book)))
     }
@@ -374,7 +382,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         identity: Identity,
     ) -> Member<E> {
         let Self { config, credentials, stopped, .. } = self;
-        let (authenticator, tasks) = (PeerAuthenticator::new(config.service, credentials, false), TaskTracker::new());
+        let authenticator = PeerAuthenticator::new(config.service, credentials, false);
+        let tasks = TaskTracker::new();
         let connected_members = ConnectedMembers::default();
         let service = Service {
             local: local.clone(),
@@ -388,7 +397,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         let service = MembersServer::new(service)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
-        let (seeds, dir) = (config.members.clone(), config.dir.clone());
+        let seeds = config.members.clone();
+        let dir = config.dir.clone();
         let superseded = Arc::new(OnceLock::new());
         let monitor = Monitor {
             local: local.clone(),
@@ -431,7 +441,8 @@ impl JoinTask {
     async fn run(self) {
         let Self { local, seeds, dir, identity } = self;
         join::join(&local, &seeds).await;
-        let (env, cluster) = (local.env.clone(), local.credentials.cluster);
+        let env = local.env.clone();
+        let cluster = local.credentials.cluster;
         let label = format!("{:?}", local.role).to_ascii_uppercase();
         let joined = Identity { joining: false, ..identity };
         let finish = move || {

@@ -52,8 +52,10 @@ pub(super) struct Monitor<E: Executor> {
 impl<E: Executor> Monitor<E> {
     /// Runs until `stopped` is cancelled. Cancels it if the group has a later generation.
     pub async fn run(self, stopped: CancellationToken) {
-        let (started, mut connections) = (Instant::now(), BTreeMap::new());
-        let (mut saved, mut all_responded) = (CommitMarks::default(), false);
+        let started = Instant::now();
+        let mut connections = BTreeMap::new();
+        let mut saved = CommitMarks::default();
+        let mut all_responded = false;
         loop {
             let is_starting = !all_responded && started.elapsed() < REPORT_WAIT;
             match stopped.run_until_cancelled(self.group.status()).await {
@@ -113,7 +115,8 @@ impl<E: Executor> Monitor<E> {
         if marks == saved {
             return saved;
         }
-        let (disk, dir) = (self.local.env.disk.clone(), self.dir.clone());
+        let disk = self.local.env.disk.clone();
+        let dir = self.dir.clone();
         let written = tokio::task::spawn_blocking(move || marks.write(&*disk, &dir)).await;
         let Err(error) = written.unwrap_or_else(|error| Err(error.into())) else { return marks };
         static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
@@ -140,7 +143,8 @@ impl<E: Executor> Monitor<E> {
                 (address, outcome.unwrap_or_else(timed_out), is_usable.then_some(connection))
             }
         });
-        let (mut responded, mut failures) = (BTreeSet::new(), BTreeMap::new());
+        let mut responded = BTreeSet::new();
+        let mut failures = BTreeMap::new();
         for (address, outcome, connection) in join_all(requests).await {
             connections.extend(connection.map(|connection| (address.clone(), connection)));
             let failure = match outcome {
@@ -161,7 +165,8 @@ impl<E: Executor> Monitor<E> {
     }
 
     fn connect(&self, address: &str) -> Connection {
-        let (local, address) = (self.local.clone(), address.to_owned());
+        let local = self.local.clone();
+        let address = address.to_owned();
         async move { local.connect(&address).await }.boxed().shared()
     }
 

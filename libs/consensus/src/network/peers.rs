@@ -118,8 +118,8 @@ impl LocalMember {
     pub fn verify_response(&self, sent: &Greeting, response: Option<&Greeting>) -> Result<MemberId> {
         let response = required(response, "answer")?;
         let member = ClientId::from_slice(&response.member)?;
-        let (sent, hello) =
-            (required(sent.hello.as_ref(), "hello")?, required(response.hello.as_ref(), "answer.hello")?);
+        let sent = required(sent.hello.as_ref(), "hello")?;
+        let hello = required(response.hello.as_ref(), "answer.hello")?;
         let identity = Identity::Role(self.role, self.credentials.clone());
         verify_server_hello(sent, hello, &identity, member, self.service, &self.env)?;
         check_version(&hello.version)?;
@@ -195,7 +195,8 @@ impl Transport for GrpcTransport {
     }
 
     fn fetch(&self, from: MemberId, dir: &Path, on_done: FetchCallback) {
-        let (shared, dir) = (self.shared.clone(), dir.to_path_buf());
+        let shared = self.shared.clone();
+        let dir = dir.to_path_buf();
         self.shared.runtime.spawn(async move {
             let fetched = tokio::select! {
                 () = shared.stop.cancelled() => Err(Error::new(ErrorCode::ShuttingDown, "the member is shutting down")),
@@ -210,7 +211,8 @@ impl Shared {
     /// Creates the send queue for a member, and spawns the task that drains it.
     fn spawn_sender(self: &Arc<Self>, to: MemberId) -> Arc<SendQueue> {
         let queue = Arc::new(SendQueue::default());
-        let (shared, task_queue) = (self.clone(), queue.clone());
+        let shared = self.clone();
+        let task_queue = queue.clone();
         let send_loop = async move {
             loop {
                 let notified = task_queue.not_empty.notified();

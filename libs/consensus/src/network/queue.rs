@@ -115,7 +115,8 @@ impl Stream for Batches {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let (mut messages, mut batched) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut batched = 0;
         while let Some((bytes, message)) =
             state.messages.pop_front_if(|(bytes, _)| batched == 0 || batched + *bytes <= BATCH_BYTES)
         {

@@ -151,7 +151,8 @@ pub async fn find_running_group(
     credentials: &Credentials,
     env: &Env,
 ) -> Result<(String, Ordering)> {
-    let (local, deadline) = (prober(config, credentials, env), Instant::now() + LEADER_WAIT);
+    let local = prober(config, credentials, env);
+    let deadline = Instant::now() + LEADER_WAIT;
     loop {
         let states = probe(config, &local, env).await?;
         if let Some((address, group)) = joinable_group(&states) {
@@ -240,12 +241,14 @@ pub fn set_aside(config: &MemberConfig, env: &Env) -> Result<Option<PathBuf>> {
     if !has_files(config, env)? {
         return Ok(None);
     }
-    let (disk, dir) = (&env.disk, &config.dir);
+    let disk = &env.disk;
+    let dir = &config.dir;
     let mut names = list(config, env)?;
     names.retain(|name| !is_leftover(name));
     // ORDER: the identity file first. A member does not start on the remaining files without it.
     names.sort_by_key(|name| *name != config.label());
-    let (partial, aside) = (dir.join(PARTIAL), dir.join(format!("{ASIDE_PREFIX}{}", env.clock.now_ms())));
+    let partial = dir.join(PARTIAL);
+    let aside = dir.join(format!("{ASIDE_PREFIX}{}", env.clock.now_ms()));
     let move_all = || -> io::Result<()> {
         let _lock = disk.lock(dir)?;
         if disk.exists(&partial) && disk.exists(&dir.join(config.label())) {

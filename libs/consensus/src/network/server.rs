@@ -107,7 +107,8 @@ impl<E: Executor> Service<E> {
         let (responses, stream) = mpsc::channel(1);
         // The new channel has capacity for this first message.
         let _sent = responses.try_send(Ok(response));
-        let (group, shutdown) = (self.group.clone(), self.shutdown.clone());
+        let group = self.group.clone();
+        let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             let deliver = async {
                 while let Ok(Some(batch)) = batches.message().await {
@@ -173,7 +174,8 @@ impl<E: Executor> Members for Service<E> {
         let (member, response, connected) =
             self.authenticate(request.greeting.as_ref(), &connection).map_err(to_status)?;
         let (chunks, stream) = mpsc::channel(READ_AHEAD_CHUNKS);
-        let (group, disk) = (self.group.clone(), self.local.env.disk.clone());
+        let group = self.group.clone();
+        let disk = self.local.env.disk.clone();
         self.tasks.spawn_blocking(move || {
             let _connected = connected;
             let snapshot = group.latest_snapshot().and_then(|dir| OpenSnapshot::new(&*disk, &dir));
@@ -190,7 +192,8 @@ impl<E: Executor> Members for Service<E> {
     }
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (greeting, connection) = (request.get_ref(), ConnectionInfo::of(&request));
+        let greeting = request.get_ref();
+        let connection = ConnectionInfo::of(&request);
         if self.local.other_generation(greeting).is_some() {
             return self.greet_other_generation(greeting, &connection).map(Response::new).map_err(to_status);
         }

@@ -87,7 +87,8 @@ impl OpenSnapshot {
                     ..SnapshotPiece::default()
                 });
                 let chunk = chunk.map_err(|error| to_status(io_error("read", Path::new(&info.name), &error)));
-                let (has_failed, sent) = (chunk.is_err(), chunk.as_ref().map_or(0, |chunk| chunk.data.len() as u64));
+                let has_failed = chunk.is_err();
+                let sent = chunk.as_ref().map_or(0, |chunk| chunk.data.len() as u64);
                 if sender.blocking_send(chunk).is_err() || has_failed {
                     return;
                 }
@@ -155,7 +156,9 @@ impl SnapshotReceiver {
         let needed = missing.iter().fold(INSTALL_BYTES, |sum, file| sum.saturating_add(file.size));
         let available = disk.space(dir).map_err(|error| io_error("query the free space of", dir, &error))?.available;
         if available < needed {
-            let (dir, needed, available) = (dir.display(), needed >> 20, available >> 20);
+            let dir = dir.display();
+            let needed = needed >> 20;
+            let available = available >> 20;
             let text = format!("the snapshot needs {needed} MiB in `{dir}`, but only {available} MiB are free");
             return Err(Error::new(ErrorCode::DiskFull, text));
         }
@@ -184,8 +187,8 @@ impl SnapshotReceiver {
                 ),
             ));
         }
-        let (path, part) =
-            (self.dir.join(&expected.name), self.dir.join(format!("{}.{PARTIAL_SUFFIX}", expected.name)));
+        let path = self.dir.join(&expected.name);
+        let part = self.dir.join(format!("{}.{PARTIAL_SUFFIX}", expected.name));
         let write = |file: Option<Arc<dyn DiskFile>>, data: &Bytes| -> io::Result<Arc<dyn DiskFile>> {
             let file = match file {
                 Some(file) => file,

@@ -22,7 +22,9 @@ static TABLES: [Table; 256] = {
     let mut tables = [[0; 64]; 256];
     let mut index = 0;
     while index < 256 * 64 {
-        let (coefficient, high, nibble) = (index / 64, index / 32 % 2, index % 16);
+        let coefficient = index / 64;
+        let high = index / 32 % 2;
+        let nibble = index % 16;
         tables[coefficient][index % 64] = multiply(coefficient as u8, (nibble << (4 * high)) as u8);
         index += 1;
     }

@@ -20,7 +20,9 @@ static MATRICES: [i64; 256] = {
     let mut matrices = [0; 256];
     let mut index = 0;
     while index < 256 * 64 {
-        let (coefficient, input_bit, output_bit) = (index / 64, index / 8 % 8, index % 8);
+        let coefficient = index / 64;
+        let input_bit = index / 8 % 8;
+        let output_bit = index % 8;
         let bit = multiply(coefficient as u8, 1 << input_bit) >> output_bit & 1;
         matrices[coefficient] |= (bit as i64) << (8 * (7 - output_bit) + input_bit);
         index += 1;

@@ -182,7 +182,8 @@ impl Table {
     fn fill_optional_fields(&mut self) -> Result<()> {
         if let Some(schema) = self.unknown.remove("schema").filter(|_| self.schemas.is_empty()) {
             let schema: Schema = from_value(schema)?;
-            (self.current_schema_id, self.schemas) = (schema.schema_id, vec![schema]);
+            self.current_schema_id = schema.schema_id;
+            self.schemas = vec![schema];
         }
         if let Some(fields) = self.unknown.remove("partition-spec").filter(|_| self.partition_specs.is_empty()) {
             self.partition_specs.push(PartitionSpec { fields: from_value(fields)?, ..PartitionSpec::default() });
@@ -211,11 +212,13 @@ impl Metadata for Table {
             version.map_err(|_| invalid(format_args!("`format-version` must be 1 to {VERSION_MAX}")))?;
         // Iceberg's other catalogs store this too. Without it, Java engines would write gzip.
         properties.entry("write.parquet.compression-codec".to_owned()).or_insert_with(|| "zstd".to_owned());
-        let (mut spec, mut sort_order) = (partition_spec.unwrap_or_default(), write_order.unwrap_or_default());
+        let mut spec = partition_spec.unwrap_or_default();
+        let mut sort_order = write_order.unwrap_or_default();
         let ids = schema.renumber(format_version)?;
         for field in spec.fields.iter_mut().chain(&mut sort_order.fields) {
             let source = field.source_id.ok_or_else(|| invalid("a transform of a new table needs `source-id`"))?;
-            (field.source_id, field.field_id) = (Some(new_id(&ids, source)?), None);
+            field.source_id = Some(new_id(&ids, source)?);
+            field.field_id = None;
         }
         let updates = [
             Update::UpgradeFormatVersion { format_version },

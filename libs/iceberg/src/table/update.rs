@@ -117,7 +117,9 @@ pub(super) fn check_size(updates: &[Update]) -> Result<()> {
 /// Applies the updates and extends both logs. Returns the metadata files to delete.
 pub(super) fn apply(table: &mut Table, updates: &[Update], previous: Option<&str>, now_ms: i64) -> Result<Vec<String>> {
     check_size(updates)?;
-    let (mut progress, old_main, old_count) = (Progress::default(), table.snapshot_of(MAIN), table.snapshots.len());
+    let mut progress = Progress::default();
+    let old_main = table.snapshot_of(MAIN);
+    let old_count = table.snapshots.len();
     updates.iter().try_for_each(|update| table.apply(update.clone(), &mut progress))?;
     table.metadata_log.extend(previous.map(|file| MetadataLogEntry {
         metadata_file: file.to_owned(),
@@ -189,7 +191,8 @@ impl Table {
             Update::AddSnapshot { snapshot } => self.add_snapshot(snapshot)?,
             Update::RemoveSnapshots { snapshot_ids } => progress.removed.extend(snapshot_ids),
             Update::SetSnapshotRef(NamedReference { ref_name: name, reference }) => {
-                let (id, kind) = (reference.snapshot_id, &reference.r#type);
+                let id = reference.snapshot_id;
+                let kind = &reference.r#type;
                 ensure!(kind == "branch" || kind == "tag" && name != MAIN, "`{name}` cannot be a {kind}");
                 ensure!(self.has_snapshot(id) && !progress.removed.contains(&id), "the table has no snapshot {id}");
                 for (limit, value) in reference.unknown.iter().filter(|(_, value)| !value.is_null()) {
@@ -245,7 +248,8 @@ impl Table {
 
     /// A commit to another branch passes the requirements, but takes the same sequence number and row IDs.
     fn add_snapshot(&mut self, snapshot: Snapshot) -> Result<()> {
-        let (id, fields) = (snapshot.snapshot_id, &snapshot.unknown);
+        let id = snapshot.snapshot_id;
+        let fields = &snapshot.unknown;
         let number = |name: &str| {
             let found = fields.get(name).and_then(Value::as_i64).filter(|number| (0..1 << 62).contains(number));
             found.ok_or_else(|| invalid(format_args!("the snapshot {id} needs a valid `{name}`")))
@@ -262,7 +266,8 @@ impl Table {
             ensure!(is_valid, "the snapshot {id} has an invalid `{name}`");
         }
         if self.format_version >= 2 {
-            let (own, last) = (number("sequence-number")?, self.last_sequence_number.unwrap_or(0));
+            let own = number("sequence-number")?;
+            let last = self.last_sequence_number.unwrap_or(0);
             // A snapshot without a parent inherits no files, so its number orders nothing.
             if own <= last && fields.get("parent-snapshot-id").is_some_and(Value::is_i64) {
                 return Err(conflict(format_args!("the sequence number {own} does not follow the last one, {last}")));
@@ -270,7 +275,8 @@ impl Table {
             self.last_sequence_number = Some(own.max(last));
         }
         if self.format_version >= 3 {
-            let (first, next) = (number("first-row-id")?, self.next_row_id.unwrap_or(0));
+            let first = number("first-row-id")?;
+            let next = self.next_row_id.unwrap_or(0);
             if first < next {
                 return Err(conflict(format_args!("the row ID {first} is taken; the next free one is {next}")));
             }

@@ -89,7 +89,8 @@ impl Budget {
             self.outcome.needed_bytes = Some(needed);
             return false;
         }
-        (self.left, self.spent) = (self.left - bytes, self.spent + bytes);
+        self.left -= bytes;
+        self.spent += bytes;
         self.outcome.has_compacted = true;
         true
     }
@@ -180,7 +181,8 @@ impl RocksStore {
 
     /// Starts or continues the sweep of a table.
     fn sweep(&self, garbage: &Garbage, urgency: Urgency, budget: &mut Budget) -> Result<()> {
-        let (table, mut sweep) = (garbage.table, garbage.sweep.lock());
+        let table = garbage.table;
+        let mut sweep = garbage.sweep.lock();
         let deletes = garbage.deletes.load(Ordering::Relaxed);
         let (bytes, blob_bytes) = self.file_bytes(table)?;
         let rows = self.number(table, "rocksdb.estimate-num-keys")?.max(bytes / UNKNOWN_ROW_BYTES) + 1;
@@ -235,7 +237,8 @@ impl RocksStore {
         };
         let Some(last) = files.iter().rposition(|file| file.dead > 0).filter(|_| is_due) else { return Ok(()) };
         // Both compactions below may rewrite all SST files.
-        let (mut count, mut needed) = (1, 2 * self.file_bytes(table)?.0 + files[0].live);
+        let mut count = 1;
+        let mut needed = 2 * self.file_bytes(table)?.0 + files[0].live;
         while count <= last && needed + files[count].live <= budget.left.min(STEP_BYTES_MAX) {
             (count, needed) = (count + 1, needed + files[count].live);
         }
@@ -294,7 +297,8 @@ fn range_end(files: &[LiveFile], start: &[u8], bytes: u64) -> Option<Vec<u8>> {
 fn parse_blob_files(listing: &str) -> Vec<BlobFile> {
     let parse = |line: &str| {
         let field = |name: &str| line.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
-        let (total, dead) = (field("total_blob_bytes:")?, field("garbage_blob_bytes:")?);
+        let total = field("total_blob_bytes:")?;
+        let dead = field("garbage_blob_bytes:")?;
         Some(BlobFile { live: total.saturating_sub(dead), dead })
     };
     listing.lines().filter_map(parse).collect()

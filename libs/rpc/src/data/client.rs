@@ -179,7 +179,8 @@ impl DataClient {
         deadline: Instant,
     ) -> Result<Arc<Connection>, Error> {
         let connecting = {
-            let (lane, mut pool) = (lane.into(), self.inner.lanes.lock());
+            let lane = lane.into();
+            let mut pool = self.inner.lanes.lock();
             let lanes = pool.entry((target.clone(), lane.class)).or_default();
             match &lanes.slots[lane.index] {
                 Some(Slot::Connected(connection)) if !connection.is_closed() => return Ok(connection.clone()),

@@ -119,7 +119,8 @@ impl Connection {
         meter: Arc<Meter>,
         memory: Option<Arc<SharedMemory>>,
     ) -> Arc<Self> {
-        let (outbox, now) = (Arc::new(Outbox::new(usize::MAX)), Instant::now());
+        let outbox = Arc::new(Outbox::new(usize::MAX));
+        let now = Instant::now();
         let connection = Arc::new(Self {
             target: target.clone(),
             outbox: outbox.clone(),
@@ -149,7 +150,8 @@ impl Connection {
     /// Returns how long a call that has waited `since` then has made no progress. The connection's progress counts for
     /// it, unless much later calls have overtaken it: it then waits for its disk, and not for the link.
     pub fn idle_time(&self, since: Instant) -> Duration {
-        let (Progress { bytes_at, newest_completed }, waited) = (*self.progress.lock(), since.elapsed());
+        let Progress { bytes_at, newest_completed } = *self.progress.lock();
+        let waited = since.elapsed();
         if newest_completed > since + waited / 2 { waited } else { waited.min(bytes_at.elapsed()) }
     }
 
@@ -249,7 +251,8 @@ impl Connection {
         deadline: Instant,
     ) -> Result<CallGuard, Error> {
         let cost = (payload.len() + response_bytes + CALL_COST).min(self.credit_total);
-        let (permits, started_at) = (u32::try_from(cost).unwrap_or(u32::MAX), Instant::now());
+        let permits = u32::try_from(cost).unwrap_or(u32::MAX);
+        let started_at = Instant::now();
         let permit = match self.credit.try_acquire_many(permits) {
             Ok(permit) => permit,
             Err(_) => match timeout_at(deadline, self.credit.acquire_many(permits)).await {

@@ -134,7 +134,8 @@ impl SharedMemory {
     }
 
     fn map(file: &impl AsFd) -> io::Result<Self> {
-        let (address_hint, protection) = (find_aligned_address()?, ProtFlags::READ | ProtFlags::WRITE);
+        let address_hint = find_aligned_address()?;
+        let protection = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
         let start = unsafe { rustix::mm::mmap(address_hint, MEMORY_BYTES, protection, MapFlags::SHARED, file, 0)? };
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("memory mapped at address 0"))?;
@@ -185,7 +186,8 @@ impl SharedMemory {
 /// Returns a free address range for the memory that is aligned to a huge page. If another thread maps the range first,
 /// the memory is placed elsewhere and uses small pages.
 fn find_aligned_address() -> io::Result<*mut c_void> {
-    let (anywhere, bytes) = (std::ptr::null_mut(), MEMORY_BYTES + HUGE_PAGE_BYTES);
+    let anywhere = std::ptr::null_mut();
+    let bytes = MEMORY_BYTES + HUGE_PAGE_BYTES;
     // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
     let free = unsafe { rustix::mm::mmap_anonymous(anywhere, bytes, ProtFlags::empty(), MapFlags::PRIVATE)? };
     // SAFETY: the mapping was just created, and nothing refers to it.

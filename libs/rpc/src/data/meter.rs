@@ -48,7 +48,8 @@ impl Meter {
     }
 
     fn update(&self, change: impl FnOnce(&mut usize, &mut u64)) -> Usage {
-        let (now, (usage, open)) = (Instant::now(), &mut *self.0.lock());
+        let now = Instant::now();
+        let (usage, open) = &mut *self.0.lock();
         change(open, &mut usage.bytes);
         if usage.is_busy {
             usage.busy += now.saturating_duration_since(usage.active_at);

@@ -223,7 +223,8 @@ impl Limiter {
         if rate == 0 {
             return Ok(Duration::ZERO);
         }
-        let (usage, now) = (scope.usage(key), self.clock.boot());
+        let usage = scope.usage(key);
+        let now = self.clock.boot();
         let mut usage = usage.lock();
         let full_at = usage.requests.max(now) + Duration::from_secs(1) / rate;
         let wait = full_at.saturating_sub(now + BURST);

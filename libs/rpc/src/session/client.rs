@@ -367,7 +367,9 @@ impl Shared {
         // eventually even if the hints are wrong.
         let mut next_index = 0;
         let mut hint: Option<String> = None;
-        let (mut redirects, mut failures, mut rejections) = (0, 0_usize, 0_usize);
+        let mut redirects = 0;
+        let mut failures = 0_usize;
+        let mut rejections = 0_usize;
         // The members that were unreachable in the current round.
         let mut unreachable: Vec<String> = Vec::new();
         // When the current outage began.
@@ -380,7 +382,9 @@ impl Shared {
             self.end_stream();
             let addresses = self.members.with_seeds(&self.seeds);
             if stream_end.made_progress() {
-                (redirects, failures, outage_start) = (0, 0, None);
+                redirects = 0;
+                failures = 0;
+                outage_start = None;
                 unreachable.clear();
                 next_index = addresses.iter().position(|listed| *listed == address).unwrap_or(next_index);
             }
@@ -429,7 +433,9 @@ impl Shared {
                     unreachable.push(address);
                 }
                 StreamEnd::Expired => {
-                    (redirects, failures, rejections) = (0, 0, 0);
+                    redirects = 0;
+                    failures = 0;
+                    rejections = 0;
                     self.renew();
                     // Back off, to avoid a tight loop with a server that rejects new sessions too.
                     tokio::time::sleep(self.backoff(Duration::ZERO)).await;
@@ -440,7 +446,7 @@ impl Shared {
             next_index += 1;
             failures += 1;
             let outage_start = *outage_start.get_or_insert_with(Instant::now);
-            if failures % addresses.len() == 0 {
+            if failures.is_multiple_of(addresses.len()) {
                 unreachable.clear();
                 tokio::time::sleep(self.backoff(outage_start.elapsed())).await;
             }
@@ -656,7 +662,8 @@ impl Shared {
             let _ignored = pending.reply_tx.send(outcome);
         }
         for (sequence, send_count) in retries {
-            let (shared, backoff) = (self.clone(), self.backoff(self.options.backoff_min * 3 * send_count));
+            let shared = self.clone();
+            let backoff = self.backoff(self.options.backoff_min * 3 * send_count);
             tokio::spawn(async move {
                 tokio::time::sleep(backoff).await;
                 let stream_waker = shared.state.lock().requeue(sequence);

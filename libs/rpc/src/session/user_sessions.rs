@@ -46,7 +46,8 @@ impl UserSessions {
     pub fn admit(&self, user: &str, now: Instant) -> Result<Slot, Error> {
         let mut counts = self.0.lock();
         if counts.window_end.is_none_or(|end| now >= end) {
-            (counts.opened, counts.window_end) = (HashMap::new(), Some(now + WINDOW));
+            counts.opened = HashMap::new();
+            counts.window_end = Some(now + WINDOW);
         }
         if counts.opened.get(user).is_some_and(|count| *count >= OPENED_MAX) {
             return Err(overloaded(user, &format!("opened the maximum of {OPENED_MAX} sessions within a minute")));

@@ -32,7 +32,8 @@ fn configuration_error(error: TlsError) -> Error {
 
 impl Tls {
     fn verifier(&self, state: &State, role: Option<CertificateRole>) -> Arc<Verifier> {
-        let (trust, revoked) = (state.trust.clone(), state.revoked.clone());
+        let trust = state.trust.clone();
+        let revoked = state.revoked.clone();
         Arc::new(Verifier { trust, revoked, cluster: self.0.cluster, role, presented: OnceLock::new() })
     }
 
@@ -104,7 +105,8 @@ impl Tls {
             if let Some(suppressed) = WARNINGS.pass() {
                 tracing::warn!(?client, presented, %error, suppressed, "TLS handshake failed");
             }
-            let (role, outcome) = (identity.subject.role.name(), Outcome::Failure(&error));
+            let role = identity.subject.role.name();
+            let outcome = Outcome::Failure(&error);
             let record = Record { role, who: "", op: "CONNECT", resource: &presented, outcome, request_id: "" };
             audit_refusal(&record, Source { real_user: "", client, protocol });
         }

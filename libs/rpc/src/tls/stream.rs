@@ -51,7 +51,8 @@ pub(super) struct OpenConnections {
 
 impl OpenConnections {
     pub fn register(&self, subject: Subject) -> Arc<OpenPeer> {
-        let (is_revoked, own_revocation) = (AtomicBool::new(false), self.own_revocation.clone());
+        let is_revoked = AtomicBool::new(false);
+        let own_revocation = self.own_revocation.clone();
         let peer = Arc::new(OpenPeer { subject, is_revoked, waker: AtomicWaker::new(), own_revocation });
         let mut peers = self.peers.lock();
         // Removing closed connections only before the vector grows takes amortized constant time.

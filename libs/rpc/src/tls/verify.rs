@@ -104,7 +104,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
         self.verify(leaf, || {
-            let (parsed, roots) = (ParsedCertificate::try_from(leaf)?, self.roots(intermediates)?);
+            let parsed = ParsedCertificate::try_from(leaf)?;
+            let roots = self.roots(intermediates)?;
             let algorithms = PROVIDER.signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)
         })?;

@@ -45,7 +45,8 @@ impl Api {
         let declared = files.iter().flat_map(|file| &file.service).filter(|declared| declared.name() == name);
         let declared: HashMap<&str, _> =
             declared.flat_map(|service| &service.method).map(|method| (method.name(), method)).collect();
-        let (mut operations, mut methods) = (HashMap::new(), HashMap::new());
+        let mut operations = HashMap::new();
+        let mut methods = HashMap::new();
         for (number, field) in oneof_fields(&files, request) {
             let name = method_name(field.name());
             let method = declared.get(name.as_str()).filter(|method| method.input_type() == field.type_name());

@@ -118,7 +118,8 @@ fn credential(headers: &HeaderMap) -> Result<Option<UserCredential>, Error> {
     };
     // A session's token determines its access key.
     let (method, id) = token.map_or((UserMethod::AccessKey, access_key), |token| (UserMethod::Session, token));
-    let (id, secret) = (Bytes::copy_from_slice(id.as_bytes()), Bytes::copy_from_slice(secret.as_bytes()));
+    let id = Bytes::copy_from_slice(id.as_bytes());
+    let secret = Bytes::copy_from_slice(secret.as_bytes());
     Ok(Some(UserCredential { method, id, secret }))
 }
 

@@ -292,7 +292,8 @@ impl Batch {
             }
             let (row_key, value) = entry?;
             self.next = [&row_key[..], &[0]].concat().into();
-            let (size, row) = (value.len(), decode::<DeliveryRow>(event::DELIVERIES, value)?);
+            let size = value.len();
+            let row = decode::<DeliveryRow>(event::DELIVERIES, value)?;
             let partition = kafka::partition_of(&message::record_key(&self.queue, &row.event), partitions);
             let event = QueuedEvent { sequencer: event::split_delivery(&row_key)?.1, row_key, row, partition };
             if cursors.selects(self.cursor, &event) {

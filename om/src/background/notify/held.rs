@@ -38,7 +38,8 @@ impl HeldKeys {
     /// Holds the key of a rejected event, unless [`HELD_KEYS_MAX`] keys are held.
     pub fn hold(&mut self, event: &QueuedEvent, now: Duration) {
         if self.keys.is_empty() {
-            (self.retry_at, self.backoff) = (now + BACKOFF_MIN, BACKOFF_MIN);
+            self.retry_at = now + BACKOFF_MIN;
+            self.backoff = BACKOFF_MIN;
         }
         if self.keys.len() < HELD_KEYS_MAX {
             // The current pass may be beyond the event already.
@@ -67,7 +68,9 @@ impl HeldKeys {
 
     /// Advances the pass by the outcomes of a batch that was read for it.
     pub fn settle(&mut self, batch: &Batch, outcomes: &[Outcome], now: Duration, expiry_ms: u64) -> Settled {
-        let (mut settled, mut failed_keys, mut first_unsent) = (Settled::default(), BTreeSet::new(), None);
+        let mut settled = Settled::default();
+        let mut failed_keys = BTreeSet::new();
+        let mut first_unsent = None;
         for (event, outcome) in batch.events.iter().zip(outcomes) {
             failed_keys.extend(outcome.error().map(|_| hash(event)));
             if *outcome == Outcome::Delivered {

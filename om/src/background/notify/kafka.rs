@@ -201,7 +201,8 @@ impl Producer {
             brokers.iter().map(|broker| Box::pin(self.builder(broker, &credentials).build())).collect();
         let client = self.request(select_ok(attempts)).await?.0;
         let partition_count = self.count_partitions(&client, topic).await?;
-        let (topic, refresh_at) = (topic.to_owned(), Instant::now() + REFRESH_INTERVAL);
+        let topic = topic.to_owned();
+        let refresh_at = Instant::now() + REFRESH_INTERVAL;
         Ok(Connection { client, topic, credentials, partition_count, partitions: BTreeMap::new(), refresh_at })
     }
 

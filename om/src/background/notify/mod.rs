@@ -142,8 +142,12 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 
 /// Starts the worker of a target, and returns the signal that wakes it.
 fn spawn_worker<L: Log>(om: &Arc<Om<L>>, target: &str, shutdown: &CancellationToken) -> Arc<Notify> {
-    let (worker, waker) = (Mutex::new(Worker::new(&om.config, target)), Arc::new(Notify::new()));
-    let (tasks, om, woken, shutdown) = (&om.tasks, om.clone(), waker.clone(), shutdown.clone());
+    let worker = Mutex::new(Worker::new(&om.config, target));
+    let waker = Arc::new(Notify::new());
+    let tasks = &om.tasks;
+    let om = om.clone();
+    let woken = waker.clone();
+    let shutdown = shutdown.clone();
     tasks.spawn(async move {
         run("event delivery", &woken, shutdown, || async { worker.lock().await.step(&om).await }).await;
     });
@@ -163,7 +167,8 @@ impl Dispatcher {
         if !om.can_run_background_work().await {
             return Ok((Vec::new(), Step::After(LEADER_POLL_MS)));
         }
-        let (view, first) = (om.log.view(), self.next_bucket);
+        let view = om.log.view();
+        let first = self.next_bucket;
         let (buckets, targets) = scan(move || {
             let buckets = match buckets_with_events(&view, first)? {
                 buckets if buckets.is_empty() && first != 0 => buckets_with_events(&view, 0)?,
@@ -207,7 +212,8 @@ fn buckets_with_events(view: &dyn Read, mut next: u64) -> Result<Vec<BucketId>, 
 
 /// Returns the targets that have queued events, including targets that were removed from the settings.
 fn targets_with_events(view: &dyn Read) -> Result<Vec<String>, CoreError> {
-    let (mut targets, mut from) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+    let mut from = Vec::new();
     while let Some(row_key) = seek(view, event::QUEUES, &from)? {
         let target = event::split_queue(&row_key)?.0;
         from = [target.as_bytes(), &[1]].concat();

@@ -198,7 +198,8 @@ impl Round<'_> {
         let requests: Vec<_> = batch.events.chunks(records_max).collect();
         let predecessors = predecessors(&requests);
         let mut outcomes = vec![Outcome::Postponed; requests.len()];
-        let (mut waiting, mut in_flight) = (Vec::from_iter(0..requests.len()), FuturesUnordered::new());
+        let mut waiting = Vec::from_iter(0..requests.len());
+        let mut in_flight = FuturesUnordered::new();
         loop {
             let is_concurrent = Instant::now() >= self.concurrent_from;
             let in_flight_max = if is_concurrent { self.webhook.concurrency as usize } else { 1 };
@@ -236,7 +237,8 @@ impl Round<'_> {
 
 /// Returns, for each request, the indexes of the last earlier requests that contain its keys.
 fn predecessors(requests: &[&[QueuedEvent]]) -> Vec<Vec<usize>> {
-    let (mut last_by_key, mut all) = (BTreeMap::new(), Vec::new());
+    let mut last_by_key = BTreeMap::new();
+    let mut all = Vec::new();
     for (index, events) in requests.iter().enumerate() {
         let earlier = events.iter().filter_map(|event| last_by_key.insert(&event.row.event.key, index));
         all.push(earlier.filter(|other| *other != index).collect());

@@ -53,7 +53,8 @@ impl Worker {
             (None, None) => Sink::Missing,
         };
         let (queued, delivered, failures) = metrics(target);
-        let (backlog, warnings) = (Backlog::default(), RateLimit::every_ms(10_000));
+        let backlog = Backlog::default();
+        let warnings = RateLimit::every_ms(10_000);
         Self { target: target.to_owned(), sink, backlog, warnings, queued, delivered, failures }
     }
 
@@ -66,7 +67,9 @@ impl Worker {
             return Ok(Step::Idle);
         }
         let partitions = if let Sink::Kafka(producer) = &self.sink { producer.partition_count() } else { 1 };
-        let (view, target, now) = (om.log.view(), self.target.clone(), om.env.clock.boot());
+        let view = om.log.view();
+        let target = self.target.clone();
+        let now = om.env.clock.boot();
         let (Round { batches, queued, retry_in }, mut backlog) =
             scan(move || Ok((backlog.next_round(&view, &target, partitions, now)?, backlog))).await?;
         self.queued.set(queued as f64);
@@ -93,8 +96,10 @@ impl Worker {
             outcomes.push(vec![Outcome::Failed(error); batch.events.len()]);
             allowed.push(batch);
         }
-        let (now, expiry_ms) = (om.env.clock.boot(), om.time().expiry_ms);
-        let (mut rows, mut dropped) = (Vec::new(), Vec::new());
+        let now = om.env.clock.boot();
+        let expiry_ms = om.time().expiry_ms;
+        let mut rows = Vec::new();
+        let mut dropped = Vec::new();
         for (batch, outcomes) in allowed.iter().zip(outcomes) {
             self.record(batch, &outcomes);
             let Settled { delivered, expired } = backlog.settle(batch, &outcomes, now, expiry_ms);

@@ -176,7 +176,8 @@ pub(crate) fn update(
         row.owner = owner;
     }
     row.modified_after_ms = tx.stamp.now_ms.saturating_sub(row.created_ms);
-    let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
+    let volume = address.volume.as_str();
+    let name = address.bucket.as_str();
     tx.put_bucket(&row)?;
     Ok(Op::Bucket(read::bucket_info(volume, name, &row, &used, 0)))
 }

@@ -39,7 +39,8 @@ pub(crate) const fn passes_on(kind: SettingKind) -> bool {
 /// - `BucketNotFound` or `VolumeNotFound` if a bucket or volume in the chain does not exist.
 /// - `LinkLoop` if the links form a loop or the chain is too long.
 pub(crate) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Address>, BucketRow), CoreError> {
-    let (mut row, mut resolved) = (find_bucket_or_link(view, address)?, None);
+    let mut row = find_bucket_or_link(view, address)?;
+    let mut resolved = None;
     for _ in 0..=CHAIN_MAX {
         let Some(next) = target(&row)? else { return Ok((resolved, row)) };
         row = find_bucket_or_link(view, &next)?;

@@ -175,7 +175,8 @@ pub(crate) fn check_directory(
 /// Returns the bytes after replication by which an entry can grow within the quotas of its bucket and directories, or
 /// `None` if there is no such quota.
 pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocation) -> Result<Option<u64>, CoreError> {
-    let (id, mut left) = (BucketId(bucket.id), Vec::new());
+    let id = BucketId(bucket.id);
+    let mut left = Vec::new();
     if bucket.quota_bytes != 0 {
         left.push(bucket.quota_bytes.saturating_sub(bucket_used_bytes(bucket, &tx.read_usage(id, DirectoryId::ROOT)?)));
     }
@@ -188,7 +189,8 @@ pub(crate) fn space_left(tx: &Tx<'_>, bucket: &BucketRow, location: &EntryLocati
 
 /// Rejects new bucket quotas that the current usage already exceeds.
 pub(crate) fn check_new_quota(row: &BucketRow, used: &UsageRow) -> Result<(), CoreError> {
-    let (bytes, names) = (bucket_used_bytes(row, used), used.keys + used.directories);
+    let bytes = bucket_used_bytes(row, used);
+    let names = used.keys + used.directories;
     if row.quota_bytes != 0 && bytes > row.quota_bytes {
         return Err(quota_exceeded(format!(
             "the bucket already uses {bytes} bytes after replication; a quota of {} is too small",

@@ -30,8 +30,8 @@ pub(crate) fn create(
     if volume::get(tx.view, name.as_str())?.is_some() {
         return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` already exists")).into());
     }
-    let (mut row, rights) =
-        (VolumeRow { tenant, ..new_row(tx, name, owner) }, QuotaRights::on_volume(tx.view, &tx.caller)?);
+    let mut row = VolumeRow { tenant, ..new_row(tx, name, owner) };
+    let rights = QuotaRights::on_volume(tx.view, &tx.caller)?;
     row.quota_buckets = rights.change(0, &mut row.admin_quota_buckets, Some(quota.names), "buckets")?;
     let usage =
         VolumeUsageRow { used: 0, quota: rights.change(0, &mut row.admin_quota_bytes, Some(quota.bytes), "bytes")? };

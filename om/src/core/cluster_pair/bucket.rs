@@ -70,10 +70,12 @@ pub(super) fn put(
     hash: u64,
 ) -> Result<(), CoreError> {
     let name = &received.definition.name;
-    let (path, known) = (Kind::split(name)?.1, shared(tx.view, name)?);
+    let path = Kind::split(name)?.1;
+    let known = shared(tx.view, name)?;
     let address = definition::address(path)?;
     let Some(old) = definition::bucket_row(tx.view, path)? else { return create(tx, received, address, new) };
-    let (id, mut site) = (BucketId(old.id), Site::get(tx.view, BucketId(old.id))?);
+    let id = BucketId(old.id);
+    let mut site = Site::get(tx.view, BucketId(old.id))?;
     let is_new = known == Some(SharedRow { hash: 0, bucket_id: old.id });
     if let Some(partner) = other_partner(&site, received.definition.source).filter(|_| site.role.is_replica) {
         if (&partner.cluster, &*partner.path()) != (&pair.partner, path) {
@@ -175,7 +177,8 @@ pub(super) fn start(tx: &mut Tx<'_>, pair: &ClusterRow, path: &str) -> Result<u6
     let is_known = shared(tx.view, &Kind::Bucket.name(path))?.is_some_and(|known| known.bucket_id == row.id);
     let mut site = Site::get(tx.view, BucketId(row.id))?;
     if !is_known && row.link.is_none() && !site.role.has_rules && !site.role.is_read_only() {
-        let (address, is_mirror) = (site.address.clone(), site.is_mirror());
+        let address = site.address.clone();
+        let is_mirror = site.is_mirror();
         let interval_ms = Some(pair.interval_ms).filter(|ms| is_mirror && *ms != 0);
         let destination = format!("{}{path}", pair.remote);
         let rules = om::SiteRules::for_destination(&destination, &address.to_wire(), is_mirror, interval_ms);

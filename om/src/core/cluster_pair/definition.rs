@@ -114,7 +114,9 @@ fn read_volume(view: &dyn Read, name: &str) -> Result<Option<Value>, CoreError> 
 }
 
 fn read_bucket(view: &dyn Read, row: BucketRow) -> Result<Value, CoreError> {
-    let (id, mut prefixes, mut settings) = (BucketId(row.id), Vec::new(), Vec::new());
+    let id = BucketId(row.id);
+    let mut prefixes = Vec::new();
+    let mut settings = Vec::new();
     let start = acl::key(id, b"");
     for entry in view.scan_prefix(acl::TABLE, &start, Bound::Unbounded)? {
         let (key, value) = entry?;
@@ -167,7 +169,8 @@ pub(crate) fn read(view: &dyn Read, name: &str) -> Result<Option<Value>, CoreErr
         (Kind::Volume, own) => read_volume(view, own)?,
         (Kind::User, own) => read_identity(view, IdentityKind::User, own)?,
         (Kind::Key, own) => secret::get(view, own)?.map(|row| {
-            let (created_ms, expires_ms) = (row.created_ms, row.expires_ms);
+            let created_ms = row.created_ms;
+            let expires_ms = row.expires_ms;
             Value::Key(om::SharedKey { user: row.owner(own).to_owned(), created_ms, expires_ms })
         }),
         (Kind::Bucket, own) => bucket_row(view, own)?.map(|row| read_bucket(view, row)).transpose()?,

@@ -175,7 +175,8 @@ fn departing_user(view: &dyn Read, name: &str) -> Result<Option<String>, CoreErr
 pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> Result<(), CoreError> {
     let new = &received.definition;
     let (kind, own) = Kind::split(&new.name)?;
-    let (hash, own_hash) = (definition::hash(new.value.as_ref()), definition::read_hash(tx.view, &new.name)?);
+    let hash = definition::hash(new.value.as_ref());
+    let own_hash = definition::read_hash(tx.view, &new.name)?;
     if new.value.is_none() && shared(tx.view, &new.name)?.is_none() {
         return Ok(());
     } else if definition::path_of(&new.name, new.value.as_ref()).is_some_and(|path| pair.excludes(&path)) {
@@ -240,7 +241,8 @@ pub(crate) fn parse_acl(entries: &[String]) -> Result<Vec<AclRow>, Error> {
 
 /// Returns a volume's ACL with the entry that the other cluster needs.
 fn with_pair(mut acl: Vec<AclRow>) -> Vec<AclRow> {
-    let (subject, rights) = (Subject::User(PAIR_USER.to_owned()), [Right::Read].into_iter().collect());
+    let subject = Subject::User(PAIR_USER.to_owned());
+    let rights = [Right::Read].into_iter().collect();
     acl.retain(|entry| !definition::is_for_pair(entry));
     acl.push(AclRow::from(&Entry { subject, rights, scope: Scope::Access }));
     acl
@@ -250,7 +252,8 @@ fn put_volume(tx: &mut Tx<'_>, name: &VolumeName, new: om::SharedVolume) -> Resu
     if !new.is_tenant && tenant::has_users(tx.view, name.as_str())? && tenant::is_tenant(tx.view, name.as_str())? {
         return Err(refusal("its tenant still has users on the replica"));
     }
-    let (old, quota) = (volume::get(tx.view, name.as_str())?, new.quota.unwrap_or_default());
+    let old = volume::get(tx.view, name.as_str())?;
+    let quota = new.quota.unwrap_or_default();
     let row = VolumeRow {
         owner: new.owner,
         tenant: new.is_tenant,
@@ -293,14 +296,16 @@ fn put_identity(
     policy::recount_attachments(tx, &old.policies, &new.policies)?;
     let mut row = IdentityRow { policies: new.policies, is_restricted: new.is_restricted, ..old.clone() };
     if kind == IdentityKind::User {
-        let (left, joined) = (BTreeSet::from_iter(&old.memberships), BTreeSet::from_iter(&new.groups));
+        let left = BTreeSet::from_iter(&old.memberships);
+        let joined = BTreeSet::from_iter(&new.groups);
         for group in left.symmetric_difference(&joined) {
             let mut members = identity::get(tx.view, IdentityKind::Group, group)?;
             members.memberships.retain(|member| member != name);
             members.memberships.extend(joined.contains(group).then(|| name.to_owned()));
             policy::put_identity(tx, IdentityKind::Group, group, &members);
         }
-        (row.role, row.suspended_until_ms) = (new.tenant_role, new.suspended_until_ms);
+        row.role = new.tenant_role;
+        row.suspended_until_ms = new.suspended_until_ms;
         row.memberships = new.groups;
     }
     policy::put_identity(tx, kind, name, &row);
@@ -325,7 +330,8 @@ fn put_key(tx: &mut Tx<'_>, access_key: &str, new: Option<(om::SharedKey, &Recei
         tx.batch.delete(secret::TABLE, access_key.as_bytes().to_vec());
         return Ok(());
     };
-    let (user, encrypted) = (if user == access_key { String::new() } else { user }, received.encrypted_secret.clone());
+    let user = if user == access_key { String::new() } else { user };
+    let encrypted = received.encrypted_secret.clone();
     let row = SecretRow { user, encrypted, created_ms, expires_ms, ..SecretRow::default() };
     tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
     Ok(())

@@ -18,7 +18,8 @@ use crate::tables::secret;
 fn pair(tx: &mut Tx<'_>, request: Pair) -> Result<ClusterRow, CoreError> {
     let Pair { remote, is_replica, excluded, interval_ms, sends_deletes } = request;
     remotes::get(tx.view, &remote)?;
-    let (old, user) = (ClusterRow::get(tx.view)?, identity::get(tx.view, IdentityKind::User, PAIR_USER)?);
+    let old = ClusterRow::get(tx.view)?;
+    let user = identity::get(tx.view, IdentityKind::User, PAIR_USER)?;
     if let Some(old) = old.as_ref().filter(|old| old.remote != remote) {
         return Err(refusal(format!("the cluster is paired with `{}`; first run `ozone site unpair`", old.remote)));
     } else if old.is_none() && (!user.is_remnant() || secret::get(tx.view, PAIR_USER)?.is_some()) {
@@ -56,7 +57,8 @@ pub(super) fn change(tx: &mut Tx<'_>, change: Change) -> Result<(), CoreError> {
         Change::Resync(_) => require(tx.view)?,
         Change::Demote(request) => {
             let mut row = require(tx.view)?;
-            (row.accepts_any, row.role.is_replica) = (request.force && row.role.is_replica, true);
+            row.accepts_any = request.force && row.role.is_replica;
+            row.role.is_replica = true;
             row
         }
         Change::Promote(request) => {
@@ -80,7 +82,8 @@ pub(crate) fn admit(view: &dyn Read, sender: &Sender) -> Result<ClusterRow, Core
     if !row.role.is_replica || row.role.epoch > sender.epoch {
         return Err(refusal("the other cluster is not a replica; run `ozone site demote --all` there"));
     } else if !row.partner.is_empty() && row.partner != sender.cluster && !row.accepts_any {
-        let (partner, advice) = (&row.partner, "`ozone site demote / --force` there accepts this one instead");
+        let partner = &row.partner;
+        let advice = "`ozone site demote / --force` there accepts this one instead";
         return Err(refusal(format!("the other cluster is paired with cluster {partner}; {advice}")));
     }
     if std::mem::take(&mut row.role.has_rules) {

@@ -17,7 +17,8 @@ pub(crate) struct Ancestry(Vec<(DirectoryId, Bytes)>);
 impl Ancestry {
     /// Returns the ancestry that a directory had at `sequence`, or `None` if it was not reachable from the root.
     pub fn at(view: &dyn Read, bucket: BucketId, directory: DirectoryId, sequence: u64) -> Result<Option<Self>> {
-        let (mut current, mut directories) = (directory, Vec::new());
+        let mut current = directory;
+        let mut directories = Vec::new();
         while current != DirectoryId::ROOT {
             if directories.len() == DEPTH_MAX {
                 return Err(corrupt(past::DIRECTORIES, format_args!("directory {directory} is its own ancestor")));

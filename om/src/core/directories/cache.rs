@@ -70,7 +70,8 @@ impl DirectoryCache {
             state.by_id.clear();
             self.rules().clear();
         }
-        (state.term, state.sequence) = (term, sequence);
+        state.term = term;
+        state.sequence = sequence;
     }
 
     /// Returns the leading directories of a path, as far as they are cached under the bucket's `directories_changed`.
@@ -81,7 +82,8 @@ impl DirectoryCache {
         directories_changed: u64,
     ) -> Vec<Arc<Directory>> {
         let state = self.0.lock();
-        let (mut ancestors, mut row_key) = (Vec::with_capacity(parts.len()), Vec::with_capacity(64));
+        let mut ancestors = Vec::with_capacity(parts.len());
+        let mut row_key = Vec::with_capacity(64);
         for part in parts {
             row_key.clear();
             row_key.extend_from_slice(&bucket.get().to_be_bytes());
@@ -99,7 +101,8 @@ impl DirectoryCache {
     /// Returns the path of a directory, which ends in `/` unless it is the root, if it and all its ancestors are cached
     /// under the bucket's `directories_changed`.
     pub(crate) fn path_of(&self, bucket: BucketId, mut id: DirectoryId, directories_changed: u64) -> Option<Vec<u8>> {
-        let (state, mut parts) = (self.0.lock(), Vec::new());
+        let state = self.0.lock();
+        let mut parts = Vec::new();
         while id != DirectoryId::ROOT {
             let (_, directory) =
                 state.by_id.get(&(bucket, id)).filter(|(cached_at, _)| *cached_at == directories_changed)?;
@@ -113,7 +116,8 @@ impl DirectoryCache {
 
     /// Adds a directory to the cache.
     pub(crate) fn put(&self, bucket: BucketId, directories_changed: u64, directory: Arc<Directory>) {
-        let (state, row_key) = (&mut *self.0.lock(), key::key(bucket, &directory.name));
+        let state = &mut *self.0.lock();
+        let row_key = key::key(bucket, &directory.name);
         insert_bounded(&mut state.by_id, (bucket, directory.id), (directories_changed, directory.clone()));
         insert_bounded(&mut state.directories, row_key, (directories_changed, directory));
     }

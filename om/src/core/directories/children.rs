@@ -59,8 +59,8 @@ pub(crate) fn page(
     limit: usize,
     as_of: AsOf,
 ) -> Result<Children, CoreError> {
-    let (prefix, after) =
-        (child_row_name(directory, b"", false), child_row_name(directory, without_slash(after), false));
+    let prefix = child_row_name(directory, b"", false);
+    let after = child_row_name(directory, without_slash(after), false);
     let is_unlisted = |name: &[u8]| without_slash(name) > &after[..];
     let mut rows = Vec::new();
     for entry in scan(view, bucket, &prefix, &after, as_of)? {

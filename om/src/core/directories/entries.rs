@@ -34,7 +34,9 @@ pub(crate) fn list(
     (after, limit): (&[u8], u32),
     may_read: Option<ReadFilter<'_>>,
 ) -> Result<Entries, CoreError> {
-    let (mut entries, mut ids, mut replications) = (Vec::new(), Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut ids = Vec::new();
+    let mut replications = Vec::new();
     let truncated = stat::visit_page(view, address, path, (after, limit), &mut |child| {
         let blocks = match may_read {
             Some(may_read) => readable_blocks(view, path, &child, may_read)?,
@@ -87,7 +89,8 @@ fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
     let Child { bucket, mut name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
     let storage = inherited.describe(row);
     name.truncate(name.len() - usize::from(name.ends_with(b"/")));
-    let (attributes, owner) = (row.attributes.take().unwrap_or_default(), std::mem::take(&mut row.owner));
+    let attributes = row.attributes.take().unwrap_or_default();
+    let owner = std::mem::take(&mut row.owner);
     om::DirectoryEntry {
         name,
         is_directory: row.is_directory(),

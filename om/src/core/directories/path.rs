@@ -116,7 +116,8 @@ pub(crate) fn resolve_directories(
     parts: &[&[u8]],
     as_of: AsOf,
 ) -> Result<Vec<Arc<Directory>>, CoreError> {
-    let (id, changed) = (BucketId(bucket.id), bucket.directories_changed);
+    let id = BucketId(bucket.id);
+    let changed = bucket.directories_changed;
     let cache = view.cache().filter(|_| as_of.is_none());
     let mut ancestors = cache.map_or_else(Vec::new, |cache| cache.resolve_prefix(id, parts, changed));
     for part in parts.iter().skip(ancestors.len()) {

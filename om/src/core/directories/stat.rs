@@ -225,7 +225,8 @@ fn visit_snapshots(
     // As in HDFS, each listed snapshot has the current count of its directory.
     let child_count = usage::get(view, parent.scope.bucket, parent.scope.directory)?.child_count();
     for (name, snapshot) in snapshots {
-        let (name, row) = (Bytes::from(format!("{name}/")), &mut parent.row_in(view, snapshot)?);
+        let name = Bytes::from(format!("{name}/"));
+        let row = &mut parent.row_in(view, snapshot)?;
         if !visit(Child {
             bucket,
             name,

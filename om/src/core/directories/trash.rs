@@ -235,7 +235,8 @@ fn subdirectories(
     address: &Address,
     path: &KeyName,
 ) -> Result<Vec<(Vec<u8>, u64)>, CoreError> {
-    let (mut found, mut after) = (Vec::new(), bytes::Bytes::new());
+    let mut found = Vec::new();
+    let mut after = bytes::Bytes::new();
     loop {
         let page = stat::list(view, address, Some(path), &after, 0)?;
         let directories = page.keys.iter().filter(|info| info.is_directory);

@@ -136,7 +136,8 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     if !row.is_subdirectory() {
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
-    let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
+    let id = BucketId(bucket.id);
+    let directory = DirectoryId(row.directory);
     if let Some(is_allowed) = update.snapshottable {
         tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
     }
@@ -338,7 +339,8 @@ pub(crate) fn put_directory_marker(
         None => tx.new_directory(bucket, &location.ancestors, None)?,
         Some(row) => row.clone(),
     };
-    let (id, row) = (BucketId(bucket.id), KeyRow { directory, owner, acl, attributes, ..marker });
+    let id = BucketId(bucket.id);
+    let row = KeyRow { directory, owner, acl, attributes, ..marker };
     match &existing {
         None => tx.create_entry(id, location, &row)?,
         Some(before) => {
@@ -370,7 +372,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let (queue_key, value) = first?;
     let mut queued: DeletedDirectoryRow = decode(table, value)?;
     let DeletedDirectoryRow { not_before_ms, removed, .. } = queued;
-    let (bucket, directory) = (BucketId(queued.bucket), DirectoryId(queued.directory));
+    let bucket = BucketId(queued.bucket);
+    let directory = DirectoryId(queued.directory);
     let prefix = key::key(bucket, &child_row_name(directory, b"", false));
     let (rows, mut has_more) = next_rows(tx.view, key::TABLE, &prefix, &queued.cursor, limit)?;
     for (row_key, value) in rows {

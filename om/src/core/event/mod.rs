@@ -235,7 +235,8 @@ impl Tx<'_> {
             return Ok(None);
         }
         let mut walk = Walk::from(self.view, bucket, Bound::Excluded(key), None)?;
-        let (mut entries, mut path_bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut path_bytes = 0;
         for _ in 0..count {
             let Some((path, row)) = walk.next()?.filter(|(path, _)| path.starts_with(key)) else { break };
             let relative = path.slice(key.len()..);

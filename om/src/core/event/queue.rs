@@ -31,7 +31,8 @@ pub(crate) fn dispatch(tx: &mut Tx<'_>, id: BucketId) -> Result<Op, CoreError> {
     let (volume, bucket) = bucket::split(&name)?;
     let bucket_rules = rules::parse(setting::get(tx.view, id, SettingKind::Notification)?.as_ref())?;
     let mut queues: BTreeMap<Vec<u8>, QueueRow> = BTreeMap::new();
-    let (mut dispatched, mut dropped) = (0, 0);
+    let mut dispatched = 0;
+    let mut dropped = 0;
     for entry in tx.view.scan_prefix(event::TABLE, &id.get().to_be_bytes(), Bound::Unbounded)?.take(DISPATCH_MAX) {
         if tx.is_full() {
             break;
@@ -55,7 +56,8 @@ pub(crate) fn dispatch(tx: &mut Tx<'_>, id: BucketId) -> Result<Op, CoreError> {
                 continue;
             }
             queue.length += 1;
-            let (rule_id, region) = (rule.id.clone(), rules::region(rule).to_owned());
+            let rule_id = rule.id.clone();
+            let region = rules::region(rule).to_owned();
             let row = DeliveryRow { event: event.clone(), rule_id, region, bucket_owner: owner.clone() };
             tx.batch.put(event::DELIVERIES, delivery_key, encode(&row));
         }

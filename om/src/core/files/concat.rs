@@ -42,9 +42,11 @@ pub struct ConcatFiles {
 
 /// Moves the blocks, or changes nothing and reports that the caller must copy them.
 pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError> {
-    let (bucket, refusal) = (tx.bucket(&concat.address)?, Op::ConcatResult(om::ConcatResult::default()));
+    let bucket = tx.bucket(&concat.address)?;
+    let refusal = Op::ConcatResult(om::ConcatResult::default());
     let Some((target, sources)) = find_movable(tx, &bucket, concat)? else { return Ok(refusal) };
-    let (id, mut blocks) = (BucketId(bucket.id), Vec::new());
+    let id = BucketId(bucket.id);
+    let mut blocks = Vec::new();
     for source in &sources {
         blocks.extend(all_blocks(tx.view, id, &source.row)?.into_iter().map(|(_, block)| block));
         if target.row.spilled_slices as usize + target.row.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX {

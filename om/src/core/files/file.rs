@@ -111,7 +111,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             (location, row)
         }
     };
-    let (name, user) = (Bytes::copy_from_slice(&location.name), tx.charge_user(UserCounter::OpenFiles, 1)?);
+    let name = Bytes::copy_from_slice(&location.name);
+    let user = tx.charge_user(UserCounter::OpenFiles, 1)?;
     // A writer whose new file belongs to the bucket's owner may have no other permission to finish it.
     let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && !tx.caller.is(&bucket.owner);
     let opener = if bucket.posix_permissions || is_given_away { tx.caller.user.clone() } else { String::new() };
@@ -148,7 +149,8 @@ fn file_opened_response(
     let can_merge = (tx.has(Feature::ReplacedSlices) || bucket.last_snapshot < row.generation)
         && (!tx.caller.direct || in_place::may_replace(tx, bucket, row)?);
     let last_block_lengths = if can_merge { encryption::last_block_lengths(row, LAST_BLOCKS_MAX)? } else { Vec::new() };
-    let (inline, space_left) = (inline.unwrap_or_default(), quota::space_left(tx, bucket, location)?);
+    let inline = inline.unwrap_or_default();
+    let space_left = quota::space_left(tx, bucket, location)?;
     Ok(Op::FileOpened(om::FileOpened { info, inline, inline_crc32c, last_block_lengths, space_left }))
 }
 
@@ -289,7 +291,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             if let Some(born) = streamed_from {
                 tx.mark_born(&mut slices, |_| born);
             }
-            let (generation, upload) = (tx.stamp.sequence, Bytes::new());
+            let generation = tx.stamp.sequence;
+            let upload = Bytes::new();
             row = KeyRow {
                 generation,
                 appended: 0,
@@ -317,8 +320,11 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 return Err(Error::invalid(message).into());
             }
             let has_fallback = claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
-            let (length, birth) = (sync.length, streamed_from.unwrap_or(tx.stamp.sequence));
-            let (blocks, born, checksum) = (&blocks[..], &|_| birth, None);
+            let length = sync.length;
+            let birth = streamed_from.unwrap_or(tx.stamp.sequence);
+            let blocks = &blocks[..];
+            let born = &|_| birth;
+            let checksum = None;
             let appended =
                 AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback };
             row = tx.append(id, &location, &old_row, appended)?;
@@ -335,7 +341,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         }
         tx.put_lease_change(id, &location.name, &row)?;
     }
-    let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
+    let generation = row.client_generation();
+    let modified_ms = row.modified_ms;
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() }))
 }
 
@@ -509,7 +516,8 @@ pub(crate) fn list(
     request: &om::ListOpenFiles,
 ) -> Result<om::OpenFileList, CoreError> {
     let bucket_filter = address.map(|address| crate::core::find_bucket(view, address)).transpose()?.map(|row| row.id);
-    let (limit, mut page) = (page_limit(request.limit), om::OpenFileList::default());
+    let limit = page_limit(request.limit);
+    let mut page = om::OpenFileList::default();
     let after = open::key(BucketId(request.bucket_after.max(bucket_filter.unwrap_or(0))), request.lease_after);
     for entry in view.scan(open::TABLE, Bound::Excluded(&after), Bound::Unbounded, Direction::Forward)? {
         let (row_key, value) = entry?;

@@ -141,7 +141,8 @@ pub(super) fn choose(
         tx.require(Feature::Work, FEATURE)?;
         new.replication.get_or_insert(replication);
     } else if let Some(own) = own.filter(|_| !tx.has(Feature::Work)) {
-        (own.storage_policy, own.erasure_coding) = (0, None);
+        own.storage_policy = 0;
+        own.erasure_coding = None;
     }
     Ok(())
 }
@@ -177,7 +178,8 @@ pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetSto
     if new == old {
         return Ok(empty_response());
     }
-    let (id, needed) = (BucketId(bucket.id), new.due_target().map_or(0, |target| target.stored(old.length)));
+    let id = BucketId(bucket.id);
+    let needed = new.due_target().map_or(0, |target| target.stored(old.length));
     let growth = match needed.saturating_sub(old.replicated_bytes()) {
         1.. if tx.holder(id, &location.name, &old, 0)?.is_some() => needed,
         growth => growth,
@@ -228,7 +230,8 @@ fn changed_attributes(row: &KeyRow, change: StorageChange) -> Result<Option<Attr
 /// Returns the replication that a file must get. `row` already has the changed attributes.
 fn changed_target(bucket: &BucketRow, location: &EntryLocation, row: &KeyRow, change: StorageChange) -> Replication {
     let policies = PathPolicies::inherited(bucket, &location.ancestors).with(row.attributes.as_ref());
-    let (mut target, media) = (planned(row), policies.storage.media(replication_of(bucket.replication)));
+    let mut target = planned(row);
+    let media = policies.storage.media(replication_of(bucket.replication));
     match change {
         StorageChange::Replicas(count) => target.redundancy = redundancy_of(count),
         StorageChange::Policy(_) => target.media = media,

@@ -59,7 +59,8 @@ pub(crate) fn page(
         return Err(Error::invalid("invalid cursor: pass the cursor of the previous page").into());
     }
     let mut scan = Scan { view, state, rows_read: 0 };
-    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     let prefix = bucket.map(|id| id.get().to_be_bytes().to_vec()).unwrap_or_default();
     for (index, (source, table)) in SOURCES.into_iter().enumerate().skip(first) {
         let start = if index == first { Bound::Excluded(after) } else { Bound::Unbounded };
@@ -141,7 +142,8 @@ impl Scan<'_> {
         let mut worst = worst_of(&row.slices);
         if !row.upload.is_empty() {
             let is_unfinished = row.generation == 0;
-            let (parts_length, mut length) = (if is_unfinished { u64::MAX } else { row.parts_length()? }, 0);
+            let parts_length = if is_unfinished { u64::MAX } else { row.parts_length()? };
+            let mut length = 0;
             for entry in rows::<PartRow>(self.view, part::TABLE, &key::key(bucket, &row.upload))? {
                 let (_, part) = entry?;
                 self.rows_read += 1;
@@ -171,7 +173,8 @@ impl Scan<'_> {
         if bucket.last_snapshot == 0 || lifetime.is_empty() {
             return Ok(());
         }
-        let (view, id) = (self.view, BucketId(bucket.id));
+        let view = self.view;
+        let id = BucketId(bucket.id);
         let (from, to) = (snapshot::name_key(id, lifetime.start), snapshot::name_key(id, lifetime.end));
         let names = view.scan(snapshot::NAMES, Bound::Included(&from), Bound::Excluded(&to), Direction::Forward)?;
         for entry in names.take(SNAPSHOTS_SEARCHED_MAX) {

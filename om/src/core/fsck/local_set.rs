@@ -14,9 +14,11 @@ impl LocalSet {
 
     /// Adds `count` consecutive IDs. IDs beyond the range of local IDs are ignored.
     pub fn insert(&mut self, first: u32, count: u32) {
-        let (mut next, end) = (first, first.saturating_add(count).min(ozone_common::id::LOCAL_MAX + 1));
+        let mut next = first;
+        let end = first.saturating_add(count).min(ozone_common::id::LOCAL_MAX + 1);
         while next < end {
-            let (word, bits) = (next as usize / 64, (end - next).min(64 - next % 64));
+            let word = next as usize / 64;
+            let bits = (end - next).min(64 - next % 64);
             if word >= self.0.len() {
                 self.0.resize(word + 1, 0);
             }

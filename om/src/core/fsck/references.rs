@@ -189,7 +189,8 @@ impl Collector<'_> {
                 let Some(row) = &past.row else { return Ok(()) };
                 // The data of a row that no snapshot shows may have been freed together with a newer row.
                 let bucket = BucketId(split_u64(table, &row_key)?.0);
-                let (name, lifetime) = (past::split(&row_key)?.0, row.since()..past.removed);
+                let name = past::split(&row_key)?.0;
+                let lifetime = row.since()..past.removed;
                 let is_shown = !row.slices.is_empty() && holder::find(view, bucket, (&name, row), lifetime)?.is_some();
                 self.add_key(table, row, is_shown)
             }),
@@ -227,7 +228,8 @@ impl Collector<'_> {
 
     fn add(&mut self, table: Table, first: u64, count: u32, is_needed: bool) -> Result<()> {
         let first = BlockId::new(first).ok_or_else(|| corrupt(table, format_args!("invalid block ID {first:#x}")))?;
-        let (container, References { containers, end, .. }) = (first.container().get(), &mut self.references);
+        let container = first.container().get();
+        let References { containers, end, .. } = &mut self.references;
         if container >= *end || container < self.selection.from && !self.selection.listed.contains(&container) {
             return Ok(());
         }

@@ -148,7 +148,9 @@ impl Holdings {
         is_source: impl Fn(&Replica) -> bool,
         has_data: impl Fn(&Replica) -> bool,
     ) -> Option<BlockState> {
-        let (mut healthy, mut listed, mut possible) = (0u64, 0u64, 0u64);
+        let mut healthy = 0u64;
+        let mut listed = 0u64;
+        let mut possible = 0u64;
         for replica in self.replicas.iter().filter(|replica| is_source(replica)) {
             let shard = 1 << (replica.shard % 64);
             if has_data(replica) {

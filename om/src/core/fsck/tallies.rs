@@ -231,7 +231,8 @@ fn work_counter(owner: &[u8]) -> WorkCounter {
 fn work_counts(view: &dyn Read) -> Result<Counts, CoreError> {
     let mut counts = Counts::new();
     for entry in rows::<StateRow>(view, work::STATES, &[])? {
-        let ((key, mut recorded), mut actual) = (entry?, StateRow::default());
+        let (key, mut recorded) = entry?;
+        let mut actual = StateRow::default();
         for row in rows::<WorkRow>(view, work::TABLE, &key)? {
             actual.count_row(&row?.1, Amount::plus);
         }
@@ -243,7 +244,8 @@ fn work_counts(view: &dyn Read) -> Result<Counts, CoreError> {
 }
 
 fn user_counts(view: &dyn Read, counter: UserCounter) -> Result<Counts, CoreError> {
-    let (mut counts, prefix) = (Counts::new(), counter.key(""));
+    let mut counts = Counts::new();
+    let prefix = counter.key("");
     for entry in view.scan_prefix(meta::TABLE, &prefix, Bound::Unbounded)? {
         let (key, _) = entry?;
         counts.insert(key.slice(prefix.len()..), (meta::get_count(view, &key)?, 0));

@@ -136,7 +136,8 @@ impl UsageErrors {
         row: &BucketRow,
         report: &mut dyn FnMut(FsckCounter),
     ) -> Result<()> {
-        let (id, known) = (BucketId(row.id), (self.increases.len(), self.decreases.len()));
+        let id = BucketId(row.id);
+        let known = (self.increases.len(), self.decreases.len());
         let mut root = self.check_directories(view, row)?;
         count_other_rows(view, id, &mut root)?;
         self.compare(view, id, DirectoryId::ROOT, root)?;
@@ -177,7 +178,8 @@ impl UsageErrors {
             }
             errors.compare(view, id, directory, sum)
         };
-        let (mut current, mut sum) = (DirectoryId::ROOT, UsageRow::default());
+        let mut current = DirectoryId::ROOT;
+        let mut sum = UsageRow::default();
         for entry in rows::<KeyRow>(view, key::TABLE, &key::key(id, b""))? {
             let (row_key, row) = entry?;
             let parent = match bucket.layout() {

@@ -75,7 +75,8 @@ pub(crate) fn claim(
         .collect::<Result<Vec<(GrantId, GrantRow)>, CoreError>>()?;
     let mut used_words: BTreeMap<(GrantId, u8), u64> = BTreeMap::new();
     // Blocks of one grant are usually adjacent, so the search starts at the grant that matched last.
-    let (mut last_match, mut has_fallback) = (0, false);
+    let mut last_match = 0;
+    let mut has_fallback = false;
     for block in blocks {
         let invalid_block = |reason: String| CoreError::Rejected(Error::new(ErrorCode::InvalidBlock, reason));
         let id = BlockId::new(block.id).ok_or_else(|| invalid_block(format!("invalid block id {:#x}", block.id)))?;

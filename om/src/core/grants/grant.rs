@@ -167,11 +167,12 @@ fn end_grants(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Cor
     }
     for (id, row) in grants {
         let mut spans = Vec::new();
-        let (mut number, mut word) = (0u32, 0u64);
+        let mut number = 0u32;
+        let mut word = 0u64;
         for range in &row.ranges {
             let container = range.container_id()?;
             for offset in 0..range.count {
-                if number % 64 == 0 {
+                if number.is_multiple_of(64) {
                     word = grant::get_used(tx.view, *id, (number / 64) as u8)?;
                 }
                 if word >> (number % 64) & 1 == 0

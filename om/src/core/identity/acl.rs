@@ -183,7 +183,8 @@ pub(crate) fn reach_bucket(
     };
     let creates_bucket = matches!(required.target, AclTarget::Bucket(_)) && right == Right::Create;
     loop {
-        let (mut owns_volume, mut is_tenant) = (false, false);
+        let mut owns_volume = false;
+        let mut is_tenant = false;
         let is_outsider = is_enabled && tenant::is_outsider(view, &caller.user, address.volume.as_str())?;
         if is_enabled || is_leftovers(view, address.volume.as_str())? {
             let ignores_world = is_outsider && creates_bucket;
@@ -197,7 +198,8 @@ pub(crate) fn reach_bucket(
             if !volume_allows(view, caller, ignores_world, address.volume.as_str(), &volume, volume_right)? {
                 return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume)));
             }
-            (owns_volume, is_tenant) = (!caller.user.is_empty() && caller.user == volume.owner, volume.tenant);
+            owns_volume = !caller.user.is_empty() && caller.user == volume.owner;
+            is_tenant = volume.tenant;
         }
         let bucket = bucket::get(view, address.volume.as_str(), address.bucket.as_str())?;
         let Some(bucket) = bucket.filter(|_| !creates_bucket) else { return Ok(None) };
@@ -275,7 +277,8 @@ impl ReachedBucket {
     /// # Errors
     /// `PermissionDenied`, which names the missing permission and its target.
     pub fn check(&self, view: &NamespaceView<'_>, caller: &Caller, required: &RequiredAccess) -> Result<(), CoreError> {
-        let (Self { address, bucket, .. }, right) = (self, required.right);
+        let Self { address, bucket, .. } = self;
+        let right = required.right;
         if caller.is_allowed_by_policy() || self.is_owned_by(caller) {
             return Ok(());
         }
@@ -326,7 +329,8 @@ impl ReachedBucket {
         caller: &Caller,
         required: &RequiredAccess,
     ) -> Result<bool, CoreError> {
-        let (bucket, right) = (&self.bucket, parent_right(required.right));
+        let bucket = &self.bucket;
+        let right = parent_right(required.right);
         if !bucket.is_shared() && !self.allows(view, caller, right)? {
             return Ok(false);
         }

@@ -43,7 +43,8 @@ pub(crate) fn inspect(view: &dyn Read, key: &DeclaredKey) -> Result<Found, CoreE
     tenant::require_assigned(view, user)?;
     let row = secret::get(view, access_key)?;
     let owner = row.as_ref().map(|row| row.owner(access_key).to_owned());
-    let (previous_user, was_root) = (owner.filter(|owner| owner != user), row.as_ref().is_some_and(|row| row.is_root));
+    let previous_user = owner.filter(|owner| owner != user);
+    let was_root = row.as_ref().is_some_and(|row| row.is_root);
     if was_root && !*is_root {
         return Err(conflict("is the root credential, which only the root variables can change".into()));
     }
@@ -91,7 +92,8 @@ pub(crate) fn put(tx: &mut Tx<'_>, key: &DeclaredKey, secret_key: NewSecret) -> 
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
     let user = if is_additional { key.user.clone() } else { String::new() };
     // The root credential is the way back in, so it never expires.
-    let (is_root, created_ms) = (key.is_root, tx.stamp.now_ms);
+    let is_root = key.is_root;
+    let created_ms = tx.stamp.now_ms;
     let expires_ms = before.filter(|_| !is_root).map_or(0, |row| row.expires_ms);
     let row = SecretRow { secret_key, encrypted, created_ms, user, is_root, expires_ms, last_used_ms: 0 };
     tx.batch.put(secret::TABLE, key.access_key.as_bytes().to_vec(), encode(&row));

@@ -96,7 +96,8 @@ fn issue(
 /// Fails if the caller has the maximum number of valid tokens. An identifier begins with its owner, so the caller's
 /// rows are adjacent.
 fn check_user_limit(tx: &Tx<'_>) -> Result<(), CoreError> {
-    let (user, mut valid) = (&tx.caller.user, 0);
+    let user = &tx.caller.user;
+    let mut valid = 0;
     for row in tx.view.scan_prefix(rows::TABLE, &Identifier::owner_prefix(user), Bound::Unbounded)? {
         let row: TokenRow = decode(rows::TABLE, row?.1)?;
         valid += usize::from(tx.stamp.now_ms < row.expires_ms);
@@ -138,7 +139,8 @@ pub(super) fn cancel_tokens(
     owner: &str,
     should_stop: impl Fn(&Tx<'_>) -> bool,
 ) -> Result<om::TokensCancelled, CoreError> {
-    let (view, mut cancelled) = (tx.view, om::TokensCancelled::default());
+    let view = tx.view;
+    let mut cancelled = om::TokensCancelled::default();
     for row in view.scan_prefix(rows::TABLE, &Identifier::owner_prefix(owner), Bound::Unbounded)? {
         if should_stop(tx) {
             cancelled.truncated = true;
@@ -195,7 +197,8 @@ pub(crate) fn describe(identifier: Bytes, row: TokenRow) -> om::DelegationToken 
 
 /// Removes up to [`SWEEP_MAX`] expired tokens, oldest first, and returns how many were removed.
 fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, CoreError> {
-    let (view, end) = (tx.view, (tx.expiry_ms + 1).to_be_bytes());
+    let view = tx.view;
+    let end = (tx.expiry_ms + 1).to_be_bytes();
     let expired = view.scan(rows::EXPIRIES, Bound::Unbounded, Bound::Excluded(&end[..]), Direction::Forward)?;
     let mut count = 0;
     for row in expired.take(SWEEP_MAX) {

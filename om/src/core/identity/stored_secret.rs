@@ -78,7 +78,8 @@ pub(crate) fn replace(tx: &mut Tx<'_>, rows: Vec<ReencryptedRow>) -> Result<Op, 
             tx.batch.put(table, key, after);
         } else if table == secret::TABLE {
             // The key's expiry or last use may be all that has changed.
-            let (current, before): (SecretRow, SecretRow) = (decode(table, current)?, decode(table, before)?);
+            let current: SecretRow = decode(table, current)?;
+            let before: SecretRow = decode(table, before)?;
             if (&current.secret_key, &current.encrypted) == (&before.secret_key, &before.encrypted) {
                 let SecretRow { secret_key, encrypted, .. } = decode(table, after)?;
                 tx.batch.put(table, key, encode(&SecretRow { secret_key, encrypted, ..current }));

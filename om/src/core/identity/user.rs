@@ -21,8 +21,8 @@ pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om:
     let mut keys = Vec::new();
     for access_key in [name.clone()].into_iter().chain(access_keys) {
         if let Some(row) = secret::get_owned(view, &name, &access_key)? {
-            let (is_expired, SecretRow { created_ms, is_root, expires_ms, last_used_ms, .. }) =
-                (row.is_expired(now_ms), row);
+            let is_expired = row.is_expired(now_ms);
+            let SecretRow { created_ms, is_root, expires_ms, last_used_ms, .. } = row;
             keys.push(om::AccessKeyInfo { access_key, created_ms, is_root, expires_ms, is_expired, last_used_ms });
         }
     }
@@ -41,7 +41,8 @@ pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om:
 
 /// Returns one page of users, in the order of their names.
 pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>, now_ms: u64) -> Result<om::UserList> {
-    let (limit, mut names) = (page_limit(request.limit), BTreeSet::new());
+    let limit = page_limit(request.limit);
+    let mut names = BTreeSet::new();
     let after = Bound::Excluded(request.start_after.as_bytes());
     for entry in scan_from(view, secret::TABLE, request.prefix.as_bytes(), after)? {
         let (access_key, value) = entry?;
@@ -52,7 +53,8 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
             break;
         }
     }
-    let (prefix, after) = (IdentityKind::User.key(&request.prefix), IdentityKind::User.key(&request.start_after));
+    let prefix = IdentityKind::User.key(&request.prefix);
+    let after = IdentityKind::User.key(&request.start_after);
     let mut count = 0;
     for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
         let (key, value) = entry?;

@@ -59,7 +59,8 @@ pub(crate) fn require_active(view: &dyn Read, user: &str, now_ms: u64) -> Result
 /// A connection outlives its credential by up to a second. Checking again in the order of the log keeps a deleted user
 /// from creating a new credential, and two admins from locking out each other.
 pub(crate) fn require_caller_keeps_access(tx: &Tx<'_>, expiring: &str) -> Result<(), CoreError> {
-    let (caller, now_ms) = (&tx.caller.user, tx.stamp.now_ms);
+    let caller = &tx.caller.user;
+    let now_ms = tx.stamp.now_ms;
     require_active(tx.view, caller, now_ms)?;
     let keys = user::describe(tx.view, caller.clone(), now_ms)?.access_keys;
     if tx.caller.uses_access_key && !keys.iter().any(|key| key.expires_ms == 0 && key.access_key != expiring) {

@@ -133,16 +133,21 @@ struct Run {
 fn last_runs(row: &KeyRow, encryption: &EncryptionRow, count: usize) -> Result<Vec<Run>, CoreError> {
     let only = encryption.segments.is_empty().then(|| row.object_length());
     let mut lengths = encryption.segments.iter().map(|segment| segment.length).chain(only).rev();
-    let (mut runs, mut run, mut in_blocks, mut in_segments) = (Vec::new(), Run::default(), 0, 0);
+    let mut runs = Vec::new();
+    let mut run = Run::default();
+    let mut in_blocks = 0;
+    let mut in_segments = 0;
     for (_, block) in row.blocks()?.iter().rev() {
         if runs.len() == count {
             break;
         }
-        (run.blocks, in_blocks) = (run.blocks + 1, in_blocks + block.length);
+        run.blocks += 1;
+        in_blocks += block.length;
         while in_segments < in_blocks
             && let Some(length) = lengths.next()
         {
-            (run.segments, run.length) = (run.segments + 1, run.length + length);
+            run.segments += 1;
+            run.length += length;
             in_segments += stored_length(length);
         }
         if in_segments == in_blocks {

@@ -80,7 +80,9 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
 pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, CoreError> {
     let RewriteWork { holder, id: work, generation, replication, blocks, grants } = rewrite;
     let (bucket, object, task) = find_copy(tx.view, &work, tx.expiry_ms)?;
-    let (id, old, view) = (BucketId(bucket.id), &object.row, tx.view);
+    let id = BucketId(bucket.id);
+    let old = &object.row;
+    let view = tx.view;
     let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot commit the copy: {reason}")));
     if old.client_generation() != generation || task.replication != replication {
         return Err(rejected(ErrorCode::KeyChanged, "the object or its target changed while its data was copied"));
@@ -120,7 +122,8 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
 /// and locks do not apply, because the object stays as it was.
 pub(crate) fn restore(tx: &mut Tx<'_>, rewrite: RewriteKey, id: Option<&VersionId>) -> Result<(), CoreError> {
     let RewriteKey { holder, address, key: name, generation, replication, blocks, grants } = rewrite;
-    let (bucket, view) = (tx.bucket(&address)?, tx.view);
+    let bucket = tx.bucket(&address)?;
+    let view = tx.view;
     tx.enforces_quotas = false;
     let current = find_object(view, &bucket, name.as_bytes(), None)?;
     let found = match id {
@@ -132,7 +135,8 @@ pub(crate) fn restore(tx: &mut Tx<'_>, rewrite: RewriteKey, id: Option<&VersionI
     if old.client_generation() != generation || old.replication() != replication || old.is_open() {
         return Err(rejected(ErrorCode::KeyChanged, "it is open, or was changed while its data was copied"));
     }
-    let (id, has_fallback) = (BucketId(bucket.id), claim(tx, holder, replication, &grants, &blocks, old.length)?);
+    let id = BucketId(bucket.id);
+    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.length)?;
     if combined_crc32c(all_blocks(view, id, &old)?.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
         return Err(rejected(ErrorCode::ChecksumMismatch, "the other site's copy has another checksum"));
     }
@@ -163,7 +167,8 @@ fn retire_noncurrent(
 
 /// Gives an object the replication and the storage class of a task that needs no copy. Its usage stays the same.
 pub(in crate::core) fn relabel(tx: &mut Tx<'_>, id: BucketId, object: &Object, task: &Task) -> Result<(), CoreError> {
-    let (name, sequence) = (object.name()?, tx.stamp.sequence);
+    let name = object.name()?;
+    let sequence = tx.stamp.sequence;
     let row = if object.removed == 0 { tx.supersede(id, &name, &object.row)? } else { object.row.clone() };
     let row = KeyRow { has_fallback: false, ..task.label(row, sequence) };
     if object.removed == 0 {
@@ -174,7 +179,8 @@ pub(in crate::core) fn relabel(tx: &mut Tx<'_>, id: BucketId, object: &Object, t
 }
 
 fn response(bucket: &BucketRow, row: &KeyRow) -> Op {
-    let (generation, version) = (row.client_generation(), version::id_string(bucket, row));
+    let generation = row.client_generation();
+    let version = version::id_string(bucket, row);
     Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.modified_ms, replaced: true, version })
 }
 
@@ -219,14 +225,17 @@ fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Blo
     let from =
         UploadId::from_slice(&old.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
     let to = from.moved_by(tx.stamp.sequence);
-    let (view, mut copied) = (tx.view, Vec::new());
+    let view = tx.view;
+    let mut copied = Vec::new();
     for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, from), Bound::Unbounded)? {
         let (row_key, value) = entry?;
         let number = part::split(&row_key)?.2;
         let row: PartRow = decode(part::TABLE, value)?;
-        let (mut count, mut length) = (0, 0);
+        let mut count = 0;
+        let mut length = 0;
         while let Some(block) = blocks.get(count).filter(|_| length < row.length) {
-            (count, length) = (count + 1, length + block.length);
+            count += 1;
+            length += block.length;
         }
         if length != row.length {
             return Err(Error::invalid(format!("part {number} does not end at the end of a block")).into());

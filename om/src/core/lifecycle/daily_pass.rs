@@ -53,7 +53,8 @@ pub(super) fn pending(view: &dyn Read, bucket: &BucketRow, now_ms: u64) -> Resul
     if pass.settings_revision != 0 && !pass.done {
         return Ok(Some(pass));
     }
-    let (day, settings_revision) = (now_ms / DAY_MS, bucket.settings_revision);
+    let day = now_ms / DAY_MS;
+    let settings_revision = bucket.settings_revision;
     let is_current = (pass.day, pass.settings_revision) == (day, settings_revision);
     Ok((!is_current).then(|| PassRow { day, settings_revision, ..PassRow::default() }))
 }
@@ -108,7 +109,9 @@ fn scan_versions(
 ) -> Result<ScanResult, CoreError> {
     let id = BucketId(bucket.id);
     let rules = rules::read(view, id)?;
-    let (mut position, mut due, mut is_next_due) = (pass.clone(), Vec::<KeyAndVersion>::new(), false);
+    let mut position = pass.clone();
+    let mut due = Vec::<KeyAndVersion>::new();
+    let mut is_next_due = false;
     // Number of noncurrent versions of the key that are newer than the next version to scan.
     let mut newer = count_newer(view, bucket, pass)?;
     let mut blocks = 0;
@@ -131,7 +134,8 @@ fn scan_versions(
         if version.is_hidden() {
             continue;
         }
-        let (is_marker, row) = (version.is_marker(), version.into_row());
+        let is_marker = version.is_marker();
+        let row = version.into_row();
         if latest {
             newer = 0;
         }
@@ -163,7 +167,9 @@ fn scan_versions(
         let is_retained = bucket.versioning() == Versioning::Enabled || row.versioned;
         let remains_as_noncurrent = if latest { is_due && !is_marker && is_retained } else { !is_due };
         newer += u32::from(remains_as_noncurrent);
-        (position.name, position.generation, position.modified_ms) = (name, row.generation, row.modified_ms);
+        position.name = name;
+        position.generation = row.generation;
+        position.modified_ms = row.modified_ms;
     }
     Ok(ScanResult { due, pass: position, is_next_due })
 }
@@ -171,7 +177,8 @@ fn scan_versions(
 /// Counts the noncurrent versions of the key at the pass's position, from the newest to the last one scanned. They are
 /// counted again because some may have been deleted since.
 fn count_newer(view: &NamespaceView<'_>, bucket: &BucketRow, pass: &PassRow) -> Result<u32, CoreError> {
-    let (id, name) = (BucketId(bucket.id), &pass.name);
+    let id = BucketId(bucket.id);
+    let name = &pass.name;
     if name.is_empty() || bucket.versioning() == Versioning::Off {
         return Ok(0);
     }
@@ -189,7 +196,8 @@ fn count_newer(view: &NamespaceView<'_>, bucket: &BucketRow, pass: &PassRow) -> 
 
 /// Returns an iterator over the versions after the position `pass`.
 fn resume_scan<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassRow) -> Result<Versions<'a>, CoreError> {
-    let (id, name) = (BucketId(bucket.id), &pass.name);
+    let id = BucketId(bucket.id);
+    let name = &pass.name;
     if name.is_empty() {
         return Versions::from(view, bucket, b"", Bound::Unbounded);
     }

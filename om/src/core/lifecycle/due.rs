@@ -54,7 +54,8 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the transitions that would move an item to a colder class than its own, each with its day.
     fn transitions(&mut self, item: &Item, row: &ItemRow) -> Result<Vec<(u32, &'a Transition)>, CoreError> {
-        let (rules, mut found) = (self.rules, Vec::new());
+        let rules = self.rules;
+        let mut found = Vec::new();
         if !rules.iter().any(Rule::has_transitions) {
             return Ok(found);
         }
@@ -134,7 +135,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn version_due_ms(&self, row_key: &[u8], version: &VersionRow) -> Result<Option<u64>, CoreError> {
-        let (id, name) = (BucketId(self.bucket.id), past::split(row_key)?.0);
+        let id = BucketId(self.bucket.id);
+        let name = past::split(row_key)?.0;
         let Some(row) = &version.row else { return Ok(None) };
         let applies = |rule: &&Rule| (rule.noncurrent_days != 0 || version.is_marker()) && covers(rule, &name, row);
         let rules: Vec<&Rule> = self.rules.iter().filter(applies).collect();
@@ -156,7 +158,8 @@ impl<'a> Evaluator<'a> {
     /// Returns when a row of `version` became noncurrent, and the number of newer noncurrent versions, of which at
     /// least `keep` are counted. Returns `None` if the row is its key's latest version.
     fn noncurrent_age(&self, row_key: &[u8], row: &KeyRow, keep: usize) -> Result<Option<(u64, u32)>, CoreError> {
-        let (id, name) = (BucketId(self.bucket.id), past::split(row_key)?.0);
+        let id = BucketId(self.bucket.id);
+        let name = past::split(row_key)?.0;
         let first = past::prefix(id, &name);
         let rows =
             self.view.scan(version::TABLE, Bound::Included(&first), Bound::Excluded(row_key), Direction::Reverse)?;

@@ -34,10 +34,12 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
     if bucket.lifecycle_revision == 0 {
         return Ok(empty_response());
     }
-    let (view, today) = (tx.view, day_of(tx.expiry_ms));
+    let view = tx.view;
+    let today = day_of(tx.expiry_ms);
     let rules = rules::cached(view, &bucket)?;
     let mut evaluator = Evaluator::new(view, &bucket, &rules);
-    let (mut deletes, mut bytes) = (Deletes::default(), 0);
+    let mut deletes = Deletes::default();
+    let mut bytes = 0;
     for entry in entries {
         if bytes > ROW_BYTES_MAX {
             break;
@@ -63,7 +65,8 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
             ItemRow::Key(_) if bucket.is_read_only() => true,
             ItemRow::Key(_) => evaluator.path(key::split(&item.row_key)?.1)?.is_none_or(|path| deletes.add(path, None)),
             ItemRow::Version(version) => {
-                let (name, row) = (past::split(&item.row_key)?.0, version.into_row());
+                let name = past::split(&item.row_key)?.0;
+                let row = version.into_row();
                 is_unsent(view, &bucket, &name, &row)? || deletes.add(name, Some(VersionId::of(&row)))
             }
             ItemRow::Upload(_) => {

@@ -164,7 +164,8 @@ fn affected_versions(view: &dyn Read, bucket: BucketId, name: &[u8], rules: &[Ru
         positions = positions.into_iter().map(|position| position + 1).chain([0]).collect();
     }
     let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, name), Bound::Unbounded)?;
-    let (mut items, mut visible) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut visible = 0;
     // A hidden version counts all newer ones, and any other only those that are not hidden.
     for (position, row) in rows.enumerate() {
         let (row_key, value) = row?;

@@ -70,7 +70,8 @@ fn check_completeness(view: &dyn Read, violations: &mut Vec<String>) -> Result<(
             for row in view.scan_prefix(kind.table(), &bucket.id.to_be_bytes(), Bound::Unbounded)? {
                 let (row_key, value) = row?;
                 let is_reachable = kind != Kind::Key || evaluator.path(&row_key[8..])?.is_some();
-                let (item, row) = (Item { kind, row_key }, ItemRow::decode(kind, value)?);
+                let item = Item { kind, row_key };
+                let row = ItemRow::decode(kind, value)?;
                 let has_entry = view.get(expiry::TABLE, &item.entry_key(row.expiry_day()))?.is_some();
                 if is_reachable && !has_entry && evaluator.due_day(&item, &row)?.is_some() {
                     violations.push(format!("{item:?} will expire, but has no entry"));

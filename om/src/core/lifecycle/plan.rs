@@ -103,7 +103,8 @@ fn plan_expiry(
         due = due_entries(view, bucket, &[], now_ms, limit)?;
     }
     cursor.clear();
-    let (mut batches, mut weight) = (Vec::<Vec<Bytes>>::new(), limits.entries);
+    let mut batches = Vec::<Vec<Bytes>>::new();
+    let mut weight = limits.entries;
     for entry in due {
         if weight >= limits.entries {
             if batches.len() == limits.commands {

@@ -44,7 +44,8 @@ pub(crate) fn read(view: &dyn Read, bucket: BucketId) -> Result<Vec<Rule>, CoreE
 
 /// Like [`read`], for a bucket that has an expiry index. Uses the view's cache, because every write needs the rules.
 pub(super) fn cached(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<Arc<[Rule]>, CoreError> {
-    let (id, cache) = (BucketId(bucket.id), view.cache().map(|cache| cache.rules()));
+    let id = BucketId(bucket.id);
+    let cache = view.cache().map(|cache| cache.rules());
     let key = (id, bucket.lifecycle_revision);
     if let Some(rules) = cache.and_then(|cache| cache.0.lock().rules.get(&key).cloned()) {
         return Ok(rules);

@@ -157,7 +157,8 @@ impl<'a> Scanner<'a> {
 
     /// Continues the scans of the directories from the ID `from` on.
     pub fn plan(&mut self, from: DirectoryId) -> Result<Vec<ScanStep>, CoreError> {
-        let (id, view) = (BucketId(self.bucket.id), self.view);
+        let id = BucketId(self.bucket.id);
+        let view = self.view;
         let from = expiry::scan_key(id, from);
         let mut steps = Vec::new();
         for scan in view.scan_prefix(expiry::TABLE, &expiry::scan_prefix(id), Bound::Included(&from))? {
@@ -218,7 +219,9 @@ impl<'a> Scanner<'a> {
 
     /// Returns disjoint prefixes of the row keys that a rule may cover, in the order in which they are scanned.
     fn row_prefixes(&mut self, kind: Kind, directory: DirectoryId) -> Result<Vec<Vec<u8>>, CoreError> {
-        let (id, rules, layout) = (BucketId(self.bucket.id), self.rules, self.bucket.layout());
+        let id = BucketId(self.bucket.id);
+        let rules = self.rules;
+        let layout = self.bucket.layout();
         let Some(path) = self.evaluator.directory_path(directory)? else { return Ok(Vec::new()) };
         let applies =
             |rule: &&Rule| if kind == Kind::Upload { rule.abort_days != 0 } else { rules::acts_on_objects(rule) };
@@ -245,7 +248,8 @@ impl<'a> Scanner<'a> {
 /// Returns the rows under `prefix` that follow `cursor`. Versions are scanned in reverse, so that the oldest version of
 /// a key gets its entry, and expires, first.
 fn rows_after<'v>(view: &'v dyn Read, kind: Kind, prefix: &[u8], cursor: &[u8]) -> Result<Rows<'v>, CoreError> {
-    let (table, is_within) = (kind.table(), cursor.starts_with(prefix));
+    let table = kind.table();
+    let is_within = cursor.starts_with(prefix);
     let is_passed = !cursor.is_empty() && !is_within && (cursor > prefix) != (kind == Kind::Version);
     if is_passed {
         return Ok(Box::new(std::iter::empty()));

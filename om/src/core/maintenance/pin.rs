@@ -74,7 +74,8 @@ fn pin(tx: &mut Tx<'_>, name: &str, ttl_ms: u64) -> Result<(), CoreError> {
         return Err(Error::new(ErrorCode::LimitExceeded, text).into());
     }
     // The date is never too early and the expiry time never too late, so a wrong clock cannot shorten the pin.
-    let (from_sequence, created_ms) = (tx.stamp.sequence, tx.stamp.now_ms);
+    let from_sequence = tx.stamp.sequence;
+    let created_ms = tx.stamp.now_ms;
     let row = HoldRow { from_sequence, created_ms, expires_ms: created_ms.saturating_add(ttl_ms) };
     hold::put(&mut tx.batch, name, &row);
     if tx.has(Feature::PinWindows) {
@@ -114,7 +115,8 @@ fn remove(tx: &mut Tx<'_>, is_selected: impl Fn(&str, &HoldRow) -> bool) -> Resu
 fn release(tx: &mut Tx<'_>, limit: usize) -> Result<(), CoreError> {
     let Some((owner, mut share)) = pinned::first_ended(tx.view)? else { return Ok(()) };
     let (rows, mut has_more) = next_rows(tx.view, pinned::TABLE, &owner.to_be_bytes(), &share.cursor, limit)?;
-    let (mut groups, mut span_count) = (Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut span_count = 0;
     for (key, value) in rows {
         if span_count > FREED_MAX {
             has_more = true;

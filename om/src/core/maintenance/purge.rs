@@ -27,14 +27,18 @@ pub(crate) fn remove_purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<
 
 /// Takes `blocks`, which are sorted, out of the rows `from..=through` of `deleted` and queues them again.
 pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, CoreError> {
-    let (from, through) = (deleted::key(from), deleted::key(through));
-    let (view, forward) = (tx.view, ozone_kvstore::Direction::Forward);
+    let from = deleted::key(from);
+    let through = deleted::key(through);
+    let view = tx.view;
+    let forward = ozone_kvstore::Direction::Forward;
     for entry in view.scan(deleted::TABLE, Bound::Included(&from[..]), Bound::Included(&through[..]), forward)? {
         let (key, value) = entry?;
         let row: DeletedRow = decode(deleted::TABLE, value)?;
-        let (mut kept, mut deferred) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut deferred = Vec::new();
         for span in row.ranges {
-            let (mut next, end) = (span.first, span.first + span.count());
+            let mut next = span.first;
+            let end = span.first + span.count();
             let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
             for &block in within.take_while(|block| **block < end) {
                 kept.extend(span_of(next, block));

@@ -85,15 +85,16 @@ fn restart_pin(row: HoldRow, now_ms: u64) -> Option<Bytes> {
 
 /// Returns an access key whose creation and last use are not in the future, if either was.
 fn redate_key(row: SecretRow, now_ms: u64) -> Option<Bytes> {
-    let (created_ms, last_used_ms) = (row.created_ms.min(now_ms), row.last_used_ms.min(now_ms));
+    let created_ms = row.created_ms.min(now_ms);
+    let last_used_ms = row.last_used_ms.min(now_ms);
     let is_future = row.created_ms.max(row.last_used_ms) > now_ms.saturating_add(SLACK_MS);
     is_future.then(|| encode(&SecretRow { created_ms, last_used_ms, ..row }))
 }
 
 /// Returns the repaired form of a row, if it needs repair.
 fn repaired(table: Table, key: &[u8], value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Result<Option<Bytes>> {
-    let (freed_ms, granted_ms) =
-        (now_ms.saturating_add(lifetimes.read_token_ms), now_ms.saturating_add(lifetimes.grant_ms));
+    let freed_ms = now_ms.saturating_add(lifetimes.read_token_ms);
+    let granted_ms = now_ms.saturating_add(lifetimes.grant_ms);
     match table {
         deleted::DIRECTORIES => clamp(table, value, freed_ms, |row: &mut DeletedDirectoryRow| &mut row.not_before_ms),
         deleted::PARTS => clamp(table, value, freed_ms, |row: &mut DeletedPartsRow| &mut row.not_before_ms),
@@ -121,7 +122,8 @@ pub(crate) fn plan(
     now_ms: u64,
     lifetimes: Lifetimes,
 ) -> Result<(TimeRepair, Option<Bytes>)> {
-    let (mut repair, mut bytes) = (TimeRepair { table, keys: Vec::new(), lifetimes }, 0);
+    let mut repair = TimeRepair { table, keys: Vec::new(), lifetimes };
+    let mut bytes = 0;
     for (index, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
         let (key, value) = entry?;
         if let Some(row) = repaired(table, &key, value, now_ms, lifetimes)? {

@@ -49,11 +49,9 @@ impl Test {
     }
 
     fn snapshot(&mut self) {
-        let (path, name, by) = (
-            self.any_address(),
-            format!("snap{}", self.random_below(4)),
-            Caller { user: "o".into(), admin: true, ..Caller::default() },
-        );
+        let path = self.any_address();
+        let name = format!("snap{}", self.random_below(4));
+        let by = Caller { user: "o".into(), admin: true, ..Caller::default() };
         let exists = self.model.snapshots.contains_key(&(path.clone(), name.clone()));
         if self.one_in(2) {
             let expected = self.not_found_error(&path).or_else(|| (!exists).then_some(ErrorCode::SnapshotNotFound));
@@ -108,7 +106,8 @@ impl Test {
 
     fn create_bucket(&mut self) {
         let path = self.any_address();
-        let (create_volume, always_inline) = (self.one_in(2), self.one_in(2));
+        let create_volume = self.one_in(2);
+        let always_inline = self.one_in(2);
         let expected = match self.not_found_error(&path) {
             Some(ErrorCode::VolumeNotFound) if !create_volume => Some(ErrorCode::VolumeNotFound),
             Some(_) => None,
@@ -154,8 +153,9 @@ impl Test {
 
     fn acquire(&mut self) {
         let holder = self.random_below(2);
-        let (container, first, count) =
-            (self.next_container, self.random_below(5) as u32, 1 + self.random_below(130) as u32);
+        let container = self.next_container;
+        let first = self.random_below(5) as u32;
+        let count = 1 + self.random_below(130) as u32;
         self.next_container += 1;
         let outcome = self.run(Command::AcquireGrant(AcquireGrant {
             holder: client(holder),
@@ -217,7 +217,9 @@ impl Test {
     }
 
     fn commit_blocks(&mut self) {
-        let (path, key, writer) = (self.any_address(), self.any_key(), self.random_below(2));
+        let path = self.any_address();
+        let key = self.any_key();
+        let writer = self.random_below(2);
         let lengths: Vec<u64> = (0..self.random_below(4)).map(|_| 1 + self.rng.below(BLOCK_MAX)).collect();
         let length = lengths.iter().sum();
         let conditions = self.any_conditions();
@@ -250,7 +252,8 @@ impl Test {
     }
 
     fn commit_inline(&mut self) {
-        let (path, key) = (self.any_address(), self.any_key());
+        let path = self.any_address();
+        let key = self.any_key();
         let bytes = Bytes::from(vec![9; self.random_below(3) * 3000]);
         let conditions = self.any_conditions();
         let members = 1 + self.random_below(2) as u32;
@@ -282,8 +285,10 @@ impl Test {
     }
 
     fn delete(&mut self) {
-        let (path, key, conditions, must_exist) =
-            (self.any_address(), self.any_key(), self.any_conditions(), self.one_in(2));
+        let path = self.any_address();
+        let key = self.any_key();
+        let conditions = self.any_conditions();
+        let must_exist = self.one_in(2);
         let existing = self.model.buckets.get(&path).and_then(|bucket| bucket.keys.get(&key));
         let expected = self
             .not_found_error(&path)
@@ -322,7 +327,8 @@ impl Test {
     }
 
     fn initiate(&mut self) {
-        let (path, key) = (self.any_address(), self.any_key());
+        let path = self.any_address();
+        let key = self.any_key();
         let expected = self.not_found_error(&path);
         let outcome = self.run(Command::InitiateUpload(InitiateUpload {
             address: address(&path),
@@ -342,7 +348,8 @@ impl Test {
 
     fn commit_part(&mut self) {
         let Some((path, key, id)) = self.any_upload() else { return };
-        let (writer, part) = (self.random_below(2), 1 + self.random_below(4) as u16);
+        let writer = self.random_below(2);
+        let part = 1 + self.random_below(4) as u16;
         let length = if self.one_in(6) { 10 } else { PART_LENGTH_MIN };
         let (blocks, grants, block_error) = self.any_blocks(writer, &[length]);
         let exists = self.model.buckets.get(&path).is_some_and(|bucket| bucket.uploads.contains_key(&id));
@@ -501,7 +508,8 @@ impl Test {
             }
             return;
         }
-        let (create, new_secret) = (self.one_in(2), format!("{:016x}", self.rng.next_u64()));
+        let create = self.one_in(2);
+        let new_secret = format!("{:016x}", self.rng.next_u64());
         let expected = (existing.is_none() && !create).then_some(ErrorCode::SecretNotFound);
         let outcome =
             self.run(Command::GetSecret { user: user.clone(), create, new_secret: new_secret.as_str().into() });

@@ -103,7 +103,8 @@ pub(crate) fn seek(view: &dyn Read, bucket: BucketId, upload: UploadId, key: Run
 /// together with it.
 #[cfg(any(test, feature = "test-util"))]
 pub(in crate::core) fn check(view: &dyn Read) -> Result<Vec<String>> {
-    let (mut violations, mut uploads) = (Vec::new(), std::collections::BTreeSet::new());
+    let mut violations = Vec::new();
+    let mut uploads = std::collections::BTreeSet::new();
     // The parts of a deleted key are freed in order, which shifts the remaining ones.
     let mut deleted = std::collections::BTreeSet::new();
     for entry in view.scan_prefix(crate::tables::deleted::PARTS, b"", Bound::Unbounded)? {

@@ -164,7 +164,8 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, Some(initiator)), None)?;
     let row = KeyRow { assigned_id: is_available.then_some(id), checksum: key_checksum, attributes, owner, ..data };
     let row = tx.as_replica(&bucket_row, &complete.key, complete.conditions.replica.as_deref(), row)?;
-    let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
+    let length = row.object_length();
+    let etag = (row.etag_md5.clone(), row.etag_parts);
     let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
     tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
@@ -184,7 +185,8 @@ pub(in crate::core) fn assemble(
     upload: UploadRow,
     Parts { used, unused }: Parts,
 ) -> Result<KeyRow, CoreError> {
-    let (bucket, chosen) = (BucketId(bucket_row.id), upload.replication());
+    let bucket = BucketId(bucket_row.id);
+    let chosen = upload.replication();
     let replication = chosen.unwrap_or_else(|| bucket_row.initial_replication());
     let numbered = used.iter().map(|(number, part)| (*number, part));
     tx.index_parts((bucket, id), tx.stamp.sequence, PartStart::default(), numbered);
@@ -196,7 +198,8 @@ pub(in crate::core) fn assemble(
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
     used.iter().chain(&unused).for_each(|(_, part)| usage.subtract_part(chosen, part.length));
-    let (parts, mut meta) = (|| used.iter().map(|(_, part)| part), upload.meta);
+    let parts = || used.iter().map(|(_, part)| part);
+    let mut meta = upload.meta;
     if let Some(encryption) = meta.as_mut().and_then(|meta| meta.encryption.as_mut()) {
         encryption.overhead = parts().map(|part| part.overhead).sum();
     }
@@ -256,7 +259,8 @@ pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: Uploa
     let bucket_row = tx.bucket(address)?;
     let bucket = BucketId(bucket_row.id);
     let upload = upload::get(tx.view, bucket, key.as_bytes(), id)?.ok_or_else(|| upload_not_found(id))?;
-    let (replication, mut has_parts) = (upload.replication(), false);
+    let replication = upload.replication();
+    let mut has_parts = false;
     for entry in tx.view.scan_prefix(part::TABLE, &part::prefix(bucket, id), Bound::Unbounded)? {
         let row: PartRow = decode(part::TABLE, entry?.1)?;
         tx.usage(bucket, DirectoryId::ROOT)?.subtract_part(replication, row.length);
@@ -293,7 +297,8 @@ fn select_parts(
         CoreError::Rejected(Error::new(ErrorCode::InvalidPart, format!("part {number} {reason}")))
     };
     let mut requested = complete.parts.iter().peekable();
-    let (mut parts, mut unused) = (Vec::with_capacity(complete.parts.len()), Vec::new());
+    let mut parts = Vec::with_capacity(complete.parts.len());
+    let mut unused = Vec::new();
     for entry in tx.view.scan_prefix(part::TABLE, &part::prefix(bucket, complete.upload), Bound::Unbounded)? {
         let (key, value) = entry?;
         let number = part::split(&key)?.2;

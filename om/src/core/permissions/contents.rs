@@ -48,7 +48,9 @@ impl Tx<'_> {
         top: &KeyRow,
         destination: Destination<'_>,
     ) -> Result<(), CoreError> {
-        let (view, is_directory, is_allowed) = (self.view, top.is_subdirectory(), self.caller.is_allowed_by_policy());
+        let view = self.view;
+        let is_directory = top.is_subdirectory();
+        let is_allowed = self.caller.is_allowed_by_policy();
         let has_acls = self.settings.enforces_acls(&self.caller);
         // Policies that allow a rename also allow reading its source.
         if self.caller.admin || !has_acls || is_allowed && destination != Destination::Trash {
@@ -109,7 +111,8 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        let (has_prefixes, is_rename) = (bucket.prefix_acl_count != 0, matches!(destination, Destination::Path(_)));
+        let has_prefixes = bucket.prefix_acl_count != 0;
+        let is_rename = matches!(destination, Destination::Path(_));
         // The operation checked the new name only as the request spelled it, with or without its trailing slash.
         if let Some(to) = to.as_deref().filter(|_| has_prefixes && is_rename) {
             for name in [to, &to[..to.len() - 1]] {

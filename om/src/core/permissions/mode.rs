@@ -31,7 +31,8 @@ pub(super) struct Inode<'a> {
 
 impl<'a> Inode<'a> {
     pub fn new(owner: &'a str, row: &'a KeyRow) -> Self {
-        let (attributes, is_directory) = (row.attributes.as_ref(), row.is_directory());
+        let attributes = row.attributes.as_ref();
+        let is_directory = row.is_directory();
         let acl = attributes.and_then(|row| row.extended.iter().find(|attribute| attribute.name == POSIX_ACL));
         let default_mode = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
         Self {
@@ -63,7 +64,8 @@ impl<'a> Inode<'a> {
         let is_member = |group: &[u8]| str::from_utf8(group).is_ok_and(|group| caller.is_in(group));
         // With access entries, these bits are the mask, and the owning group has its own entry.
         let group_bits = self.mode >> 3;
-        let (mut has_entries, mut groups_allow) = (false, None);
+        let mut has_entries = false;
+        let mut groups_allow = None;
         for (kind, name, bits) in access_entries(self.acl) {
             has_entries = true;
             match kind {
@@ -85,7 +87,9 @@ impl<'a> Inode<'a> {
 fn access_entries(acl: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], u32)> {
     acl.split(|byte| *byte == b',').filter_map(|entry| {
         let mut fields = entry.split(|byte| *byte == b':');
-        let (kind, name, letters) = (fields.next()?, fields.next()?, fields.next()?);
+        let kind = fields.next()?;
+        let name = fields.next()?;
+        let letters = fields.next()?;
         let bits = [(b'r', READ), (b'w', WRITE), (b'x', EXECUTE)].into_iter();
         let bits = bits.filter(|(letter, _)| letters.contains(letter)).map(|(_, bit)| bit).sum::<u32>();
         (kind != b"default").then_some((kind, name, bits))

@@ -210,7 +210,8 @@ impl Permissions<'_> {
         operation: &Operation,
         extent: Extent,
     ) -> Result<(), CoreError> {
-        let (user, here) = (&self.caller.user, || resolved.display_entry());
+        let user = &self.caller.user;
+        let here = || resolved.display_entry();
         match (operation, &resolved.entry) {
             // Without a grant, the objects of a private bucket are as hidden as in any other bucket.
             (Operation::Stat, Some(row)) if self.is_private && !row.has_mode() => self.require(row, READ, here),
@@ -272,7 +273,9 @@ impl Permissions<'_> {
     }
 
     fn denial(&self, row: &KeyRow, wanted: u32, path: &str) -> CoreError {
-        let (user, access, inode) = (&self.caller.user, access_name(wanted), self.inode(row));
+        let user = &self.caller.user;
+        let access = access_name(wanted);
+        let inode = self.inode(row);
         let hint = match inode.allows(self.caller, false, wanted) {
             true if self.is_outsider => " (the permissions of others do not apply outside the user's tenant)",
             true => " (the bucket is private until its owner sets the mode of its root)",
@@ -285,7 +288,8 @@ impl Permissions<'_> {
         if self.inode(row).is_owned_by(self.caller) {
             return Ok(());
         }
-        let (user, path) = (&self.caller.user, resolved.display_entry());
+        let user = &self.caller.user;
+        let path = resolved.display_entry();
         Err(denied(format!("Permission denied. user={user} is not the owner of inode={path}")))
     }
 
@@ -317,13 +321,15 @@ impl Permissions<'_> {
         entry: &KeyRow,
         paths: impl FnOnce() -> (String, String),
     ) -> Result<(), CoreError> {
-        let (directory, inode) = (self.inode(parent), self.inode(entry));
+        let directory = self.inode(parent);
+        let inode = self.inode(entry);
         let owns_entry = inode.is_owned_by(self.caller);
         if self.is_covered_by_grant(parent) && (owns_entry || !entry.has_mode()) {
             return Ok(());
         }
         if directory.is_sticky() && !owns_entry && !directory.is_owned_by(self.caller) {
-            let (user, (parent, path)) = (&self.caller.user, paths());
+            let user = &self.caller.user;
+            let (parent, path) = paths();
             return Err(denied(format!(
                 "Permission denied by sticky bit: user={user}, path=\"{path}\":{inode}, parent=\"{parent}\":{directory}"
             )));

@@ -134,7 +134,8 @@ fn read_parts(
         PartSelector::Bytes(range) => index::seek(view, bucket, upload, RunKey::Offset(range.start))?,
         PartSelector::Numbers { first, .. } => index::seek(view, bucket, upload, RunKey::Number(*first))?,
     };
-    let (from, mut parts) = (part::key(bucket, upload, start.number), Vec::new());
+    let from = part::key(bucket, upload, start.number);
+    let mut parts = Vec::new();
     for (read, entry) in
         view.scan_prefix(part::TABLE, &part::prefix(bucket, upload), Bound::Included(&from))?.enumerate()
     {
@@ -142,7 +143,8 @@ fn read_parts(
             return Ok(None);
         }
         let (row_key, value) = entry?;
-        let (placed, part) = (PartStart { number: part::split(&row_key)?.2, ..start }, decode(part::TABLE, value)?);
+        let placed = PartStart { number: part::split(&row_key)?.2, ..start };
+        let part = decode(part::TABLE, value)?;
         start.advance(&part);
         if start.stored_offset > parts_length {
             start = placed;
@@ -198,7 +200,8 @@ fn blocks(
 /// Returns the segments that overlap `listed`. If the row lists none, each part or else the whole object is one.
 fn segments(row: &KeyRow, encryption: &EncryptionRow, parts: &[PlacedPart], listed: &Range<u64>) -> Vec<om::Segment> {
     let segment = |length, salt: &bytes::Bytes| om::Segment { length, salt: salt.clone(), ..Default::default() };
-    let (mut found, mut first) = (Vec::new(), PartStart::default());
+    let mut found = Vec::new();
+    let mut first = PartStart::default();
     if !encryption.segments.is_empty() {
         let mut offset = 0;
         for stored in &encryption.segments {
@@ -217,7 +220,8 @@ fn segments(row: &KeyRow, encryption: &EncryptionRow, parts: &[PlacedPart], list
         found.push(segment(row.object_length(), &encryption.salt));
     }
     if let Some(segment) = found.first_mut() {
-        (segment.offset, segment.stored_offset) = (first.offset, first.stored_offset);
+        segment.offset = first.offset;
+        segment.stored_offset = first.stored_offset;
     }
     found
 }

@@ -164,7 +164,8 @@ pub(crate) fn keys(
     };
     // In a snapshot, the scan uses the paths of that time, and results are mapped back to the requested
     // `.snapshot/NAME/` path.
-    let (snapshot_path, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
+    let snapshot_path = prefix.slice(..prefix.len() - rest_length);
+    let root = &path[..path.len() - rest_length];
     if !root.is_empty() && !root.ends_with(b"/") {
         // Without a trailing slash, the prefix would also match the directory's siblings, which are not in its
         // snapshot.
@@ -178,7 +179,8 @@ pub(crate) fn keys(
         None if start_after < &snapshot_path => Vec::new(),
         None => return Ok(om::KeyList::default()),
     };
-    let (prefix, marker) = (&path[..], &marker[..]);
+    let prefix = &path[..];
+    let marker = &marker[..];
     let common_prefix_end = common_prefix(marker, prefix, delimiter).map(prefix_end);
     let from = match &common_prefix_end {
         Some(None) => return Ok(om::KeyList::default()),

@@ -119,7 +119,8 @@ pub(crate) fn info_bucket(
     members: u32,
 ) -> Result<om::BucketInfo, CoreError> {
     let row = find_bucket_or_link(view, address)?;
-    let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
+    let volume = address.volume.as_str();
+    let name = address.bucket.as_str();
     let to_info = |row: &BucketRow| {
         let usage = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
         let info = bucket_info(volume, name, row, &usage, inline_max(inline_setting, row, members));
@@ -192,7 +193,8 @@ pub(crate) fn find_key(
     selector: KeySelector,
 ) -> Result<FoundKey, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let (content, mut in_snapshot) = (selector.content, false);
+    let content = selector.content;
+    let mut in_snapshot = false;
     let changed = || {
         let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
         CoreError::Rejected(Error::new(ErrorCode::KeyChanged, message))

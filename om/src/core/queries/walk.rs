@@ -41,7 +41,8 @@ impl<'a> Walk<'a> {
         from: Bound<&[u8]>,
         as_of: AsOf,
     ) -> Result<Self, CoreError> {
-        let (id, is_tree) = (BucketId(bucket.id), bucket.layout() == Layout::FileSystemOptimized);
+        let id = BucketId(bucket.id);
+        let is_tree = bucket.layout() == Layout::FileSystemOptimized;
         let mut walk = Self { view, bucket: id, is_tree, as_of, levels: Vec::new(), within: Vec::new() };
         if !is_tree {
             let from = from.map(<[u8]>::to_vec);
@@ -53,7 +54,8 @@ impl<'a> Walk<'a> {
             Bound::Excluded(path) => (path, false),
             Bound::Unbounded => (&b""[..], true),
         };
-        let (mut directory, mut offset) = (DirectoryId::ROOT, 0);
+        let mut directory = DirectoryId::ROOT;
+        let mut offset = 0;
         loop {
             let (parent_path, rest) = path.split_at(offset);
             let slash = rest.iter().position(|byte| *byte == b'/');

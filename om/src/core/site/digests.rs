@@ -92,9 +92,10 @@ pub(crate) fn read(
         return read_tree(view, site, request);
     }
     let mut versions = Versions::from(view, &site.bucket, b"", Bound::Excluded(&request.after))?;
-    let (mut page, mut open) =
-        (om::DigestPage { is_replica: site.role.is_replica, ..Default::default() }, None::<History>);
-    let (mut count, mut bytes) = (0, 0);
+    let mut page = om::DigestPage { is_replica: site.role.is_replica, ..Default::default() };
+    let mut open = None::<History>;
+    let mut count = 0;
+    let mut bytes = 0;
     while let Some((name, version, _)) = versions.next()? {
         if let Some(history) = open.take_if(|history| history.key != name) {
             let last = history.key.clone();
@@ -107,7 +108,8 @@ pub(crate) fn read(
         count = count.saturating_add(1);
         let skips_markers = rules.and_then(|rules| rules.rule_for(&name)).is_some_and(|rule| rule.skips_markers);
         let new = || History { key: name, current: None, versions: Hash::new(), metadata: Hash::new() };
-        let (history, is_marker) = (open.get_or_insert_with(new), version.is_marker());
+        let history = open.get_or_insert_with(new);
+        let is_marker = version.is_marker();
         if !(version.is_hidden() || is_marker && skips_markers) {
             history.add(&version.into_row(), is_marker, request);
         }
@@ -121,7 +123,8 @@ fn read_tree(view: &NamespaceView<'_>, site: &Site, request: &om::ReadDigests) -
     let om::MirrorPage { entries, next, .. } = pages::read(view, site, &round, None, request.after.clone())?;
     let digest = |entry: om::MirrorEntry| {
         let current = Hash::new().number(entry.length).number(entry.modified_ms).value();
-        let (mut metadata, attributes) = (Hash::new(), entry.attributes.unwrap_or_default());
+        let mut metadata = Hash::new();
+        let attributes = entry.attributes.unwrap_or_default();
         metadata.bytes(&entry.owner).bytes(&attributes.group).bytes(entry.acl.join(","));
         metadata.number(attributes.mode.map_or(u64::MAX, u64::from));
         for (name, value) in BTreeMap::from_iter(attributes.extended) {
@@ -140,7 +143,8 @@ pub(crate) fn objects(
 ) -> Result<Vec<om::SiteObject>, CoreError> {
     let mut objects = Vec::new();
     let mut add = |key: &Bytes, version: String, row: &KeyRow| {
-        let (length, modified_ms) = (row.object_length(), row.modified_ms);
+        let length = row.object_length();
+        let modified_ms = row.modified_ms;
         let object = om::SiteObject { key: key.clone(), version, copy: key.clone(), length, modified_ms };
         objects.extend((length != 0).then_some(object));
     };
@@ -171,9 +175,11 @@ pub(crate) fn originals(
     key: &Bytes,
 ) -> Result<Vec<Original>, CoreError> {
     let skips_markers = rules.rule_for(key).is_some_and(|rule| rule.skips_markers);
-    let (mut versions, mut found) = (Versions::from(view, &site.bucket, key, Bound::Included(key))?, Vec::new());
+    let mut versions = Versions::from(view, &site.bucket, key, Bound::Included(key))?;
+    let mut found = Vec::new();
     while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
-        let (is_marker, row) = (version.is_marker(), version.into_row());
+        let is_marker = version.is_marker();
+        let row = version.into_row();
         if !(row.is_hidden() || is_marker && skips_markers) {
             found.push(Original { id: VersionId::of(&row).to_string(), modified_ms: row.modified_ms, is_marker });
         }
@@ -220,7 +226,8 @@ pub(crate) fn compare(own: &om::DigestPage, other: &om::DigestPage, after: &[u8]
         digest.key[..] > *after && (next.is_empty() || digest.key <= next) && rules.rule_for(&digest.key).is_some()
     };
     let mut copies: BTreeMap<_, _> = other.keys.iter().filter(is_covered).map(|copy| (&copy.key, copy)).collect();
-    let (mut differences, mut equal) = (BTreeMap::new(), Vec::new());
+    let mut differences = BTreeMap::new();
+    let mut equal = Vec::new();
     for original in own.keys.iter().filter(is_covered) {
         let difference = match copies.remove(&original.key) {
             None => Difference::Missing,

@@ -24,7 +24,8 @@ pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), 
         let text = format!("the bucket's remaining copies need the name `/{LEFTOVERS}`, which a user's volume has");
         return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
     }
-    let (id, from) = (site.id, site.address.clone());
+    let id = site.id;
+    let from = site.address.clone();
     let admin = Caller { admin: true, ..Caller::default() };
     for found in setting::all(tx.view, id)? {
         setting::put(tx, &from, &admin, found.kind(), None)?;

@@ -96,7 +96,8 @@ impl Page<'_> {
 
     /// Adds the paths after `cursor`, and returns the next cursor.
     fn add_tree(&mut self, cursor: &[u8]) -> Result<Bytes, CoreError> {
-        let (bucket, as_of) = (&self.site.bucket, Some(self.interval.to));
+        let bucket = &self.site.bucket;
+        let as_of = Some(self.interval.to);
         let mut walk = Walk::from(self.view, bucket, Bound::Excluded(cursor), as_of)?;
         while let Some((path, _)) = walk.next()? {
             let found = find(self.view, bucket, &path, as_of)?;
@@ -124,7 +125,8 @@ impl Page<'_> {
 
     /// A name in a directory that the snapshot lacks adds nothing, because that directory's own name covers it.
     fn add_with_ancestors(&mut self, name: Bytes) -> Result<(), CoreError> {
-        let (Interval { bucket, to, .. }, mut next) = (self.interval, Some(name));
+        let Interval { bucket, to, .. } = self.interval;
+        let mut next = Some(name);
         while let Some(name) = next.filter(|name| self.names.insert(name.clone()))
             && let Some(path) = self.path_at(&name, to)?
         {

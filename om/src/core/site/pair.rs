@@ -186,7 +186,8 @@ fn misfit(site: &Site, found: &om::PairState) -> Option<&'static str> {
 /// Returns why the destination does not take `own` as its source, if it has another partner.
 pub(crate) fn taken(own: &om::SitePartner, found: &om::PairState) -> Option<String> {
     let other = found.partner.as_ref().filter(|partner| !partner.is_same(own) && !found.accepts_any)?;
-    let (path, cluster) = (other.path(), &other.cluster);
+    let path = other.path();
+    let cluster = &other.cluster;
     Some(format!(
         "it is paired with {path} of cluster {cluster}; `ozone site demote --force` there accepts this bucket instead"
     ))
@@ -261,7 +262,8 @@ pub(crate) fn plan(
     now_ms: u64,
 ) -> Result<Plan, CoreError> {
     let scan = required_scan(view, site, &own, found, is_replica)?;
-    let (old, rules) = (site.state.pair.clone().unwrap_or_default(), site.rules(view)?);
+    let old = site.state.pair.clone().unwrap_or_default();
+    let rules = site.rules(view)?;
     // No step of a scan precedes the first check of its revision.
     let begins_comparison = site.state.scan_compares && site.state.scan_cursor.as_ref().is_some_and(|it| it.is_empty());
     let copies_compared =
@@ -326,7 +328,8 @@ pub(super) fn update(tx: &mut Tx<'_>, site: &mut Site, request: &om::UpdatePair)
     let received = same.filter(|old| !old.is_source);
     let copies_changed = received.as_ref().map_or(0, |old| old.copies_changed);
     if copies_changed > progress.copies_compared {
-        (progress.complete_ms, progress.is_final) = (0, false);
+        progress.complete_ms = 0;
+        progress.is_final = false;
     }
     let since_ms = received.filter(|old| old.progress.complete_ms == 0).map_or(tx.stamp.now_ms, |old| old.since_ms);
     let partner = om::SitePartner { bucket, ..source };
@@ -381,7 +384,8 @@ pub(super) fn note_changed_copy(tx: &mut Tx<'_>, id: BucketId) -> Result<(), Cor
     if std::mem::take(&mut pair.progress.complete_ms) != 0 {
         pair.since_ms = tx.stamp.now_ms;
     }
-    (pair.copies_changed, pair.progress.is_final) = (tx.stamp.sequence, false);
+    pair.copies_changed = tx.stamp.sequence;
+    pair.progress.is_final = false;
     tx.batch.put(site::TABLE, site::key(id), encode(&state));
     Ok(())
 }

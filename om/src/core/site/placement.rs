@@ -113,7 +113,8 @@ pub(crate) fn plan(
     wanted: &Wanted,
     has_data: bool,
 ) -> Result<Step, CoreError> {
-    let (incoming, bucket) = (rounds::incoming(site, attempt)?, &site.bucket);
+    let incoming = rounds::incoming(site, attempt)?;
+    let bucket = &site.bucket;
     if incoming.is_complete {
         return Ok(Step::Done);
     } else if wanted.path.is_empty() {
@@ -163,7 +164,8 @@ pub(super) fn step(
     wanted: &Wanted,
     data: Option<Content>,
 ) -> Result<(), CoreError> {
-    let (id, bucket) = (site.id, tx.bucket(&site.address)?);
+    let id = site.id;
+    let bucket = tx.bucket(&site.address)?;
     tx.enforces_quotas = false;
     match plan(tx.view, site, attempt, wanted, data.is_some())? {
         Step::Done | Step::NeedsData => Ok(()),
@@ -258,7 +260,8 @@ pub(super) fn delete_displaced(tx: &mut Tx<'_>, site: &Site) -> Result<(), CoreE
 
 /// Returns the first paths that the mirror has in the range of a full round's page, and that the page lacks.
 pub(crate) fn surplus(view: &NamespaceView<'_>, site: &Site, page: &om::MirrorPage) -> Result<Vec<Wanted>, CoreError> {
-    let (mut walk, mut found) = (Walk::from(view, &site.bucket, Bound::Excluded(&page.cursor), None)?, Vec::new());
+    let mut walk = Walk::from(view, &site.bucket, Bound::Excluded(&page.cursor), None)?;
+    let mut found = Vec::new();
     while found.len() < SURPLUS_MAX
         && let Some((path, row)) = walk.next()?
         && (page.next.is_empty() || path <= page.next)

@@ -72,7 +72,8 @@ struct Change {
 }
 
 fn enqueue(tx: &mut Tx<'_>, id: BucketId, state: &mut SiteRow, name: &[u8], change: Change) -> Result<(), CoreError> {
-    let (old, sequence) = (site::work_on(tx.view, id, name)?, tx.stamp.sequence);
+    let old = site::work_on(tx.view, id, name)?;
+    let sequence = tx.stamp.sequence;
     let mut new = WorkRow { sequence, cause: None, ..old.clone().unwrap_or_default() };
     new.generation = old.as_ref().map_or(change.generation, |old| old.generation.min(change.generation));
     new.erased_ms.extend(change.erased_ms);
@@ -152,7 +153,8 @@ impl Tx<'_> {
             pair::note_changed_copy(self, id)?;
         }
         for (id, names) in changes {
-            let (rules, mut state) = (rules_of(self.view, id)?, site::get(self.view, id)?);
+            let rules = rules_of(self.view, id)?;
+            let mut state = site::get(self.view, id)?;
             for (name, generation) in names {
                 let Some(rule) = rules.rule_for(&name) else { continue };
                 // A destination without the markers keeps what the source has deleted.
@@ -279,7 +281,8 @@ pub(crate) fn offer(
 
 /// Returns a key's oldest version that has at least this generation.
 fn oldest_from(view: &dyn Read, id: BucketId, name: &[u8], generation: u64) -> Result<Option<KeyRow>, CoreError> {
-    let (newest, bound) = (past::prefix(id, name), past::key(id, name, generation));
+    let newest = past::prefix(id, name);
+    let bound = past::key(id, name, generation);
     let rows = view.scan(version::TABLE, Bound::Included(&newest), Bound::Included(&bound), Direction::Reverse)?;
     match version::visible(rows).next() {
         Some(found) => Ok(found?.row),

@@ -16,7 +16,8 @@ use crate::tables::version::VersionId;
 /// Returns whether a worker should repair now. A mirror first finishes a round, so that both sites have the current
 /// paths in a snapshot, unless the lost data keeps it from that.
 pub(crate) fn is_due(site: &Site) -> bool {
-    let (state, mirror) = (&site.state, &site.state.mirror);
+    let state = &site.state;
+    let mirror = &site.state.mirror;
     state.is_repair_due && (!site.is_mirror() || mirror.base_ms >= state.scanned_ms || mirror.failure.attempts != 0)
 }
 
@@ -25,7 +26,8 @@ pub(super) fn settle(site: &mut Site, results: &[om::SiteResult]) {
     let is_repair = |result: &&om::SiteResult| result.key.as_ref().is_some_and(|task| task.key.is_empty());
     let Some(result) = results.iter().find(is_repair) else { return };
     let failure = result.error.clone().map(|error| cause_row(&error.into()).message);
-    (site.state.is_repair_due, site.state.repair_failure) = (false, failure.unwrap_or_default());
+    site.state.is_repair_due = false;
+    site.state.repair_failure = failure.unwrap_or_default();
     // The snapshots of the last round still refer to the lost blocks.
     site.state.mirror.is_due |= site.is_mirror();
 }
@@ -67,7 +69,8 @@ pub(crate) fn page(
 /// Returns a key, or its version `id` if that is not empty, with its blocks.
 pub(crate) fn find(view: &NamespaceView<'_>, site: &Site, key: Bytes, id: &str) -> Result<KeyDetails, CoreError> {
     let version = (!id.is_empty()).then(|| VersionId::parse(id).ok_or_else(|| Error::invalid("invalid version ID")));
-    let (key, selector) = (KeyName::new(key)?, KeySelector { version: version.transpose()?, ..KeySelector::default() });
+    let key = KeyName::new(key)?;
+    let selector = KeySelector { version: version.transpose()?, ..KeySelector::default() };
     read::describe_key(view, &key, &read::find_key(view, &site.address, &key, selector)?, true)
 }
 

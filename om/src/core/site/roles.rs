@@ -109,7 +109,8 @@ pub(in crate::core) fn set_rules(
     rules: Option<&om::SiteRules>,
     destination: Option<&Destination>,
 ) -> Result<(), CoreError> {
-    let (caller, old) = (tx.caller.clone(), site.rules(tx.view)?);
+    let caller = tx.caller.clone();
+    let old = site.rules(tx.view)?;
     caller.require_owner(&site.bucket.owner, format_args!("bucket `{address}`"))?;
     if site.is_mirror() && !caller.admin && (rules.is_some() || site.bucket.site.is_some()) {
         let text = format!("bucket `{address}` has directories, which only admins mirror, with `ozone site replicate`");
@@ -205,7 +206,8 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules, identity: Option
         (false, 1..) => return site.refuse("has no directories, so it is replicated continuously, without a schedule"),
         _ => {}
     }
-    let (remote, address) = (remotes::get(tx.view, rules.remote())?.remote, &site.address);
+    let remote = remotes::get(tx.view, rules.remote())?.remote;
+    let address = &site.address;
     if !tx.caller.admin && !is_allowed(&remote, address) {
         let text = format!("no admin has allowed remote `{}` for bucket `{address}`", remote.name);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
@@ -235,10 +237,13 @@ fn check_rules(tx: &Tx<'_>, site: &Site, rules: &om::SiteRules, identity: Option
 
 /// Starts a scan, which takes over the job of an unfinished one. A mirror starts a round.
 pub(in crate::core) fn restart(tx: &Tx<'_>, site: &mut Site, scan: Scan) {
-    let (is_mirror, state) = (site.is_mirror(), &mut site.state);
-    (state.revision, state.scanned_ms) = (tx.stamp.sequence, pair::time_if_stored(tx));
+    let is_mirror = site.is_mirror();
+    let state = &mut site.state;
+    state.revision = tx.stamp.sequence;
+    state.scanned_ms = pair::time_if_stored(tx);
     if is_mirror {
-        (state.mirror.is_due, state.mirror.failure) = (true, Default::default());
+        state.mirror.is_due = true;
+        state.mirror.failure = Default::default();
         state.mirror.is_full_due |= scan >= Scan::Compare;
     } else {
         let is_scanning = state.scan_cursor.replace(Bytes::new()).is_some();
@@ -272,7 +277,8 @@ pub(super) fn change(tx: &mut Tx<'_>, site: &mut Site, change: &Change) -> Resul
         Change::Demote(request) => demote(tx, site, request),
         Change::Resync(_) if site.role.sends() => {
             restart(tx, site, Scan::Exact);
-            (site.state.is_repair_due, site.state.repair_failure) = (site.is_paired_source(), String::new());
+            site.state.is_repair_due = site.is_paired_source();
+            site.state.repair_failure = String::new();
             Ok(())
         }
         Change::Resync(_) => site.refuse("sends nothing; run this on its primary"),
@@ -314,7 +320,8 @@ fn promote(tx: &mut Tx<'_>, site: &mut Site, Promote { rules, force }: &Promote)
     site.role.is_replica = rounds::interrupt(tx, site, *force)?;
     if let Some(rules) = rules {
         setting::put(tx, &site.address, &tx.caller.clone(), SettingKind::SiteRules, Some(encode(rules)))?;
-        (site.role.has_rules, site.state.peer_created_ms) = (true, identity.unwrap_or_default().1);
+        site.role.has_rules = true;
+        site.state.peer_created_ms = identity.unwrap_or_default().1;
     }
     // The time orders two promotions if neither site has heard of the other's.
     site.role.epoch = site.role.epoch.max(site.role.peer_epoch).saturating_add(1).max(tx.stamp.now_ms);

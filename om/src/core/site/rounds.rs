@@ -132,12 +132,16 @@ pub(super) fn advance(tx: &mut Tx<'_>, site: &mut Site) -> Result<(), CoreError>
         Some(Task::Start) => {
             // The other site may have used this time and sequence number, but in an earlier epoch.
             let prefix = format!("{PREFIX}{}-", site.role.epoch);
-            let (snapshot, is_empty) = (create_snapshot(tx, site, &prefix)?, is_empty(tx.view, site)?);
-            let (mirror, created_ms) = (&mut site.state.mirror, tx.stamp.now_ms);
-            let (base, is_full) = (mirror.base.clone(), mirror.is_full_due);
+            let snapshot = create_snapshot(tx, site, &prefix)?;
+            let is_empty = is_empty(tx.view, site)?;
+            let mirror = &mut site.state.mirror;
+            let created_ms = tx.stamp.now_ms;
+            let base = mirror.base.clone();
+            let is_full = mirror.is_full_due;
             mirror.outgoing =
                 Some(om::MirrorRound { snapshot, created_ms, base, is_empty, is_full, ..Default::default() });
-            (mirror.is_due, mirror.is_full_due) = (false, false);
+            mirror.is_due = false;
+            mirror.is_full_due = false;
         }
     }
     Ok(())
@@ -163,7 +167,9 @@ pub(super) fn settle(tx: &Tx<'_>, site: &mut Site, result: &om::SiteResult) -> R
         }
         return Ok(());
     }
-    (mirror.base, mirror.base_ms, mirror.failure) = (round.snapshot, round.created_ms, Default::default());
+    mirror.base = round.snapshot;
+    mirror.base_ms = round.created_ms;
+    mirror.failure = Default::default();
     site.state.changed_ms = round.created_ms.min(pair::time_if_stored(tx));
     site.state.mirror.behind_since_ms = if has_changes(tx.view, site)? { round.created_ms } else { 0 };
     Ok(())
@@ -204,7 +210,8 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
         false => Default::default(),
     };
     (mirror.outgoing, mirror.failure, mirror.failed_files, mirror.behind_since_ms) = Default::default();
-    (mirror.accepts_any, site.role.peer_epoch) = (false, site.role.peer_epoch.max(round.epoch));
+    mirror.accepts_any = false;
+    site.role.peer_epoch = site.role.peer_epoch.max(round.epoch);
     let is_changed = has_changes(tx.view, site)?;
     // The source's admin may delete the files that it has lost, whose only copies are here.
     let is_damaged = round.damage > old.source_damage && !is_empty(tx.view, site)?;
@@ -220,7 +227,8 @@ pub(super) fn begin(tx: &mut Tx<'_>, site: &mut Site, round: &om::MirrorRound) -
             site.state.mirror.base.clone()
         }
     };
-    let (attempt, is_full) = (tx.stamp.sequence, round.is_full || is_changed || !has_base);
+    let attempt = tx.stamp.sequence;
+    let is_full = round.is_full || is_changed || !has_base;
     let round = om::MirrorRound { base: site.state.mirror.base.clone(), is_full, damage: 0, ..round.clone() };
     let first = IncomingRow { first_attempt: attempt, previous, ..IncomingRow::default() };
     site.state.mirror.incoming = Some(IncomingRow { round, attempt, ..old.incoming.unwrap_or(first) });
@@ -238,7 +246,8 @@ pub(super) fn finish(tx: &mut Tx<'_>, site: &mut Site, attempt: u64) -> Result<(
     let incoming = incoming(site, attempt)?.clone();
     if incoming.is_complete {
         snapshot::create(tx, &site.address, &tx.caller.clone(), &incoming.round.snapshot)?;
-        (site.state.mirror.base, site.state.mirror.base_ms) = (incoming.round.snapshot, incoming.round.created_ms);
+        site.state.mirror.base = incoming.round.snapshot;
+        site.state.mirror.base_ms = incoming.round.created_ms;
     } else {
         placement::delete_displaced(tx, site)?;
         if !incoming.is_promoting {
@@ -246,14 +255,16 @@ pub(super) fn finish(tx: &mut Tx<'_>, site: &mut Site, attempt: u64) -> Result<(
             return Ok(());
         }
     }
-    (site.state.mirror.incoming, site.role.is_replica) = (None, !incoming.is_promoting);
+    site.state.mirror.incoming = None;
+    site.role.is_replica = !incoming.is_promoting;
     site.state.mirror.is_unwritten = !incoming.is_promoting;
     Ok(())
 }
 
 /// Ends the current round for a promotion. Returns whether the leader has yet to undo or to finish it.
 pub(super) fn interrupt(tx: &mut Tx<'_>, site: &mut Site, force: bool) -> Result<bool, CoreError> {
-    (site.state.mirror.accepts_any, site.state.mirror.is_unwritten) = (false, false);
+    site.state.mirror.accepts_any = false;
+    site.state.mirror.is_unwritten = false;
     let Some(mut incoming) = site.state.mirror.incoming.clone() else { return Ok(false) };
     if !incoming.is_complete && !incoming.is_promoting {
         if incoming.previous.is_empty() && !force {
@@ -261,7 +272,8 @@ pub(super) fn interrupt(tx: &mut Tx<'_>, site: &mut Site, force: bool) -> Result
         }
         // The files that have arrived may be their only copies now.
         keep_tree(tx, site, "unfinished-")?;
-        let (snapshot, base) = (incoming.previous.clone(), incoming.previous.clone());
+        let snapshot = incoming.previous.clone();
+        let base = incoming.previous.clone();
         incoming.round = om::MirrorRound { snapshot, base, ..om::MirrorRound::default() };
         incoming.attempt = tx.stamp.sequence;
     }

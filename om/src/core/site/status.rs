@@ -30,7 +30,8 @@ pub(crate) struct Backlog {
 
 /// `now_ms` must precede the read of `view`.
 pub(crate) fn backlog(view: &dyn Read, site: &Site, now_ms: u64) -> Result<Backlog, CoreError> {
-    let (state, mirror) = (&site.state, &site.state.mirror);
+    let state = &site.state;
+    let mirror = &site.state.mirror;
     let mut oldest_ms = if mirror.behind_since_ms == 0 { now_ms } else { mirror.behind_since_ms };
     let mut error = mirror.failure.cause.clone().map(|cause| cause.message);
     for (lane, count, limit) in [(Lane::Ready, state.ready, 1), (Lane::Failed, state.failed, FAILED_EXAMINED_MAX)] {
@@ -60,7 +61,9 @@ pub(crate) fn backlog(view: &dyn Read, site: &Site, now_ms: u64) -> Result<Backl
 }
 
 pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::BucketSite, CoreError> {
-    let (rules, state, mirror) = (site.rules(view)?, &site.state, &site.state.mirror);
+    let rules = site.rules(view)?;
+    let state = &site.state;
+    let mirror = &site.state.mirror;
     let mut status = om::BucketSite {
         bucket: Some(site.address.to_wire()),
         role: Some(site.role),
@@ -79,7 +82,8 @@ pub(crate) fn describe(view: &dyn Read, site: &Site, now_ms: u64) -> Result<om::
     };
     if let Some(PairRow { is_source: false, progress, since_ms, .. }) = &state.pair {
         let complete_ms = if progress.complete_ms == 0 { *since_ms } else { progress.complete_ms };
-        (status.is_destination, status.interval_ms) = (true, progress.interval_ms);
+        status.is_destination = true;
+        status.interval_ms = progress.interval_ms;
         status.lag_ms = now_ms.saturating_sub(complete_ms);
     }
     if !site.role.sends() {
@@ -113,7 +117,8 @@ pub(crate) fn pending_keys(
     after: &[u8],
     limit: usize,
 ) -> Result<(BTreeSet<Bytes>, Option<Bytes>), CoreError> {
-    let (prefix, mut pending) = (site::work_key(site.id, b""), BTreeSet::new());
+    let prefix = site::work_key(site.id, b"");
+    let mut pending = BTreeSet::new();
     let rows = view.scan_prefix(work::TABLE, &prefix, Bound::Excluded(&site::work_key(site.id, after)))?;
     for (count, entry) in (1..).zip(rows) {
         let (row_key, value) = entry?;
@@ -128,12 +133,14 @@ pub(crate) fn pending_keys(
 
 /// Returns one page of the keys whose changes the destination may lack.
 pub(crate) fn unsent_keys(view: &dyn Read, site: &Site, after: &[u8]) -> Result<Vec<om::UnsentKey>, CoreError> {
-    let (prefix, mut keys) = (site::work_key(site.id, b""), Vec::new());
+    let prefix = site::work_key(site.id, b"");
+    let mut keys = Vec::new();
     let rows = view.scan_prefix(work::TABLE, &prefix, Bound::Excluded(&site::work_key(site.id, after)))?;
     for entry in rows.take(LIST_LIMIT_MAX as usize) {
         let (row_key, value) = entry?;
         let row: WorkRow = decode(work::TABLE, value)?;
-        let (lane, cause) = (row.lane(), row.cause.unwrap_or_default().message);
+        let lane = row.lane();
+        let cause = row.cause.unwrap_or_default().message;
         let (state, reason) = match lane {
             Lane::Skipped => ("kept", cause),
             _ if !site.role.sends() => {

@@ -87,7 +87,8 @@ pub(super) fn add_part(tx: &mut Tx<'_>, site: &Site, attempt: u64, commit: Commi
 /// Ends the upload for `wanted`, and returns a row with its data. The parts show only if the original has an ETag that
 /// counts them.
 pub(super) fn join(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &KeyRow) -> Result<KeyRow, CoreError> {
-    let (bucket_id, key) = (BucketId(bucket.id), key(wanted.mirrored, wanted.length)?);
+    let bucket_id = BucketId(bucket.id);
+    let key = key(wanted.mirrored, wanted.length)?;
     let missing = || Error::new(ErrorCode::UploadNotFound, "the mirror has discarded the parts of the file");
     let id = find(tx.view, bucket_id, &key)?.ok_or_else(missing)?;
     let upload = upload::get(tx.view, bucket_id, key.as_bytes(), id)?.ok_or_else(missing)?;

@@ -196,7 +196,8 @@ struct Diff<'a> {
 impl Diff<'_> {
     /// Computes and sorts the whole diff, and returns `limit` entries after the first `skip`.
     fn sorted_page(&mut self, skip: u64, limit: usize) -> Result<om::SnapshotDiff, CoreError> {
-        let (mut entries, mut next) = (Vec::new(), Some(Position::after_command(self.interval.from)));
+        let mut entries = Vec::new();
+        let mut next = Some(Position::after_command(self.interval.from));
         while let Some(position) = next {
             next = self.walk(position, usize::MAX, &mut entries)?;
             if self.changed_names > SORTED_NAMES_MAX {
@@ -218,11 +219,13 @@ impl Diff<'_> {
         limit: usize,
         entries: &mut Vec<DiffEntry>,
     ) -> Result<Option<Position>, CoreError> {
-        let (view, Interval { bucket, to, .. }) = (self.view, self.interval);
+        let view = self.view;
+        let Interval { bucket, to, .. } = self.interval;
         let end = snapshot::change_key(bucket, to, u64::MAX, u32::MAX);
         // For each name that was seen, the first command that can still decide it.
         let mut undecided_from: BTreeMap<Bytes, u64> = BTreeMap::new();
-        let (mut first_command, mut examined) = (start.sequence, 0);
+        let mut first_command = start.sequence;
+        let mut examined = 0;
         'seek: while first_command <= to {
             let begin = snapshot::change_key(bucket, first_command, 0, 0);
             for entry in
@@ -236,7 +239,8 @@ impl Diff<'_> {
                     if examined >= EXAMINED_MAX {
                         return Ok(Some(Position::after_command(sequence)));
                     }
-                    (first_command, examined) = (sequence + 1, examined + 1);
+                    first_command = sequence + 1;
+                    examined += 1;
                     continue 'seek;
                 }
                 let name = decode::<ChangeRow>(snapshot::CHANGES, value)?.name;
@@ -365,7 +369,8 @@ impl Diff<'_> {
     }
 
     fn read_directory_path(&self, mut directory: DirectoryId, sequence: u64) -> Result<Option<Bytes>, CoreError> {
-        let (bucket, mut names) = (self.interval.bucket, Vec::new());
+        let bucket = self.interval.bucket;
+        let mut names = Vec::new();
         while directory != self.root {
             // The bucket's root has no location.
             let Some(name) = past::directory_at(self.view, bucket, directory, sequence)? else { return Ok(None) };

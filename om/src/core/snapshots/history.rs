@@ -68,7 +68,8 @@ pub(crate) fn entries<'a>(
         return Ok(Box::new(SnapshotScan::new(view, bucket, prefix, from, snapshot)?));
     }
     let row_key = |name: &[u8]| key::key(bucket, name);
-    let (start, key_prefix) = (map_bound(from, row_key), row_key(prefix));
+    let start = map_bound(from, row_key);
+    let key_prefix = row_key(prefix);
     let rows = view.scan_prefix(key::TABLE, &key_prefix, as_ref(&start))?;
     let current = rows.map(|entry| {
         let (row_key, value) = entry?;
@@ -232,7 +233,8 @@ impl Tx<'_> {
         }
         let mut shortened = row.clone();
         let replaced = shortened.remove_last_blocks(count)?;
-        let (snapshot, snapshot_slice_bound) = (self.last_snapshot(bucket)?, shortened.slices.len() as u32 + 1);
+        let snapshot = self.last_snapshot(bucket)?;
+        let snapshot_slice_bound = shortened.slices.len() as u32 + 1;
         let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.snapshot_slice_bound);
         if snapshot < row.since() && (snapshot < row.generation || is_newer_than_snapshots) {
             self.free_slices(&replaced, row);
@@ -363,7 +365,8 @@ pub(crate) fn directory_path(
     directory: DirectoryId,
     sequence: u64,
 ) -> Result<Option<Vec<u8>>, CoreError> {
-    let (mut current, mut path) = (directory, Vec::new());
+    let mut current = directory;
+    let mut path = Vec::new();
     while current != DirectoryId::ROOT {
         let Some(name) = past::directory_at(view, bucket, current, sequence)? else { return Ok(None) };
         let (parent, part) =

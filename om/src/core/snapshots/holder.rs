@@ -110,7 +110,8 @@ impl Tx<'_> {
         row: &KeyRow,
         removed: u64,
     ) -> Result<Option<Holder>, CoreError> {
-        let (written, latest) = (row.data_since(), self.snapshot_before(bucket, removed)?);
+        let written = row.data_since();
+        let latest = self.snapshot_before(bucket, removed)?;
         if latest == 0 || latest < written {
             return Ok(None);
         }
@@ -156,13 +157,16 @@ impl Tx<'_> {
 
     /// Passes on or frees at most `limit` files of a deleted snapshot. Returns whether it still held any.
     pub(super) fn release(&mut self, queued: &mut DeletedSnapshotRow, limit: usize) -> Result<bool, CoreError> {
-        let (view, bucket) = (self.view, BucketId(queued.bucket));
+        let view = self.view;
+        let bucket = BucketId(queued.bucket);
         let prefix = snapshot::held_key(bucket, queued.sequence, &[]);
-        let (after, mut has_held) = ([&prefix[..], &queued.released].concat(), false);
+        let after = [&prefix[..], &queued.released].concat();
+        let mut has_held = false;
         for entry in view.scan_prefix(snapshot::HELD, &prefix, Bound::Excluded(&after))?.take(limit) {
             let held_key = entry?.0;
             let past_key = held_key[prefix.len()..].to_vec();
-            (queued.released, has_held) = (past_key.clone().into(), true);
+            queued.released = past_key.clone().into();
+            has_held = true;
             self.batch.delete(snapshot::HELD, held_key);
             // The work for another deleted snapshot may have freed the row.
             let Some(past) = tables::get::<PastRow>(view, past::TABLE, &past_key)? else { continue };

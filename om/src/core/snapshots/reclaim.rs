@@ -43,7 +43,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let Some(first) = first else { return Ok(empty_response()) };
     let (queue_key, value) = first?;
     let mut queued: DeletedSnapshotRow = decode(snapshot::DELETED, value)?;
-    let (id, limit) = (BucketId(queued.bucket), limit.max(1));
+    let id = BucketId(queued.bucket);
+    let limit = limit.max(1);
     if queued.cursor.is_empty() && tx.release(&mut queued, limit)? {
         tx.batch.put(snapshot::DELETED, queue_key, encode(&queued));
         tx.hints.push(Hint::DeletedSnapshots);
@@ -56,7 +57,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
         true => search_index(tx.view, &queued, neighbours, limit)?,
         false => search_journal(tx.view, &queued, neighbours, limit)?,
     };
-    let (mut more, mut deleted_keys) = (steps.len() == limit, BTreeSet::new());
+    let mut more = steps.len() == limit;
+    let mut deleted_keys = BTreeSet::new();
     for Step { cursor, change } in steps {
         if tx.is_full() {
             more = true;
@@ -143,7 +145,8 @@ fn search_index(
 ) -> Result<Vec<Step>, CoreError> {
     let id = BucketId(queued.bucket);
     let after_snapshot = |sequence: u64| Bytes::from(snapshot::retained_key(id, sequence + 1, &[]));
-    let (mut from, end) = (queued.cursor.clone().max(after_snapshot(earlier)), after_snapshot(queued.sequence));
+    let mut from = queued.cursor.clone().max(after_snapshot(earlier));
+    let end = after_snapshot(queued.sequence);
     let mut steps = Vec::new();
     'seek: while steps.len() < limit && from < end {
         let rows = view.scan(snapshot::RETAINED, Bound::Excluded(&from), Bound::Excluded(&end), Direction::Forward)?;
@@ -171,7 +174,8 @@ pub(in crate::core) fn check_indexes(view: &dyn Read) -> ozone_kvstore::Result<V
     let keys = |table| -> ozone_kvstore::Result<BTreeSet<Bytes>> {
         view.scan_prefix(table, b"", Bound::Unbounded)?.map(|row| row.map(|(key, _)| key)).collect()
     };
-    let (mut retained, mut moves) = (keys(snapshot::RETAINED)?, keys(snapshot::MOVES)?);
+    let mut retained = keys(snapshot::RETAINED)?;
+    let mut moves = keys(snapshot::MOVES)?;
     let mut is_indexed = std::collections::BTreeMap::<Vec<u8>, bool>::new();
     for entry in view.scan_prefix(snapshot::CHANGES, b"", Bound::Unbounded)? {
         let (change_key, value) = entry?;

@@ -113,7 +113,8 @@ impl<'a> SnapshotScan<'a> {
 
     /// Moves the scan of `key` to a name, or ends that scan if `name` is `None`.
     fn seek_current(&mut self, name: Option<&[u8]>) -> Result<(), CoreError> {
-        let (prefix, from) = (key::key(self.bucket, &self.prefix), name.map(|name| key::key(self.bucket, name)));
+        let prefix = key::key(self.bucket, &self.prefix);
+        let from = name.map(|name| key::key(self.bucket, name));
         self.current.restart(self.rows(key::TABLE, &prefix, from.as_deref())?)
     }
 
@@ -151,7 +152,8 @@ impl<'a> SnapshotScan<'a> {
     /// Consumes the rows of `name` in `past`, and returns the one that the snapshot contains.
     fn take_past(&mut self, name: &Bytes) -> Result<Option<KeyRow>, CoreError> {
         // A name's rows are ordered newest first. Only the first row written at or before the snapshot can be visible.
-        let (mut first_old, mut read) = (None, 0);
+        let mut first_old = None;
+        let mut read = 0;
         while let Some((row_key, value)) = self.past.take(name)? {
             if first_old.is_none() && past::split(&row_key)?.1 <= self.snapshot {
                 first_old = Some(decode::<PastRow>(past::TABLE, value)?);

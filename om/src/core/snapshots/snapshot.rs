@@ -157,7 +157,8 @@ fn snapshot_info(
 pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
     let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
-    let (id, scope) = (BucketId(row.id), root.scope);
+    let id = BucketId(row.id);
+    let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
     if scope.get(tx.view, name)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{full_name}`");
@@ -194,7 +195,8 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     };
     if is_indexed {
         let shown = usage::get(tx.view, id, scope.directory)?;
-        (new.bytes, new.replicated_bytes) = (Some(shown.bytes), Some(shown.replicated_bytes));
+        new.bytes = Some(shown.bytes);
+        new.replicated_bytes = Some(shown.replicated_bytes);
         for scope in [scope, Scope::all(id)] {
             tx.batch.put(snapshot::SCOPES, scope.sequence_key(new.sequence), Bytes::new());
         }
@@ -211,7 +213,8 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
     let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
-    let (id, scope) = (BucketId(row.id), root.scope);
+    let id = BucketId(row.id);
+    let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
     let SnapshotRow { sequence, is_indexed, .. } =
         scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
@@ -248,7 +251,8 @@ pub(crate) fn rename(
 ) -> Result<Op, CoreError> {
     let row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
-    let (id, scope) = (BucketId(row.id), root.scope);
+    let id = BucketId(row.id);
+    let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
     let found = scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
     check_not_mirrored(tx, &row, to)?;
@@ -302,7 +306,8 @@ pub(crate) fn page(
     after: &str,
     limit: u32,
 ) -> Result<(Vec<(String, SnapshotRow)>, bool), CoreError> {
-    let (after, begin) = (scope.key(after), scope.prefix().len());
+    let after = scope.key(after);
+    let begin = scope.prefix().len();
     let mut rows = Vec::new();
     for entry in view.scan_prefix(scope.table(), &scope.key(prefix), Bound::Excluded(&after))? {
         if rows.len() == crate::core::queries::list::page_limit(limit) {

@@ -121,8 +121,8 @@ impl Snapshottable {
     /// Returns the row that the directory has in one of its snapshots. As in HDFS, its modification time is the
     /// snapshot's creation time.
     pub fn row_in(&self, view: &dyn Read, snapshot: SnapshotRow) -> Result<KeyRow, CoreError> {
-        let (Scope { bucket, directory }, SnapshotRow { sequence, created_ms, root_attributes, .. }) =
-            (self.scope, snapshot);
+        let Scope { bucket, directory } = self.scope;
+        let SnapshotRow { sequence, created_ms, root_attributes, .. } = snapshot;
         if directory == DirectoryId::ROOT {
             return Ok(KeyRow { modified_ms: created_ms, attributes: root_attributes, ..KeyRow::default() });
         }

@@ -53,7 +53,8 @@ pub(crate) fn backfill(tx: &mut Tx<'_>, id: BucketId, limit: usize) -> Result<Op
             has_more = true;
             break;
         }
-        let (name, row) = (key::split(&row_key)?.1, decode::<KeyRow>(key::TABLE, value)?);
+        let name = key::split(&row_key)?.1;
+        let row = decode::<KeyRow>(key::TABLE, value)?;
         bucket.statistics_cursor = row_key.slice_ref(name);
         if row.is_subdirectory() {
             continue;
@@ -78,7 +79,8 @@ pub(crate) fn backfill(tx: &mut Tx<'_>, id: BucketId, limit: usize) -> Result<Op
 
 /// Returns a directory and its ancestors, outermost first and without the root. Returns `None` if it was deleted.
 fn ancestry(view: &dyn Read, bucket: BucketId, directory: DirectoryId) -> Result<Option<Vec<DirectoryId>>, CoreError> {
-    let (mut current, mut found) = (directory, Vec::new());
+    let mut current = directory;
+    let mut found = Vec::new();
     while current != DirectoryId::ROOT {
         let Some(name) = past::directory_at(view, bucket, current, u64::MAX)? else { return Ok(None) };
         found.push(current);

@@ -34,7 +34,8 @@ impl Census {
         prefix: &[u8],
         budget: &mut u64,
     ) -> Result<Self, CoreError> {
-        let (mut census, mut walk) = (Self::default(), Walk::from(view, bucket, Bound::Included(prefix), None)?);
+        let mut census = Self::default();
+        let mut walk = Walk::from(view, bucket, Bound::Included(prefix), None)?;
         while let Some((path, row)) = walk.next()?.filter(|(path, _)| path.starts_with(prefix)) {
             if *budget == 0 {
                 census.is_partial = true;
@@ -54,7 +55,8 @@ impl Census {
         (prefix, top): (&[u8], DirectoryId),
         budget: &mut u64,
     ) -> Result<Self, CoreError> {
-        let (id, mut census) = (BucketId(bucket.id), Self::default());
+        let id = BucketId(bucket.id);
+        let mut census = Self::default();
         let mut remaining = vec![(Bytes::copy_from_slice(prefix), top, usage::get(view, id, top)?)];
         while let Some((path, directory, mut files)) = remaining.pop() {
             let mut is_complete = true;

@@ -29,7 +29,9 @@ pub(crate) fn without_statistics(mut row: UsageRow) -> UsageRow {
 /// Returns a description of each row that differs from the recount.
 pub(crate) fn check(view: &dyn Read) -> Result<Vec<String>> {
     let mut violations = Vec::new();
-    let (mut prefixes, mut ranks, mut expected_ranks) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+    let mut prefixes = BTreeMap::new();
+    let mut ranks = BTreeSet::new();
+    let mut expected_ranks = BTreeSet::new();
     for entry in view.scan_prefix(usage::TABLE, &[], Bound::Unbounded)? {
         let (key, value) = entry?;
         let (bucket, node) = match key.get(16) {

@@ -235,7 +235,8 @@ impl Reader<'_> {
         let (node, total) = match self.open(view, bucket, prefix, permissions)? {
             Source::Counters(node, total) => (node, total),
             Source::Census(census) => {
-                (self.total, self.children) = (census.total, census.children);
+                self.total = census.total;
+                self.children = census.children;
                 self.add_counted_small_files(address, census.small_files);
                 return Ok(());
             }
@@ -262,7 +263,8 @@ impl Reader<'_> {
         prefix: &[u8],
         permissions: Option<&Permissions<'_>>,
     ) -> Result<Source, CoreError> {
-        let (id, node) = (BucketId(bucket.id), find_node(view, bucket, prefix)?);
+        let id = BucketId(bucket.id);
+        let node = find_node(view, bucket, prefix)?;
         let root = usage::get(view, id, DirectoryId::ROOT)?;
         let row = if prefix.is_empty() { root } else { node.get(view, id)? };
         if prefix.is_empty() && permissions.is_none_or(Permissions::has_grant) {
@@ -279,7 +281,9 @@ impl Reader<'_> {
                 return Ok(Source::Census(census));
             }
             if has_no_row {
-                (self.reply.is_partial, self.reply.is_too_deep, self.reply.has_more_children) = (true, true, true);
+                self.reply.is_partial = true;
+                self.reply.is_too_deep = true;
+                self.reply.has_more_children = true;
                 return Ok(Source::Census(census));
             }
         }
@@ -313,7 +317,8 @@ impl Reader<'_> {
         address: &Address,
         bucket: &BucketRow,
     ) -> Result<(), CoreError> {
-        let (limit, minimum) = (self.query.small_file_directories, self.small_files_to_qualify());
+        let limit = self.query.small_file_directories;
+        let minimum = self.small_files_to_qualify();
         let search = Search { view, bucket, ranking: Ranking::SmallFiles, limit, minimum };
         let found = search.run(&Node::ROOT, &mut self.budget)?;
         self.reply.is_ranking_approximate |= found.is_approximate;

@@ -25,8 +25,11 @@ pub(super) fn ranked<'a>(
     ranking: Ranking,
     parent: &Node,
 ) -> Result<impl Iterator<Item = ozone_kvstore::Result<(u8, Node)>> + use<'a>, CoreError> {
-    let (prefix, layout, parent) = (ranking.prefix(BucketId(bucket.id), parent), bucket.layout(), parent.clone());
-    let (rows, length) = (view.scan_prefix(usage::TABLE, &prefix, Bound::Unbounded)?, prefix.len());
+    let prefix = ranking.prefix(BucketId(bucket.id), parent);
+    let layout = bucket.layout();
+    let parent = parent.clone();
+    let rows = view.scan_prefix(usage::TABLE, &prefix, Bound::Unbounded)?;
+    let length = prefix.len();
     Ok(rows.map(move |row| split_rank(layout, &parent, &row?.0[length..])))
 }
 
@@ -80,12 +83,14 @@ impl Search<'_> {
         budget: &mut Budget,
         found: &mut Found,
     ) -> Result<bool, CoreError> {
-        let (id, is_full) = (BucketId(self.bucket.id), found.directories.len() == self.limit);
+        let id = BucketId(self.bucket.id);
+        let is_full = found.directories.len() == self.limit;
         let mut candidates = Vec::new();
         for member in members {
             let (_, node) = member?;
             if budget.candidates == 0 {
-                (found.has_more, found.is_approximate) = (true, !is_full);
+                found.has_more = true;
+                found.is_approximate = !is_full;
                 break;
             }
             budget.candidates -= 1;
@@ -107,7 +112,8 @@ impl Search<'_> {
             match self.visible_path(&node)? {
                 Some(path) => found.directories.push((path, row)),
                 None if budget.misses == 0 => {
-                    (found.has_more, found.is_approximate) = (true, true);
+                    found.has_more = true;
+                    found.is_approximate = true;
                     break;
                 }
                 None => budget.misses -= 1,

@@ -28,7 +28,8 @@ fn candidates<'a>(
     name: &[u8],
     id: AssignedId,
 ) -> Result<impl Iterator<Item = Result<VersionRow, CoreError>> + use<'a>, CoreError> {
-    let (newest, bound) = (past::key(bucket, name, u64::MAX), past::key(bucket, name, id.after));
+    let newest = past::key(bucket, name, u64::MAX);
+    let bound = past::key(bucket, name, id.after);
     let rows = view.scan(version::TABLE, Bound::Included(&newest), Bound::Excluded(&bound), Direction::Reverse)?;
     Ok(rows.take(SCAN_MAX).map(|entry| Ok(decode(version::TABLE, entry?.1)?)))
 }

@@ -61,7 +61,8 @@ impl Tx<'_> {
     }
 
     fn hide(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), CoreError> {
-        let (removed, old) = (version.removed, version.into_row());
+        let removed = version.removed;
+        let old = version.into_row();
         let hidden = KeyRow { hidden_ms: self.stamp.now_ms.max(1), ..old.clone() };
         // A key finds its `null` version through its latest one, which it may now lack.
         let hidden = if old.versioned { hidden } else { self.with_own_id(hidden) };
@@ -80,7 +81,8 @@ impl Tx<'_> {
 
     /// Gives a hidden version another ID, because the source sends a version with its ID again.
     pub(super) fn release_id(&mut self, bucket: BucketId, name: &[u8], hidden: VersionRow) {
-        let (removed, row) = (hidden.removed, hidden.into_row());
+        let removed = hidden.removed;
+        let row = hidden.into_row();
         if let Some(entry) = table::foreign_key_of(bucket, name, &row) {
             self.batch.delete(table::FOREIGN, entry);
         }

@@ -120,7 +120,8 @@ pub(crate) fn change(
     if bucket.lock.is_none() {
         return Err(not_enabled().into());
     }
-    let (mut lock, now_ms) = (lock.unwrap_or_default(), tx.stamp.now_ms);
+    let mut lock = lock.unwrap_or_default();
+    let now_ms = tx.stamp.now_ms;
     if let Some((mode, until_ms)) = change.retention {
         check_time(&LockRow { mode, until_ms, legal_hold: None }, now_ms)?;
         let is_extension = mode == lock.mode && until_ms >= lock.until_ms;
@@ -131,7 +132,8 @@ pub(crate) fn change(
             );
             return Err(Error::new(ErrorCode::ObjectLocked, text).into());
         }
-        (lock.mode, lock.until_ms) = (mode, until_ms);
+        lock.mode = mode;
+        lock.until_ms = until_ms;
     }
     if lock.legal_hold == Some(true) && change.legal_hold == Some(false) {
         check_weakening(tx, bucket, "remove a legal hold")?;

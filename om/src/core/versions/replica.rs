@@ -86,7 +86,8 @@ impl Tx<'_> {
             if !row.upload.is_empty() && write.etag_parts != row.etag_parts && self.has_data {
                 return Err(refused(ErrorCode::InvalidArgument, key, "its ETag has another number of parts"));
             }
-            (row.etag_md5, row.etag_parts) = (write.etag_md5.clone(), write.etag_parts);
+            row.etag_md5 = write.etag_md5.clone();
+            row.etag_parts = write.etag_parts;
         }
         if self.has(Feature::OwnTimes) {
             row.copied_ms = self.stamp.now_ms;

@@ -283,7 +283,8 @@ impl Tx<'_> {
     /// Records for site replication that a version is deleted for good, or replaced.
     fn note_erased(&mut self, bucket: &BucketRow, name: &[u8], row: &KeyRow) {
         if bucket.site.is_some() && !row.is_hidden() {
-            let (bucket, name) = (BucketId(bucket.id), Bytes::copy_from_slice(name));
+            let bucket = BucketId(bucket.id);
+            let name = Bytes::copy_from_slice(name);
             self.erased.push(Erased { bucket, name, modified_ms: row.modified_ms, is_replica: row.is_replica });
         }
     }
@@ -304,7 +305,9 @@ impl Tx<'_> {
 
     /// Permanently deletes a noncurrent version or a delete marker.
     fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), CoreError> {
-        let (removed, is_marker, row) = (version.removed, version.is_marker(), version.into_row());
+        let removed = version.removed;
+        let is_marker = version.is_marker();
+        let row = version.into_row();
         self.remove_version_row(bucket, name, &row)?;
         if is_marker {
             return Ok(());
@@ -320,7 +323,8 @@ impl Tx<'_> {
         name: &[u8],
         versions: &[(VersionId, bool)],
     ) -> Result<Vec<Result<om::KeyDeleted, Error>>, CoreError> {
-        let (id, location) = (BucketId(bucket.id), EntryLocation { name: name.to_vec(), ancestors: Vec::new() });
+        let id = BucketId(bucket.id);
+        let location = EntryLocation { name: name.to_vec(), ancestors: Vec::new() };
         let current = key::get(self.view, id, name)?;
         let latest = match &current {
             Some(row) => Some(row.clone()),
@@ -435,7 +439,8 @@ impl<'a> Versions<'a> {
         version: u64,
     ) -> Result<Self, CoreError> {
         let id = BucketId(bucket.id);
-        let (mut start, mut seen) = (past::key(id, name, version), Some(name.clone()));
+        let mut start = past::key(id, name, version);
+        let mut seen = Some(name.clone());
         // Hidden versions can be newer than the latest. They follow a current version, and precede a marker.
         if bucket.site.is_some() {
             match key::get(view, id, name)? {
@@ -541,7 +546,8 @@ pub(crate) fn list(
             continue;
         }
         let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
-        let (is_marker, row) = (version.is_marker(), version.into_row());
+        let is_marker = version.is_marker();
+        let row = version.into_row();
         if common.is_none() && row.implicit {
             continue;
         }
@@ -553,7 +559,8 @@ pub(crate) fn list(
             // A position within a common prefix would skip the rest of it.
             if common.is_none() {
                 skipped += 1;
-                (page.last_key, page.last_version) = (name, position_of(&bucket, &row));
+                page.last_key = name;
+                page.last_version = position_of(&bucket, &row);
             }
             continue;
         }

@@ -27,13 +27,18 @@ pub(super) fn start(
     replication: Option<Replication>,
     copy_retained: bool,
 ) -> Result<(), CoreError> {
-    let (bucket, stamp) = (set_replication(tx, address, replication)?, tx.stamp);
+    let bucket = set_replication(tx, address, replication)?;
+    let stamp = tx.stamp;
     let is_admins = tx.caller.admin && tx.has(Feature::Authors);
     let ledger = tx.ledger(&bucket)?;
     let state = &mut ledger.state;
     state.is_admins = is_admins;
-    (state.is_converting, state.is_cancelled, state.copies_retained) = (true, false, copy_retained);
-    (state.started, state.started_ms, state.done) = (stamp.sequence, stamp.now_ms, Amount::default());
+    state.is_converting = true;
+    state.is_cancelled = false;
+    state.copies_retained = copy_retained;
+    state.started = stamp.sequence;
+    state.started_ms = stamp.now_ms;
+    state.done = Amount::default();
     state.queue_cursor = Some(Bytes::new());
     ledger.recount();
     Ok(())
@@ -43,7 +48,9 @@ pub(super) fn cancel(tx: &mut Tx<'_>, address: &Address) -> Result<(), CoreError
     let bucket = set_replication(tx, address, None)?;
     let ledger = tx.ledger(&bucket)?;
     if ledger.state.is_converting {
-        (ledger.state.is_converting, ledger.state.is_cancelled, ledger.state.queue_cursor) = (false, true, None);
+        ledger.state.is_converting = false;
+        ledger.state.is_cancelled = true;
+        ledger.state.queue_cursor = None;
         ledger.review();
     }
     Ok(())

@@ -16,7 +16,8 @@ const EXCESS_MIN: u64 = 1 << 20;
 
 /// Returns the bytes of parity, or of further replicas, that a block of `length` bytes takes.
 fn parity(scheme: Scheme, length: u64) -> u64 {
-    let (stripe, cell) = (scheme.stripe_size() as u64, scheme.cell_size() as u64);
+    let stripe = scheme.stripe_size() as u64;
+    let cell = scheme.cell_size() as u64;
     let shard = match length <= SMALL_BLOCK_MAX as u64 {
         true => length,
         false => length / stripe * cell + (length % stripe).min(cell),

@@ -160,8 +160,9 @@ impl Tx<'_> {
         Ok(match self.ledgers.entry(BucketId(bucket.id)) {
             Entry::Occupied(ledger) => ledger.into_mut(),
             Entry::Vacant(slot) => {
-                let (state, sequence, now_ms) =
-                    (work::state(self.view, bucket)?, self.stamp.sequence, self.stamp.now_ms);
+                let state = work::state(self.view, bucket)?;
+                let sequence = self.stamp.sequence;
+                let now_ms = self.stamp.now_ms;
                 slot.insert(Ledger {
                     stored: state.clone(),
                     state,
@@ -208,7 +209,9 @@ impl Tx<'_> {
     pub fn replication_changed(&mut self, bucket: &BucketRow) -> Result<(), CoreError> {
         if self.has(Feature::Work) {
             let ledger = self.ledger(bucket)?;
-            (ledger.state.is_converting, ledger.state.is_cancelled, ledger.state.queue_cursor) = (false, false, None);
+            ledger.state.is_converting = false;
+            ledger.state.is_cancelled = false;
+            ledger.state.queue_cursor = None;
             ledger.recount();
         }
         Ok(())

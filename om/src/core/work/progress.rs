@@ -107,7 +107,8 @@ fn describe(
     let sample = sample(view, BucketId(bucket.id), state)?;
     let mut progress = om::WorkProgress { oldest_age_ms: oldest_age_ms(&sample, time), ..Default::default() };
     add(&mut progress, bucket, state);
-    let (mut problems, mut codes) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut codes = Vec::new();
     for (item, row) in sample {
         if let Some(cause) = row.cause.filter(|cause| codes.len() < PROBLEMS_MAX && !codes.contains(&cause.code))
             && let Some((object, task)) = find_task(view, bucket, state, &item, time.expiry_ms)?
@@ -147,7 +148,9 @@ pub(crate) fn of_bucket(view: &NamespaceView<'_>, address: &Address, time: Time)
 
 /// Returns the progress of all buckets. The service must set `has_workers` and `needs_finalization`.
 pub(crate) fn summary(view: &NamespaceView<'_>, time: Time) -> Result<om::WorkSummary, CoreError> {
-    let (mut summary, mut total, mut listed) = (om::WorkSummary::default(), om::WorkProgress::default(), Vec::new());
+    let mut summary = om::WorkSummary::default();
+    let mut total = om::WorkProgress::default();
+    let mut listed = Vec::new();
     // This makes every amount present, even if there is no bucket.
     add(&mut total, &BucketRow::default(), &StateRow::default());
     for entry in view.scan_prefix(bucket::TABLE, &[], Bound::Unbounded)? {

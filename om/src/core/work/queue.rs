@@ -77,10 +77,12 @@ pub(crate) fn offer(view: &NamespaceView<'_>, demand: &Demand) -> Result<Offer, 
     let first = work::prefix(demand.first_bucket);
     let later = view.scan(work::STATES, Bound::Included(&first), Bound::Unbounded, Direction::Forward)?;
     let earlier = view.scan(work::STATES, Bound::Unbounded, Bound::Excluded(&first), Direction::Forward)?;
-    let (mut offer, mut examined) = (Offer::default(), 0);
+    let mut offer = Offer::default();
+    let mut examined = 0;
     for entry in later.chain(earlier) {
         let (row_key, value) = entry?;
-        let (id, state) = (BucketId(split_u64(work::STATES, &row_key)?.0), decode::<StateRow>(work::STATES, value)?);
+        let id = BucketId(split_u64(work::STATES, &row_key)?.0);
+        let state = decode::<StateRow>(work::STATES, value)?;
         if state.ready.keys == 0 && state.failed.keys == 0 {
             continue;
         }
@@ -88,7 +90,8 @@ pub(crate) fn offer(view: &NamespaceView<'_>, demand: &Demand) -> Result<Offer, 
         // Retries get half of a batch, so that neither lane can starve the other.
         offer_lane(view, (&bucket, &state), Lane::Failed, demand, demand.limit.div_ceil(2), &mut offer)?;
         offer_lane(view, (&bucket, &state), Lane::Ready, demand, demand.limit, &mut offer)?;
-        (offer.next_bucket, examined) = (id.get() + 1, examined + 1);
+        offer.next_bucket = id.get() + 1;
+        examined += 1;
         if !offer.items.is_empty() || !offer.to_settle.is_empty() || examined == EXAMINED_MAX {
             break;
         }
@@ -109,7 +112,8 @@ fn offer_lane(
 ) -> Result<(), CoreError> {
     let id = BucketId(bucket.id);
     let Some(address) = bucket_address(view, id)? else { return Ok(()) };
-    let (holds, mut examined) = (Holds::read(view)?, 0);
+    let holds = Holds::read(view)?;
+    let mut examined = 0;
     for entry in due_entries(view, &work::prefix(id), lane, demand.now_ms)? {
         let (_, item) = work::split_queue(&entry?.0)?;
         let bytes = offer.items.iter().fold(0u64, |sum, item| sum.saturating_add(item.length));
@@ -248,7 +252,9 @@ pub(super) fn evaluate(
     row: &WorkRow,
     attempt: Attempt,
 ) -> Result<(), CoreError> {
-    let (view, now_ms, expiry_ms) = (tx.view, tx.stamp.now_ms, tx.expiry_ms);
+    let view = tx.view;
+    let now_ms = tx.stamp.now_ms;
+    let expiry_ms = tx.expiry_ms;
     let ledger = tx.ledger(bucket)?;
     let Some((object, task)) = find_task(view, bucket, &ledger.state, item, expiry_ms)? else {
         return ledger.set(view, item, None);

@@ -134,7 +134,8 @@ fn rows_after(
     cursor: &[u8],
     limit: usize,
 ) -> Result<(Vec<(Item, Bytes)>, bool), CoreError> {
-    let (last, mut found) = (work::item_of(bucket, cursor), Vec::new());
+    let last = work::item_of(bucket, cursor);
+    let mut found = Vec::new();
     for kind in [Kind::Key, Kind::Version] {
         let after = match &last {
             Some(last) if last.kind > kind => continue,

@@ -100,7 +100,8 @@ impl Object {
 
     /// Returns the replication that was requested for the object's path. A later conversion overrides it.
     fn own_target(&self, bucket: &BucketRow, state: &StateRow) -> Option<Replication> {
-        let (target, meta) = (self.row.due_target()?, self.row.meta.as_ref());
+        let target = self.row.due_target()?;
+        let meta = self.row.meta.as_ref();
         let requested = meta.map_or(0, |meta| meta.replication_chosen).max(self.row.generation);
         let is_overridden =
             requested < state.started && !state.is_cancelled && meta.and_then(MetaRow::storage_class).is_none();
@@ -231,7 +232,9 @@ impl Task {
 
     /// Returns whether the copy takes less space than the object does on the same disks.
     pub fn is_smaller(&self, object: &Object) -> bool {
-        let (old, new, length) = (object.row.replication(), self.replication, object.row.length);
+        let old = object.row.replication();
+        let new = self.replication;
+        let length = object.row.length;
         (object.is_wasteful() || new.stored(length) < old.stored(length))
             && new.media.is_none_or(|it| old.media == Some(it))
     }

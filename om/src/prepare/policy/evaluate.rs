@@ -114,8 +114,8 @@ impl<'a> Evaluator<'a> {
 
     /// Describes the caller and the bucket to `ozone-iam`.
     fn rules(&self) -> ozone_iam::Evaluator<'_> {
-        let (Subject { principal: own, tenancy, is_admin, session, .. }, principal) =
-            (self.subject, self.subject.acting());
+        let Subject { principal: own, tenancy, is_admin, session, .. } = self.subject;
+        let principal = self.subject.acting();
         let caller = ozone_iam::Caller {
             user: &principal.user,
             volume: principal.volume(),
@@ -131,7 +131,8 @@ impl<'a> Evaluator<'a> {
             Scope::Bucket(address) => (address.volume.as_str(), address.bucket.as_str()),
             Scope::Volume(volume, name) => (volume.as_str(), name.as_str()),
         };
-        let (source, bucket) = (self.source.as_ref(), self.bucket.as_ref());
+        let source = self.source.as_ref();
+        let bucket = self.bucket.as_ref();
         let is_link_itself = bucket.is_some_and(|bucket| bucket.row.link.is_some());
         let volume = source.filter(|_| !is_link_itself).map_or(addressed_volume, |source| source.volume.as_str());
         let scope = ozone_iam::Scope {
@@ -197,13 +198,15 @@ impl<'a> Evaluator<'a> {
             Target::Status(_) | Target::Children(_) => "read".to_owned(),
             _ => format!("perform {action} on"),
         };
-        let (user, resource) = (&self.subject.principal.user, resource.trim_end_matches('/'));
+        let user = &self.subject.principal.user;
+        let resource = resource.trim_end_matches('/');
         Error::new(ErrorCode::PermissionDenied, format!("user `{user}` may not {operation} `{resource}`: {reason}"))
     }
 
     /// Evaluates one action. Fails if the public access block forbids it, or if it covers a tree that cannot be evaluated.
     pub fn evaluate(&self, need: &Need) -> Result<Verdict, CoreError> {
-        let (action, target) = (need.0, &need.1);
+        let action = need.0;
+        let target = &need.1;
         let Some(Bucket { row: bucket, access, .. }) = &self.bucket else {
             return Ok(self.decide(action, Query::default()));
         };
@@ -327,7 +330,8 @@ impl<'a> Evaluator<'a> {
 
     /// Decides the action for the entry at `from` and all entries below it, as if they were at `to`.
     fn tree(&self, bucket: &BucketRow, need: &Need, from: &[u8], to: &[u8]) -> Result<Verdict, CoreError> {
-        let (action, row) = (need.0, self.find(bucket, from)?);
+        let action = need.0;
+        let row = self.find(bucket, from)?;
         let top = canonical(bucket, to, row.as_ref());
         let is_source = action != Action::PutObject;
         let verdict = self.decide(action, Query::key(&top, row.as_ref().filter(|_| is_source)));
@@ -336,7 +340,8 @@ impl<'a> Evaluator<'a> {
             return Ok(verdict);
         }
         let has_trash = is_source && may_contain_trash(&top);
-        let (rules, context) = (self.rules(), self.conditions(Query::default()));
+        let rules = self.rules();
+        let context = self.conditions(Query::default());
         let is_uniform = |selection| {
             // Only a read in the trash needs an `Allow` on the original path.
             let on_originals = if action == Action::GetObject { selection } else { Statements::Deny };
@@ -368,7 +373,9 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Verdict, CoreError> {
         let action = need.0;
         let scope = self.rules().scope;
-        let (mut verdict, mut paths, mut pending) = (Verdict::Allowed, 0, vec![(directory.get(), top)]);
+        let mut verdict = Verdict::Allowed;
+        let mut paths = 0;
+        let mut pending = vec![(directory.get(), top)];
         while let Some((directory, parent)) = pending.pop() {
             let prefix = key::key(bucket, &directory.to_be_bytes());
             for entry in self.view.scan_prefix(key::TABLE, &prefix, Bound::Unbounded)? {

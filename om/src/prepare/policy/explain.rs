@@ -150,7 +150,8 @@ impl Probe<'_> {
     /// Returns the call that the S3 gateway makes for the action, and the action's target.
     fn operation(&self) -> Result<(Op, Target), Error> {
         use Action as A;
-        let (bucket, key) = (self.address(), self.key.clone());
+        let bucket = self.address();
+        let key = self.key.clone();
         let listing = Target::Listing(key.clone(), Bytes::new());
         let object = || convert::key(self.key.clone()).map(|key| Target::Key(key.to_shared(), String::new()));
         Ok(match self.action {
@@ -193,7 +194,8 @@ impl Probe<'_> {
     /// restrictive one is reported.
     fn evaluate(&self, action: Action, target: Target) -> Result<Evaluation, CoreError> {
         let need = (action, target);
-        let (grants, tags) = (vec![need.clone()], HashMap::new());
+        let grants = vec![need.clone()];
+        let tags = HashMap::new();
         let needs = Needs { grants, tags, ..Needs::new(self.scope()?) };
         needs.check_lengths()?;
         let steps = RefCell::new(Vec::new());
@@ -290,7 +292,8 @@ impl Probe<'_> {
         bucket: Option<&BucketRow>,
         outcome: &Outcome,
     ) -> Result<Vec<om::MatchedStatement>, CoreError> {
-        let (view, principal) = (self.view, self.subject.acting());
+        let view = self.view;
+        let principal = self.subject.acting();
         let row = identity::get(view, IdentityKind::User, &principal.user)?;
         let names = Vec::from_iter(policy::names(view, &row, &principal.groups)?);
         let bucket_policy = match bucket {
@@ -313,7 +316,8 @@ impl Probe<'_> {
                             statement.groups.push(group.clone());
                         }
                     }
-                    (statement.policy, statement.direct) = (name.clone(), row.policies.contains(name));
+                    statement.policy = name.clone();
+                    statement.direct = row.policies.contains(name);
                     let document = identity::policy(view, name)?.map(|policy| policy.document);
                     (AccessRule::IdentityPolicy, document.unwrap_or_default())
                 }

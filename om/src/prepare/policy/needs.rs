@@ -240,7 +240,8 @@ pub fn setting_actions(kind: SettingKind) -> [Action; 3] {
 }
 
 pub fn put_setting(request: &om::PutSetting) -> Result<Needs, Error> {
-    let (needs, [_, put, delete]) = (bucket(&request.address)?, setting_actions(request.kind()));
+    let needs = bucket(&request.address)?;
+    let [_, put, delete] = setting_actions(request.kind());
     let Some(document) = &request.document else { return Ok(needs.grant(delete, Target::Bucket)) };
     let is_public_acl = || is_public(om::S3Acl::decode(document.clone()).ok().as_ref());
     Ok(needs
@@ -283,7 +284,8 @@ pub fn set_attributes(request: &om::SetAttributes) -> Result<Needs, Error> {
         || request.owner.is_some()
         || request.group.is_some()
         || request.extended.keys().chain(&request.removed).any(is_acl);
-    let (needs, entry) = (bucket(&request.bucket)?, || Target::Entry(request.path.clone()));
+    let needs = bucket(&request.bucket)?;
+    let entry = || Target::Entry(request.path.clone());
     Ok(match request.path.is_empty() {
         true => needs.veto(Action::PutBucketAcl, Target::Bucket),
         false => needs.grant(Action::PutObject, entry()).grant_if(changes_permissions, Action::PutObjectAcl, entry),

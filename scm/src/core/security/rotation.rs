@@ -51,7 +51,8 @@ impl Transaction<'_> {
         &mut self,
         Seed { roots, keys, defaults, revoked, holders, tokens }: Seed,
     ) -> Result<(), Failure> {
-        let (since_ms, version) = (self.now_ms, self.version);
+        let since_ms = self.now_ms;
+        let version = self.version;
         let before = self.secrets.clone();
         if before.keys.is_empty() {
             self.secrets.roots = roots.into_iter().map(|root| Root { since_ms, version, ..root }).collect();
@@ -115,7 +116,9 @@ impl Transaction<'_> {
             for other in self.secrets.keys.iter_mut().filter(|other| is_superseded(other)) {
                 other.set_stage(Stage::Replaced);
             }
-            let (stage, since_ms, version) = (Stage::Pending.into(), self.now_ms, self.version);
+            let stage = Stage::Pending.into();
+            let since_ms = self.now_ms;
+            let version = self.version;
             self.secrets.keys.push(KeyVersion { stage, since_ms, version, ..key });
         }
         Ok(())
@@ -132,7 +135,9 @@ impl Transaction<'_> {
     pub(super) fn publish_root(&mut self, root: Root, signed_by: &str) -> Result<(), Failure> {
         self.require_active_root(signed_by)?;
         self.secrets.roots.retain(|other| other.stage() != Stage::Pending);
-        let (stage, since_ms, version) = (Stage::Pending.into(), self.now_ms, self.version);
+        let stage = Stage::Pending.into();
+        let since_ms = self.now_ms;
+        let version = self.version;
         self.secrets.roots.push(Root { stage, since_ms, version, ..root });
         Ok(())
     }
@@ -193,7 +198,8 @@ impl Transaction<'_> {
                 }
             };
             if !ids.is_empty() {
-                let (count, some) = (ids.len(), ids[..ids.len().min(10)].join(", "));
+                let count = ids.len();
+                let some = ids[..ids.len().min(10)].join(", ");
                 let text = format!("valid certificates depend on a replaced root ({count}: {some}); {advice}");
                 return Err(Error::new(ErrorCode::EntityInUse, text).into());
             }

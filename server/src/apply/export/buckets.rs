@@ -212,7 +212,8 @@ impl Exporter<'_> {
 
 /// Declares the rules with `replicate_to`, and returns true, if that property can express them.
 fn whole_bucket_rules(info: &om::BucketInfo, rules: &om::SiteRules, properties: &mut Value) -> bool {
-    let (to, sends_deletes) = (format!("{}/{}", rules.role, rules.destination), rules.sends_deletes());
+    let to = format!("{}/{}", rules.role, rules.destination);
+    let sends_deletes = rules.sends_deletes();
     let every = if_set(rules.interval_ms).map(TimeSpan::millis);
     let whole = Rules::Whole { to: to.clone(), every, sends_deletes };
     let is_equal =

@@ -219,7 +219,8 @@ impl Connection {
         // Keep the connection only after a successful exchange, because a failed request may leave a partial response
         // on it.
         self.sender = Some(sender);
-        let (status, headers) = (http_response.status(), http_response.headers());
+        let status = http_response.status();
+        let headers = http_response.headers();
         let length = headers.get("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
         let response = Response { status, length, etag: headers.get("etag").cloned(), body: http_response.into_body() };
         if expected_statuses.contains(&status) {

@@ -58,7 +58,9 @@ pub fn sha256_hex<'a>(buffers: impl IntoIterator<Item = &'a [u8]>) -> String {
 
 impl Signer {
     pub fn new(access_key: &str, secret_key: &str, region: &str) -> Self {
-        let (access_key, secret_key, region) = (access_key.into(), secret_key.into(), region.into());
+        let access_key = access_key.into();
+        let secret_key = secret_key.into();
+        let region = region.into();
         Self { access_key, secret_key, region, day: String::new(), signing_key: key(&[]) }
     }
 

@@ -262,7 +262,8 @@ impl Reader {
                 Some(stream) => stream,
                 None => self.next_block().await?,
             };
-            let (payload, header) = (stream.read_u32().await?, stream.read_u16().await?);
+            let payload = stream.read_u32().await?;
+            let header = stream.read_u16().await?;
             let header = PacketHeader::decode(read_bytes(&mut stream, header.into()).await?)?;
             let mut payload = read_bytes(&mut stream, (payload as usize).saturating_sub(4)).await?;
             // Skip the checksums, which precede the data.
@@ -300,7 +301,8 @@ impl Writer {
     async fn send(&mut self, is_last: bool) -> Result<()> {
         let data = std::mem::take(&mut self.packet);
         let header = PacketHeader { offset: self.sent, sequence: self.sequence, is_last, length: data.len() as i32 };
-        (self.sent, self.sequence) = (self.sent + data.len() as i64, self.sequence + 1);
+        self.sent += data.len() as i64;
+        self.sequence += 1;
         let lengths =
             [&(data.len() as u32 + 4).to_be_bytes()[..], &(header.encoded_len() as u16).to_be_bytes()].concat();
         self.stream

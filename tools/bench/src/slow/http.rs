@@ -54,7 +54,8 @@ impl Exchange {
 
     /// Reads the response headers, and fails unless the status is 2xx.
     pub async fn expect_success(&mut self) -> Result<()> {
-        let (mut head, mut limited) = (String::new(), (&mut self.0).take(RESPONSE_TEXT_MAX));
+        let mut head = String::new();
+        let mut limited = (&mut self.0).take(RESPONSE_TEXT_MAX);
         while !head.ends_with("\r\n\r\n") {
             ensure!(
                 limited.read_line(&mut head).await.context("failed to read the response headers")? > 0,

@@ -214,7 +214,8 @@ pub async fn run(options: Options) -> Result<Report> {
     run.gateway.store("source", run.content.clone()).await?;
     let idle = run.measure().await.context("failed to measure the idle gateway")?;
 
-    let ((opened, mut all_opened), (stop_sender, stop_receiver)) = (mpsc::channel::<()>(1), watch::channel(false));
+    let (opened, mut all_opened) = mpsc::channel::<()>(1);
+    let (stop_sender, stop_receiver) = watch::channel(false);
     let mut transfers = JoinSet::new();
     for number in 0..options.transfers {
         transfers.spawn(run.clone().slow_transfer(number, opened.clone(), stop_receiver.clone()));
@@ -255,7 +256,8 @@ impl RunState {
     }
 
     async fn measure(&self) -> Result<Performance> {
-        let (mut latencies, deadline) = (Histogram::default(), Instant::now() + self.options.duration.duration());
+        let mut latencies = Histogram::default();
+        let deadline = Instant::now() + self.options.duration.duration();
         while latencies.count() == 0 || Instant::now() < deadline {
             for direction in [Direction::Put, Direction::Get] {
                 latencies
@@ -289,10 +291,12 @@ impl RunState {
         // Stagger the first step's time and size, so that the transfers do not all run at once or have equally full
         // buffers.
         let fraction = number as f64 / transfers as f64;
-        let (mut pause, mut bytes) = (STEP_INTERVAL.mul_f64(fraction), rate.as_usize() * (1 + number % 16));
+        let mut pause = STEP_INTERVAL.mul_f64(fraction);
+        let mut bytes = rate.as_usize() * (1 + number % 16);
         while timeout(pause, stop_receiver.wait_for(|ended| *ended)).await.is_err() {
             with_timeout(transfer.advance(bytes)).await?;
-            (pause, bytes) = (STEP_INTERVAL, rate.as_usize());
+            pause = STEP_INTERVAL;
+            bytes = rate.as_usize();
         }
         if number >= finish {
             return Ok(());

@@ -78,8 +78,8 @@ impl Gateway {
 
     async fn webhdfs(&self, direction: Direction, name: &str, length: usize) -> Result<http::Exchange> {
         let Options { webhdfs, bucket, hadoop_user, .. } = &self.0;
-        let (host, file) =
-            (authority(webhdfs, "http://")?, format!("/webhdfs/v1/{bucket}/{name}?user.name={hadoop_user}"));
+        let host = authority(webhdfs, "http://")?;
+        let file = format!("/webhdfs/v1/{bucket}/{name}?user.name={hadoop_user}");
         match direction {
             Direction::Get => http::Exchange::begin(host, &Method::GET, &format!("{file}&op=OPEN"), &[], 0).await,
             Direction::Put => {

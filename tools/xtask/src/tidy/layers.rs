@@ -84,7 +84,8 @@ fn check_layers(directory: &str, layers: Layers, path: &str, text: &str) -> Vec<
 /// Returns the first segment of each path in the use tree that starts `code`: `a` and `d` for `{a::{b, c}, d}`.
 fn first_segments(code: &str) -> Vec<&str> {
     let Some(group) = code.strip_prefix('{') else { return vec![first_segment(code)] };
-    let (mut segments, mut depth) = (vec![first_segment(group)], 0);
+    let mut segments = vec![first_segment(group)];
+    let mut depth = 0;
     for (at, c) in group.char_indices() {
         match c {
             '{' => depth += 1,

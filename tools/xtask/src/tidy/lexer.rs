@@ -75,7 +75,8 @@ fn is_word_char(c: char) -> bool {
 }
 
 fn end_of_block_comment(chars: &[char], start: usize) -> usize {
-    let (mut i, mut depth) = (start, 0);
+    let mut i = start;
+    let mut depth = 0;
     while i < chars.len() {
         match (chars[i], chars.get(i + 1)) {
             ('/', Some('*')) => (depth, i) = (depth + 1, i + 2),

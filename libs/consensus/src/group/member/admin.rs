@@ -30,7 +30,8 @@ impl<E: Executor> Member<E> {
                 let _ignored = reply_tx.send(result);
             }
             ControlRequest::Finalize(reply_tx) => {
-                let (current, latest) = (self.parts.position.layout, self.parts.layout);
+                let current = self.parts.position.layout;
+                let latest = self.parts.layout;
                 if current >= latest {
                     let _ignored = reply_tx.send(Ok(()));
                     return;

@@ -18,7 +18,8 @@ impl<E: Executor> Member<E> {
         let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(false) };
         let started = self.parts.clock.boot();
         let mut store_batch = Batch::new();
-        let (mut completed, mut admin_waiters) = (Vec::new(), Vec::new());
+        let mut completed = Vec::new();
+        let mut admin_waiters = Vec::new();
         for entry in entries {
             let id = entry.id;
             self.bytes_since_snapshot += entry.payload.size_bytes() as u64;

@@ -426,8 +426,11 @@ impl<E: Executor> Member<E> {
         let entry_index = self.parts.raft.last().index.next();
         let first_sequence = state.sequence + 1;
         let digest = state.digest;
-        let (mut batch, mut bytes) = (Batch::new(), 0);
-        let (mut waiters, mut hints, mut unchanged) = (Vec::new(), Vec::new(), Vec::new());
+        let mut batch = Batch::new();
+        let mut bytes = 0;
+        let mut waiters = Vec::new();
+        let mut hints = Vec::new();
+        let mut unchanged = Vec::new();
         let reading = ClockReading::take(&*self.parts.clock);
         let time = self.monitor.time.stamp(reading, state.now_ms);
         let now_ms = time.now_ms;
@@ -614,10 +617,8 @@ impl<E: Executor> Member<E> {
 
     /// Fails all requests that depend on this member's leadership. The next leader may or may not commit their entries.
     fn stop_leading(&mut self) {
-        let (error, not_leader) = (
-            Error::new(ErrorCode::Unavailable, "leadership was lost before the change was applied"),
-            self.not_leader(),
-        );
+        let error = Error::new(ErrorCode::Unavailable, "leadership was lost before the change was applied");
+        let not_leader = self.not_leader();
         for waiter in self.pending.drain(..).flat_map(|pending| pending.waiters) {
             // A deduplicated call can be retried safely, because the next leader knows whether it took effect.
             let waiter_error = if waiter.is_deduplicated { &not_leader } else { &error };

@@ -107,13 +107,15 @@ impl<E: Executor> Member<E> {
     }
 
     fn load_time(&mut self) -> Result<(), StopReason> {
-        let (row, now) = (TimeRow::read(&*self.parts.store)?, self.reading());
+        let row = TimeRow::read(&*self.parts.store)?;
+        let now = self.reading();
         self.monitor.time.load(row.as_ref(), self.parts.position.now_ms, now);
         Ok(())
     }
 
     fn compare_clocks(&mut self, now: Duration) {
-        let (members, reading) = (self.parts.raft.members(), self.reading());
+        let members = self.parts.raft.members();
+        let reading = self.reading();
         let voters: Vec<i64> = members.voters().iter().filter_map(|id| self.monitor.peers.clock(*id, now)).collect();
         let witness = match E::EXPIRES_DATA {
             true => self.monitor.witness.filter(|(at, _)| now <= *at + WITNESS_TTL).map(|(_, offset)| offset),
@@ -203,7 +205,8 @@ impl<E: Executor> Member<E> {
     }
 
     fn publish_problems(&mut self, now: Duration) {
-        let (status, name) = (self.status(), self.parts.name);
+        let status = self.status();
+        let name = self.parts.name;
         let problems = status.problems(name);
         // A truncated log can lack the entry that made this member a voter.
         let needs_leader = self.parts.raft.members().is_voter(status.id) || status.report.last < status.floor;
@@ -259,8 +262,11 @@ impl<E: Executor> Member<E> {
 
     /// Returns the group's health and time as this member sees them.
     pub fn status(&self) -> GroupStatus {
-        let (raft, peers, group) = (&self.parts.raft, &self.monitor.peers, self.describe());
-        let (now, reading) = (self.parts.clock.boot(), self.reading());
+        let raft = &self.parts.raft;
+        let peers = &self.monitor.peers;
+        let group = self.describe();
+        let now = self.parts.clock.boot();
+        let reading = self.reading();
         let time = self.monitor.time.time(reading);
         let health = |id| {
             let (applied, clock) = match id == raft.id() {

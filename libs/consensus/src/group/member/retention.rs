@@ -40,7 +40,8 @@ impl<E: Executor> Member<E> {
     }
 
     fn has_space_to_retain(&self) -> bool {
-        let (bytes, limits) = (self.parts.log.disk_bytes(), &self.parts.limits);
+        let bytes = self.parts.log.disk_bytes();
+        let limits = &self.parts.limits;
         if self.parts.reserve.is_low_on_space() {
             let usual_bytes_max = limits.snapshot_log_bytes + 2 * limits.log.segment_bytes;
             return bytes <= usual_bytes_max && self.parts.reserve.has_working_space();
@@ -53,7 +54,9 @@ impl<E: Executor> Member<E> {
     /// Returns the highest index up to which no other member that `counts` needs the log. A member that is offline
     /// counts only while the log is small.
     fn last_unneeded_entry(&self, counts: impl Fn(MemberId) -> bool) -> Index {
-        let (raft, peers, now) = (&self.parts.raft, &self.monitor.peers, self.parts.clock.boot());
+        let raft = &self.parts.raft;
+        let peers = &self.monitor.peers;
+        let now = self.parts.clock.boot();
         let is_small = self.parts.log.disk_bytes() <= self.parts.limits.kept_log_bytes;
         let limit =
             raft.compaction_limit_for(|member| counts(member) && (is_small || peers.is_recently_active(member, now)));

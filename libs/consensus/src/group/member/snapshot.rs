@@ -38,9 +38,12 @@ impl<E: Executor> Member<E> {
         let is_needed = self.seal_log_if_full()? || grown || is_requested;
         let cleanup = cleans_up.then(|| self.start_cleanup(now));
         self.snapshot_running = true;
-        let (position, log_bytes) = (self.parts.position.clone(), self.bytes_since_snapshot);
-        let (dirs, store) = (self.parts.dirs.clone(), self.parts.store.clone());
-        let (clock, seconds) = (self.parts.clock.clone(), self.parts.metrics.snapshot_seconds.clone());
+        let position = self.parts.position.clone();
+        let log_bytes = self.bytes_since_snapshot;
+        let dirs = self.parts.dirs.clone();
+        let store = self.parts.store.clone();
+        let clock = self.parts.clock.clone();
+        let seconds = self.parts.metrics.snapshot_seconds.clone();
         let take = move || {
             let cleaned = cleanup.map(|cleanup| cleanup.run(&*store, &dirs));
             let result = (is_needed || cleaned.is_some_and(|(_, frees_space)| frees_space)).then(|| {
@@ -114,8 +117,11 @@ impl<E: Executor> Member<E> {
         let parts = &self.parts;
         tracing::info!(group = parts.name, from = %fetch.from, entry = %fetch.mark.last, "fetching a Raft snapshot");
         let dir = parts.dirs.fetch_dir(fetch.from)?;
-        let (dirs, opener, tables) = (parts.dirs.clone(), parts.opener.clone(), parts.tables.clone());
-        let (inbox, fetch_dir) = (parts.inbox.clone(), dir.clone());
+        let dirs = parts.dirs.clone();
+        let opener = parts.opener.clone();
+        let tables = parts.tables.clone();
+        let inbox = parts.inbox.clone();
+        let fetch_dir = dir.clone();
         let on_done = move |fetched: Result<(), Error>| {
             let stage = |()| dirs.stage_fetched(&fetch_dir, |dir| opener.open(dir, &tables)).map_err(Error::from);
             inbox.fetch_result(fetched.and_then(stage));

@@ -63,7 +63,8 @@ impl Space {
     }
 
     pub fn cleanup_finished(&mut self, outcome: Compaction, now: Duration) {
-        (self.cleanup.1, self.compaction_needs) = (now, outcome.needed_bytes.unwrap_or(0));
+        self.cleanup.1 = now;
+        self.compaction_needs = outcome.needed_bytes.unwrap_or(0);
     }
 
     pub fn postpone_snapshot(&mut self, now: Duration) {
@@ -111,7 +112,8 @@ impl<E: Executor> Member<E> {
             return;
         }
         self.space.next_check = now + CHECK_INTERVAL;
-        let (store, reserve) = (&self.parts.store, &mut self.parts.reserve);
+        let store = &self.parts.store;
+        let reserve = &mut self.parts.reserve;
         let unflushed = store.unflushed_bytes();
         reserve.set_working_space(unflushed + store.compaction_bytes());
         reserve.check(now, || unflushed);
@@ -299,7 +301,8 @@ impl<E: Executor> Member<E> {
             Err(error) => return Err(error.into()),
         }
         let sealed = self.parts.log.last_sealed();
-        let (snapshot, applied) = (self.parts.raft.snapshot().last.index, self.parts.position.index());
+        let snapshot = self.parts.raft.snapshot().last.index;
+        let applied = self.parts.position.index();
         let has_unflushed =
             snapshot < applied && self.parts.store.unflushed_bytes() >= self.parts.reserve.slice_bytes();
         Ok(has_unflushed || snapshot < sealed && sealed <= applied)
