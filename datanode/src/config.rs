@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use ozone_common::config::{ByteSize, TimeSpan, Updates, check_range, list};
 use ozone_common::limits::FRAME_PAYLOAD_MAX;
 use ozone_common::{Error, Result, check_ranges};
+use ozone_rpc::background::TaskList;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::types::INDEX_BYTES_MIN;
@@ -96,6 +97,9 @@ pub struct Config {
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
+    /// The list to which the role adds its background tasks.
+    #[serde(skip)]
+    pub tasks: TaskList,
 }
 
 /// Reads a list of directories, each with an optional media prefix.
@@ -137,6 +141,7 @@ impl Default for Config {
             datanodes_per_host: None,
             manager_directories: Vec::new(),
             updates: Updates::default(),
+            tasks: TaskList::default(),
         }
     }
 }

@@ -195,6 +195,7 @@ fn open_storage(
         copy_bandwidth: Arc::new(AtomicU64::new(config.copy_bandwidth.map_or(0, ByteSize::get))),
         compact_after_ms: config.compact_after.as_millis(),
         datanodes_per_host: config.datanodes_per_host,
+        tasks: config.tasks.clone(),
         ..Options::default()
     };
     Ok((owner.datanode, Disks::open(config, identity, owner, options, env)?, term, marks))

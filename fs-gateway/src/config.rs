@@ -9,6 +9,7 @@ use ozone_client::fs::path::Root;
 use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::{Error, check_ranges};
 use ozone_rpc::address_range::AddressRange;
+use ozone_rpc::background::TaskList;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -121,6 +122,9 @@ pub struct Config {
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
+    /// The list to which the role adds its background tasks.
+    #[serde(skip)]
+    pub tasks: TaskList,
 }
 
 /// When WebHDFS sends a client to another gateway.
@@ -209,6 +213,7 @@ impl Default for Config {
             limits: Limits::default(),
             state_directory: None,
             updates: Updates::default(),
+            tasks: TaskList::default(),
         }
     }
 }

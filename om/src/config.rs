@@ -9,6 +9,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, check_ranges};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_rpc::address::MemberAddress;
+use ozone_rpc::background::TaskList;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -123,6 +124,9 @@ pub struct Config {
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
+    /// The list to which the role adds its background tasks.
+    #[serde(skip)]
+    pub tasks: TaskList,
 }
 
 impl Default for Config {
@@ -167,6 +171,7 @@ impl Default for Config {
             kms: ozone_kms::Settings::default(),
             limits: Limits::default(),
             updates: Updates::default(),
+            tasks: TaskList::default(),
         }
     }
 }

@@ -9,6 +9,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, check_ranges};
 pub use ozone_kms::Impersonation as KmsImpersonation;
 use ozone_kms::Source as KmsSource;
+use ozone_rpc::background::TaskList;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +143,9 @@ pub struct Config {
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
+    /// The list to which the role adds its background tasks.
+    #[serde(skip)]
+    pub tasks: TaskList,
 }
 
 /// Determines which user owns a bucket's objects.
@@ -206,6 +210,7 @@ impl Default for Config {
             host: String::new(),
             limits: Limits::default(),
             updates: Updates::default(),
+            tasks: TaskList::default(),
         }
     }
 }

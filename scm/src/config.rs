@@ -8,6 +8,7 @@ use ozone_common::{Error, Result, check_ranges};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_proto::scm::v1::AuthoritySeed;
 use ozone_rpc::address::MemberAddress;
+use ozone_rpc::background::TaskList;
 use serde::{Deserialize, Serialize};
 
 /// Valid range of the balancer's threshold, as a fraction of disk capacity.
@@ -113,6 +114,9 @@ pub struct Config {
     /// The settings of later reloads.
     #[serde(skip)]
     pub updates: Updates<Config>,
+    /// The list to which the role adds its background tasks.
+    #[serde(skip)]
+    pub tasks: TaskList,
 }
 
 impl Default for Config {
@@ -157,6 +161,7 @@ impl Default for Config {
             safemode_container_threshold: 0.99,
             settings_check: crate::SettingsCheck::default(),
             updates: Updates::default(),
+            tasks: TaskList::default(),
         }
     }
 }

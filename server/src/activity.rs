@@ -1,4 +1,4 @@
-//! Reports a role's request rates, version, host, alerts and full disks to the SCM, for the status and the console.
+//! Reports a role's request rates, version, host, alerts, tasks and full disks to the SCM, for the status and the console.
 //!
 //! The calls also keep a session with the SCMs open, on which a role without certificates learns their addresses.
 
@@ -13,6 +13,7 @@ use ozone_common::telemetry::render_metrics;
 use ozone_common::telemetry::traffic::{self, Counts};
 use ozone_rpc::Credentials;
 use ozone_rpc::address::port_of;
+use ozone_rpc::background::TaskList;
 use tokio::sync::watch;
 
 use crate::full_disks::WrittenPaths;
@@ -34,6 +35,7 @@ pub(crate) fn report_activity(
     role: Role,
     settings: &Settings,
     link: Link,
+    tasks: TaskList,
     credentials: &Credentials,
     env: &Env,
 ) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
@@ -86,6 +88,7 @@ pub(crate) fn report_activity(
                 https_not_after_ms: watcher.https_not_after_ms,
                 alerts: alerts.iter().chain(&plaintext).map(|alert| i32::from(*alert)).collect(),
                 full_disks,
+                tasks: tasks.report(),
                 host: Some(host()),
                 settings: Some(link.report()),
             };

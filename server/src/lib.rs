@@ -34,6 +34,7 @@ mod security;
 mod settings;
 mod start;
 mod stored;
+mod task_metrics;
 mod traces;
 mod values;
 mod workers;

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_rpc::Credentials;
+use ozone_rpc::background::TaskList;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -95,6 +96,18 @@ async fn load_and_start(
         .await
 }
 
+impl Settings {
+    /// Gives the sections an empty list of tasks, because the roles of one process start from the same settings.
+    fn share_new_task_list(&mut self) -> TaskList {
+        let tasks = TaskList::default();
+        let Self { om, scm, datanode, s3, fs, .. } = self;
+        for own in [&mut om.tasks, &mut scm.tasks, &mut datanode.tasks, &mut s3.tasks, &mut fs.tasks] {
+            own.clone_from(&tasks);
+        }
+        tasks
+    }
+}
+
 async fn start_with(
     role: Role,
     settings: Settings,
@@ -109,7 +122,9 @@ async fn start_with(
     let scms = credentials.membership().scm.with_seeds(&settings.scm_addresses(role));
     let (mut settings, link, following) = crate::stored::follow(role, settings, scms, &credentials, &env).await?;
     settings.share_updates();
-    let reporting = report_activity(role, &settings, link, &credentials, &env).map_err(role_error)?;
+    let tasks = settings.share_new_task_list();
+    let task_metrics = crate::task_metrics::register(role.command(), tasks.clone());
+    let reporting = report_activity(role, &settings, link, tasks, &credentials, &env).map_err(role_error)?;
     let discovery = futures::future::join3(reporting, following, known_managers.save_changes(credentials.clone()));
     if role.is_manager() {
         crate::known_managers::add_learned_members(role, &mut settings, &env);
@@ -155,6 +170,7 @@ async fn start_with(
     let discovery = AbortOnDropHandle::new(tokio::spawn(discovery));
     Ok(Box::pin(async move {
         let _discovery = discovery;
+        let _task_metrics = task_metrics;
         running.await
     }))
 }

@@ -21,6 +21,7 @@ mod rollback;
 mod rotation;
 mod safemode;
 mod status;
+mod task;
 mod time;
 mod token;
 mod upgrade;
@@ -78,6 +79,9 @@ enum Command {
     ///
     /// Responds within a few seconds, also if the managers have no quorum or are down.
     Status(status::StatusArgs),
+    /// Show the background tasks of all roles
+    #[command(subcommand)]
+    Task(task::Command),
     /// Store, remove and list the settings that hold for all hosts
     #[command(subcommand)]
     Config(config::Command),
@@ -161,6 +165,7 @@ impl Admin {
         let output = self.output;
         let result = match self.command {
             Command::Status(command) => return Ok(command.run(&self.cluster, output)),
+            Command::Task(command) => command.run(&self.cluster, output),
             Command::Config(command) => command.run(&self.cluster, output),
             Command::Safemode(command) => command.run(&self.cluster, output),
             Command::Host(command) => command.run(&self.cluster, output),

@@ -193,6 +193,8 @@ operations! {
     check_replication: CheckReplication => WriteTolerance(scm::WriteTolerance);
     /// Returns the cluster's current request rates, and its gateways.
     get_activity: GetActivity => Activity(scm::Activity);
+    /// Returns the background tasks of the running roles. For admins only.
+    list_tasks: ListTasks => Tasks(scm::TaskList);
     /// Returns one page of the recent changes in the cluster's health.
     list_events: ListEvents => Events(scm::EventList);
     /// Returns the capacity and the used space of the last 90 days.

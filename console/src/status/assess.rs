@@ -226,6 +226,17 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
         "path",
         "cannot be written for lack of space",
     );
+    let stuck_tasks = activity.roles.iter().flat_map(|role| {
+        let host = role.address.trim_end_matches(":0");
+        role.stuck_tasks.iter().map(move |name| format!("{name} on {host} ({})", role.service))
+    });
+    report(
+        problems,
+        Code::TaskFailing,
+        &stuck_tasks.collect::<Vec<_>>(),
+        "background task",
+        "failed for over 5 minutes",
+    );
     for rates in &activity.services {
         let share = rates.errors / rates.latencies.iter().sum::<f64>().max(rates.errors);
         let name = match rates.service.as_str() {

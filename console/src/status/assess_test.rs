@@ -246,6 +246,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| each(&mut e.om_views, |g| g.disk_full = Some(true)), Safe, "MANAGER_DISK_FULL"),
     (|e| each(&mut e.om_views, |g| g.is_out_of_space = true), Safe, "WRITES_REFUSED"),
     (|e| activity(e).roles[0].full_disks.push(Default::default()), Safe, "ROLE_DISK_FULL"),
+    (|e| activity(e).roles[0].stuck_tasks.push("key purge".into()), Safe, "TASK_FAILING"),
     (|e| each(&mut e.om_views, |g| g.layout_known = 2), Safe, "UPGRADE_NOT_FINALIZED"),
     (|e| e.om.as_mut().unwrap().behind = "x".into(), Unknown, "OM_OLDER_STATE"),
     (|e| e.om.as_mut().unwrap().restore = Some(RestoreInfo::default()), Safe, "RESTORE_HOLD"),

@@ -25,6 +25,7 @@ mod sites;
 mod space;
 mod storage;
 mod survival;
+mod tasks;
 mod text;
 mod work;
 
@@ -38,4 +39,5 @@ pub use model::{
 pub(crate) use monitor::Monitor;
 pub use problem::{Problem, ProblemCode, Severity};
 pub use sites::{KeptSnapshot, SiteStatus};
+pub use tasks::{BackgroundTask, BackgroundTasks};
 pub use text::{count, duration, percent_full};

@@ -146,6 +146,7 @@ codes! {
     ClusterFillingUp "CLUSTER_FILLING_UP" Warning ACT "ozone admin datanode usageinfo --most-used";
     PinsHoldSpace "PINS_HOLD_SPACE" Warning ACT "ozone admin backup pins";
     ManagerDiskNearlyFull "MANAGER_DISK_NEARLY_FULL" Warning ACT "ozone admin status --json";
+    TaskFailing "TASK_FAILING" Warning ACT "ozone admin task list";
     RoleDiskFull "ROLE_DISK_FULL" Warning ACT "ozone config show";
     DrainBlocked "DRAIN_BLOCKED" Warning ACT "ozone admin datanode status";
     OmMemberUnreachable "OM_MEMBER_UNREACHABLE" Warning ACT "ozone admin om roles";

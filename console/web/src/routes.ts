@@ -27,6 +27,7 @@ import { HostPage, HostsPage } from "./pages/cluster/hosts";
 import { ManagersPage } from "./pages/cluster/managers";
 import { NodePage } from "./pages/cluster/node";
 import { NodesPage } from "./pages/cluster/nodes";
+import { TasksPage } from "./pages/cluster/tasks";
 
 // Access
 import { GroupPage, GroupsPage } from "./pages/access/groups";
@@ -99,6 +100,7 @@ export const ROUTES: Route[] = [
     allow: admins,
     nav: { label: "Backups", icon: icons.DatabaseBackup, group: "Cluster" },
   },
+  { path: "/tasks", page: TasksPage, allow: admins, nav: { label: "Tasks", icon: icons.ListChecks, group: "Cluster" } },
 
   // Access
   { path: "/users", page: UsersPage, allow: admins, nav: { label: "Users", icon: icons.User, group: "Access" } },

@@ -97,19 +97,23 @@ impl Balancer {
     pub(crate) fn run(mut self) {
         let mut drain = Drain::new(&self.shared);
         let mut idle_until = Duration::ZERO;
+        let task = self.shared.options.tasks.add("disk balancing and drains", &self.shared.clock);
         loop {
-            let pause = if relocate::advance(&self.shared) {
-                MOVE_STEP_INTERVAL
-            } else if drain::is_active(&self.shared) {
-                if drain.step(&self.shared) { Duration::ZERO } else { DRAIN_INTERVAL }
-            } else if self.shared.clock.boot() < idle_until {
-                DRAIN_INTERVAL
-            } else {
-                if !self.step() {
-                    idle_until = self.shared.clock.boot() + IDLE_INTERVAL;
-                }
-                Duration::ZERO
+            let step = || {
+                Ok(if relocate::advance(&self.shared) {
+                    MOVE_STEP_INTERVAL
+                } else if drain::is_active(&self.shared) {
+                    if drain.step(&self.shared) { Duration::ZERO } else { DRAIN_INTERVAL }
+                } else if self.shared.clock.boot() < idle_until {
+                    DRAIN_INTERVAL
+                } else {
+                    if !self.step() {
+                        idle_until = self.shared.clock.boot() + IDLE_INTERVAL;
+                    }
+                    Duration::ZERO
+                })
             };
+            let pause = task.step_blocking(step).unwrap_or(DRAIN_INTERVAL);
             if self.shared.sleep_or_stop(pause) {
                 return;
             }

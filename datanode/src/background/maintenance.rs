@@ -98,12 +98,17 @@ impl MaintenanceWorker {
 
     /// Runs until the store stops or the volume fails.
     pub(crate) fn run(mut self) {
+        let task = self.shared.add_disk_task("maintenance and compaction", &self.volume);
         while self.volume.failure().is_none() {
             let tasks = self.volume.tasks.take(TICK);
             if tasks.stop {
                 break;
             }
-            self.tick(tasks);
+            // An error takes the volume out of use, which the status reports.
+            task.step_blocking(|| {
+                self.tick(tasks);
+                Ok(())
+            });
         }
         self.shut_down();
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use ozone_common::id::{ContainerId, DiskVolumeId};
 use ozone_common::limits::CLOCK_SKEW_MS;
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::background::Task;
 
 use super::registry::Shared;
 use super::remove;
@@ -185,6 +186,11 @@ impl Shared {
     /// Records that a container whose replica was lost with its disk volume has a complete replica again.
     pub(crate) fn clear_lost(&self, container: ContainerId) {
         self.lost.lock().remove(&container);
+    }
+
+    /// Adds a background task of a volume to the datanode's list.
+    pub(crate) fn add_disk_task(&self, name: &'static str, volume: &DiskVolume) -> Task {
+        self.options.tasks.add_for(name, &volume.path.display().to_string(), &self.clock)
     }
 
     /// Takes a volume out of use after a disk error, unless the error is transient (a full disk or too many open

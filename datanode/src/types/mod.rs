@@ -12,6 +12,7 @@ use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ClusterId, DatanodeId, DiskVolumeId};
 use ozone_common::media::Media;
+use ozone_rpc::background::TaskList;
 
 pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, ScanStatus, VolumeReport};
 
@@ -83,6 +84,8 @@ pub struct Options {
     /// The number of datanodes on this host, if it runs one per disk. They share `copy_bandwidth`, and each opens its
     /// store even without a usable volume.
     pub datanodes_per_host: Option<NonZeroUsize>,
+    /// The list to which the store adds its background threads.
+    pub tasks: TaskList,
 }
 
 impl Default for Options {
@@ -100,6 +103,7 @@ impl Default for Options {
             copy_bandwidth: Arc::default(),
             compact_after_ms: 14 * 24 * 3_600_000,
             datanodes_per_host: None,
+            tasks: TaskList::default(),
         }
     }
 }

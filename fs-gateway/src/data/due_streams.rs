@@ -33,20 +33,17 @@ async fn settle_due(gateway: Arc<Gateway>, due: DueStream) -> StreamResult {
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let mut running = JoinSet::new();
     let mut results = Vec::new();
+    let task = gateway.config.tasks.add("recovery of write streams", &gateway.env.clock);
     loop {
         // A gateway that stops would leave its attempts unfinished.
         let limit = if gateway.drain.closing.is_cancelled() { 0 } else { (RUNNING_MAX - running.len()) as u32 };
         let ctx = CallContext::new("streams", None, POLL_TIMEOUT);
         let request = PollWriteStreams { results: results.clone(), limit };
-        match gateway.fs.client().poll_write_streams(&ctx, request).await {
-            Ok(due) => {
-                results.clear();
-                for stream in due.streams.into_iter().take(limit as usize) {
-                    running.spawn(settle_due(gateway.clone(), stream));
-                }
+        if let Some(due) = task.step(gateway.fs.client().poll_write_streams(&ctx, request)).await {
+            results.clear();
+            for stream in due.streams.into_iter().take(limit as usize) {
+                running.spawn(settle_due(gateway.clone(), stream));
             }
-            // The OM is unreachable, or of a release that has no such call.
-            Err(error) => tracing::debug!(%error, "failed to poll the OM for write streams"),
         }
         tokio::select! {
             Some(finished) = running.join_next() => match finished {

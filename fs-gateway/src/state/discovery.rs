@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use ozone_client::CallContext;
 use ozone_client::proto::scm::v1::{AnnounceGateway, GatewayList, WebPorts};
-use ozone_common::ErrorCode;
-use ozone_common::telemetry::RateLimit;
 use ozone_rpc::address::{host_of, is_loopback};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -42,7 +40,7 @@ pub(crate) async fn run(gateway: &Gateway, address: String) {
     let pool = format!("loopback={} protection={levels}", is_loopback(host_of(&address)));
     let mut peers = Peers::default();
     let mut interval = INTERVAL_AT_START;
-    let warnings = RateLimit::every_ms(300_000);
+    let task = gateway.config.tasks.add("discovery of gateways", &gateway.env.clock);
     loop {
         let draining = gateway.drain.requested.is_cancelled();
         let request = AnnounceGateway {
@@ -51,24 +49,15 @@ pub(crate) async fn run(gateway: &Gateway, address: String) {
             draining,
             web_ports: Some(gateway.topology.own_web_ports),
         };
-        match scm.announce_gateway(&CallContext::new("discovery", None, INTERVAL), request).await {
-            Ok(list) => {
-                let others = peers.update(list, Instant::now());
-                gateway.topology.set_web_ports(peers.0.iter().map(|(address, (_, ports))| (address.as_str(), *ports)));
-                if gateway.topology.set_others(&others) {
-                    tracing::info!(count = others.len(), "the set of other filesystem gateways has changed");
-                    // A slow resolver must not make this gateway's own announcement expire.
-                    if timeout(INTERVAL, gateway.topology.resolve()).await.is_err() {
-                        tracing::debug!("timed out resolving the other gateways; retrying at the next refresh");
-                    }
-                }
-            }
-            Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::DeadlineExceeded) => {
-                tracing::debug!(%error, "failed to reach the SCM to discover the other filesystem gateways");
-            }
-            Err(error) => {
-                if let Some(suppressed) = warnings.pass() {
-                    tracing::warn!(%error, suppressed, "failed to discover the other filesystem gateways");
+        let ctx = CallContext::new("discovery", None, INTERVAL);
+        if let Some(list) = task.step(scm.announce_gateway(&ctx, request)).await {
+            let others = peers.update(list, Instant::now());
+            gateway.topology.set_web_ports(peers.0.iter().map(|(address, (_, ports))| (address.as_str(), *ports)));
+            if gateway.topology.set_others(&others) {
+                tracing::info!(count = others.len(), "the set of other filesystem gateways has changed");
+                // A slow resolver must not make this gateway's own announcement expire.
+                if timeout(INTERVAL, gateway.topology.resolve()).await.is_err() {
+                    tracing::debug!("timed out resolving the other gateways; retrying at the next refresh");
                 }
             }
         }

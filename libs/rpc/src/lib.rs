@@ -19,12 +19,14 @@
 //! - [`socket`]: the socket options of TCP connections that carry data.
 //! - [`stall`]: disconnects clients that have stopped reading.
 //! - [`startup`]: the startup and shutdown steps that the roles share.
+//! - [`background`]: runs and reports the background tasks of a role.
 //! - [`status`]: converts errors to and from gRPC statuses.
 //! - [`status_http`]: the HTTP endpoints for metrics and health checks.
 //! - [`tls`], [`Credentials`]: mutual TLS, and what a role holds to authenticate.
 
 pub mod address;
 pub mod address_range;
+pub mod background;
 pub mod batching;
 pub mod channel;
 pub mod connections;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::core::command::Command;
 use crate::core::directories::inodes;
 use crate::core::statistics::backfill;
@@ -44,7 +44,7 @@ type Remaining = Mutex<Option<Vec<Task>>>;
 /// Runs the loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let remaining = Remaining::default();
-    run("backfill", &Notify::new(), shutdown, || step(&om, &remaining)).await;
+    task(&om, "backfill").run(&Notify::new(), shutdown, || step(&om, &remaining)).await;
 }
 
 async fn step<L: Log>(om: &Om<L>, remaining: &Remaining) -> Result<Step, Error> {

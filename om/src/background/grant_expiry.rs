@@ -9,7 +9,7 @@ use ozone_common::id::GrantId;
 use ozone_kvstore::{Direction, Read};
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, task};
 use crate::core::command::Command;
 use crate::log::Log;
 use crate::service::Om;
@@ -43,7 +43,7 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<G
 
 /// Runs the grant expiry loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    run("grant expiry", &wakers.grants, shutdown, || step(&om)).await;
+    task(&om, "grant expiry").run(&wakers.grants, shutdown, || step(&om)).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {

@@ -15,7 +15,7 @@ use ozone_proto::om::v1::lifecycle::Rule;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, task};
 use crate::config::Config;
 use crate::core::command::Command;
 use crate::core::directories::trash;
@@ -191,7 +191,7 @@ async fn with_recovered_streams<L: Log>(om: &Om<L>, command: Command) -> Command
 /// Runs the housekeeping loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let pass = Mutex::new(Pass::START);
-    run("housekeeping", &wakers.housekeeping, shutdown, || step(&om, &pass)).await;
+    task(&om, "housekeeping").run(&wakers.housekeeping, shutdown, || step(&om, &pass)).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<Step, Error> {

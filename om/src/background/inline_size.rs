@@ -7,7 +7,7 @@ use ozone_common::Error;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::value;
@@ -17,7 +17,7 @@ const INTERVAL_MS: u64 = 10_000;
 
 /// Measures the inline values until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    run("measurement of inline values", &Notify::new(), shutdown, || step(&om)).await;
+    task(&om, "measurement of inline values").run(&Notify::new(), shutdown, || step(&om)).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {

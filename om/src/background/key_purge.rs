@@ -17,7 +17,7 @@ use ozone_kvstore::{Direction, Read};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, task};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::{Command, PinChange};
 use crate::log::Log;
@@ -104,7 +104,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
         }
         Ok(next)
     };
-    run("key purge", &wakers.deleted, shutdown.clone(), paced).await;
+    task(&om, "key purge").run(&wakers.deleted, shutdown.clone(), paced).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {

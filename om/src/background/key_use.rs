@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::core::command::Command;
 use crate::log::Log;
 use crate::service::Om;
@@ -67,7 +67,7 @@ impl KeyUses {
 
 /// Runs the loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    run("key use", &Notify::new(), shutdown, || step(&om)).await;
+    task(&om, "key use").run(&Notify::new(), shutdown, || step(&om)).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {

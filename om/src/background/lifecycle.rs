@@ -13,7 +13,7 @@ use ozone_proto::om::v1::SettingKind;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, buckets_left, task};
 use crate::core::command::Command;
 use crate::core::lifecycle::plan::{self, Cursor, Limits};
 use crate::log::Log;
@@ -44,7 +44,8 @@ pub(crate) struct Progress {
 /// Runs the lifecycle loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let progress = Mutex::new(Progress::default());
-    run("lifecycle expiry", &wakers.lifecycle, shutdown, || async {
+    let task = task(&om, "lifecycle expiry");
+    task.run(&wakers.lifecycle, shutdown, || async {
         let mut progress = progress.lock().await;
         let hinted = std::mem::take(&mut *wakers.lifecycle_buckets.lock());
         for bucket in hinted {
@@ -52,6 +53,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
         }
         let result = step(&om, &mut progress).await;
         om.metrics.lifecycle_buckets.set(progress.buckets.len() as f64);
+        task.set_progress(&buckets_left(progress.buckets.len()));
         result
     })
     .await;

@@ -19,21 +19,16 @@ pub mod time;
 pub mod work;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use ozone_common::id::BucketId;
+pub(crate) use ozone_rpc::background::Step;
+use ozone_rpc::background::Task;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use crate::core::Hint;
-
-/// Maximum time that a loop sleeps, because a hint may be lost or this member may become the leader.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// Delay before the first retry of a failed step. The delay doubles with each further failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// Maximum delay between retries.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+use crate::log::Log;
+use crate::service::Om;
 
 /// The signals that wake the background loops.
 #[derive(Debug, Default)]
@@ -75,56 +70,12 @@ impl Wakers {
     }
 }
 
-/// The result of one step of a loop, which determines when the next step runs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
-    /// More work may be available immediately.
-    Again,
-    /// No work is due for this many milliseconds.
-    After(u64),
-    /// No work is due until a hint arrives.
-    Idle,
+/// Adds a task to the OM's list.
+pub(crate) fn task<L: Log>(om: &Om<L>, name: &'static str) -> Task {
+    om.config.tasks.add(name, &om.env.clock)
 }
 
-/// Calls `step` until `shutdown` is cancelled. Sleeps between calls as each [`Step`] requests, and backs off after
-/// errors.
-async fn run<F: Future<Output = Result<Step, ozone_common::Error>>>(
-    task: &'static str,
-    waker: &Notify,
-    shutdown: CancellationToken,
-    mut step: impl FnMut() -> F,
-) {
-    let mut backoff = BACKOFF_MIN;
-    loop {
-        let sleep = match step().await {
-            Ok(next) => {
-                backoff = BACKOFF_MIN;
-                match next {
-                    Step::Again => Duration::ZERO,
-                    Step::After(ms) => Duration::from_millis(ms).min(SLEEP_MAX),
-                    Step::Idle => SLEEP_MAX,
-                }
-            }
-            Err(error) => {
-                // The growing backoff limits the rate of this warning.
-                tracing::warn!(%error, task, retry_ms = backoff.as_millis() as u64, "background task failed; retrying");
-                let delay = backoff;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
-                tokio::select! {
-                    () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep(delay) => continue,
-                }
-            }
-        };
-        if shutdown.is_cancelled() {
-            return;
-        }
-        if !sleep.is_zero() {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = waker.notified() => {}
-                () = tokio::time::sleep(sleep) => {}
-            }
-        }
-    }
+/// Returns the progress of a task that visits buckets.
+fn buckets_left(count: usize) -> String {
+    if count == 0 { String::new() } else { format!("buckets left: {count}") }
 }

@@ -19,7 +19,7 @@ use ozone_common::Error;
 use ozone_kvstore::Read;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, task};
 use crate::core::command::{Command, PinChange};
 use crate::log::Log;
 use crate::service::Om;
@@ -36,13 +36,14 @@ const COMMANDS_MAX: u32 = 32;
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     // One command empties most queues. While work remains, each step doubles the number of commands.
     let commands = AtomicU32::new(1);
-    run("reclaim", &wakers.reclaim, shutdown, || async {
-        let result = step(&om, commands.load(Ordering::Relaxed)).await;
-        let next = if matches!(result, Ok(Step::Again)) { 2 * commands.load(Ordering::Relaxed) } else { 1 };
-        commands.store(next.min(COMMANDS_MAX), Ordering::Relaxed);
-        result
-    })
-    .await;
+    task(&om, "reclaim")
+        .run(&wakers.reclaim, shutdown, || async {
+            let result = step(&om, commands.load(Ordering::Relaxed)).await;
+            let next = if matches!(result, Ok(Step::Again)) { 2 * commands.load(Ordering::Relaxed) } else { 1 };
+            commands.store(next.min(COMMANDS_MAX), Ordering::Relaxed);
+            result
+        })
+        .await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Error> {

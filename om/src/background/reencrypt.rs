@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::core::CoreError;
 use crate::core::command::{Command, ReencryptedRow};
 use crate::log::Log;
@@ -42,7 +42,7 @@ pub(crate) struct Scan {
 /// Runs the loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let scan = Mutex::default();
-    run("secret encryption", &Notify::new(), shutdown, || step(&om, &scan)).await;
+    task(&om, "secret encryption").run(&Notify::new(), shutdown, || step(&om, &scan)).await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, scan: &Mutex<Option<Scan>>) -> Result<Step, Error> {

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::core::cluster_pair;
 use crate::core::command::SiteCommand;
 use crate::core::site::{Site, queue, roles, status};
@@ -44,7 +44,7 @@ type Running = Mutex<BTreeMap<(BucketId, Job), AbortOnDropHandle<()>>>;
 /// Runs the loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let running = Running::default();
-    run("site replication", &Notify::new(), shutdown, || step(&om, &running)).await;
+    task(&om, "site replication").run(&Notify::new(), shutdown, || step(&om, &running)).await;
 }
 
 async fn step<L: Log>(om: &Arc<Om<L>>, running: &Running) -> Result<Step, Error> {

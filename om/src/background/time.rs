@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, task};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::Command;
 use crate::core::maintenance::time_repair::{Lifetimes, SLACK_MS, TABLES, plan};
@@ -28,9 +28,9 @@ pub(crate) type RepairState = Mutex<Option<(u64, i64)>>;
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let repaired = RepairState::default();
     let unused_waker = Notify::new();
-    let comparison =
-        run("time comparison with the SCM", &unused_waker, shutdown.clone(), || compare_with_scm_time(&om));
-    let repair = run("repair of future timestamps", &unused_waker, shutdown.clone(), || repair(&om, &repaired));
+    let tasks = ["time comparison with the SCM", "repair of future timestamps"].map(|name| task(&om, name));
+    let comparison = tasks[0].run(&unused_waker, shutdown.clone(), || compare_with_scm_time(&om));
+    let repair = tasks[1].run(&unused_waker, shutdown.clone(), || repair(&om, &repaired));
     shutdown.run_until_cancelled(futures::future::join(comparison, repair)).await;
 }
 

@@ -15,7 +15,7 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, buckets_left, task};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::{Command, WorkCommand};
 use crate::core::work::scan::{self, Limits, Plan, ScanStep};
@@ -44,13 +44,16 @@ pub(crate) struct Progress {
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let progress = Mutex::new(Progress::default());
     set_gauges(&om::WorkSummary::default());
-    run("conversion scan", &wakers.work, shutdown, || async {
+    let task = task(&om, "conversion scan");
+    task.run(&wakers.work, shutdown, || async {
         let mut progress = progress.lock().await;
         let hinted = std::mem::take(&mut *wakers.work_buckets.lock());
         for bucket in hinted {
             progress.buckets.entry(bucket).or_default();
         }
-        step(&om, &mut progress).await
+        let result = step(&om, &mut progress).await;
+        task.set_progress(&buckets_left(progress.buckets.len()));
+        result
     })
     .await;
 }

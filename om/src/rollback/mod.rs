@@ -349,6 +349,7 @@ impl<L: Log> Om<L> {
 /// Logs checkpoints and compares marks until `shutdown`.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     gauge!("ozone_om_state_behind").increment(0.0);
+    let task = crate::background::task(&om, "comparison of high-water marks");
     let running = async {
         let mut next_idle = Duration::ZERO;
         loop {
@@ -359,28 +360,22 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
             // A follower that was current stays current by replicating its leader, so it needs no further comparisons.
             let is_idle_due = state.has_leader && (state.leader || !is_current) && now >= next_idle;
-            let compared =
-                if has_changes || is_idle_due { Some(om.compare_and_recover(&mut exchange).await) } else { None };
-            drop(exchange);
-            if let Some(compared) = compared {
+            if has_changes || is_idle_due {
+                task.step(om.compare_and_recover(&mut exchange)).await;
                 next_idle = now + IDLE_INTERVAL;
-                log_comparison(&om.fence, compared);
+                log_if_behind(&om.fence);
+            } else if !state.leader && is_current {
+                task.stand_by();
             }
+            drop(exchange);
             tokio::time::sleep(CHECKPOINT_INTERVAL).await;
         }
     };
     shutdown.run_until_cancelled(running).await;
 }
 
-fn log_comparison(fence: &Fence, compared: Result<(), Error>) {
-    static FAILURES: RateLimit = RateLimit::every_ms(60_000);
+fn log_if_behind(fence: &Fence) {
     static BEHIND: RateLimit = RateLimit::every_ms(60_000);
-    if let Err(error) = compared
-        && error.code != ErrorCode::NotLeader
-        && let Some(suppressed) = FAILURES.pass()
-    {
-        tracing::warn!(%error, suppressed, "failed to compare high-water marks with the SCM; retrying");
-    }
     if let Some(cause) = fence.behind_reason()
         && BEHIND.pass().is_some()
     {

@@ -62,10 +62,9 @@ fn failure(error: &ozone_s3_copy::Error) -> Error {
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let mut links = BTreeMap::new();
     let mut jobs = BTreeMap::new();
+    let task = gateway.config.tasks.add("site replication", &gateway.env.clock);
     loop {
-        let leased = gateway.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {}).await;
-        // An OM of 0.1 has no such work, and the health probe reports an unreachable one.
-        let leased = leased.inspect_err(|error| tracing::debug!(%error, "failed to lease buckets to replicate"));
+        let leased = task.step(gateway.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {})).await;
         let pause = leased.as_ref().map_or(FAILURE_PAUSE, |leased| Duration::from_millis(leased.retry_after_ms));
         jobs.retain(|_, job: &mut AbortOnDropHandle<()>| !job.is_finished());
         for mut lease in leased.map(|leased| leased.leases).unwrap_or_default() {
@@ -78,6 +77,7 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
                 Err(error) => tracing::warn!(%error, "failed to set up the connection to a remote"),
             }
         }
+        task.set_progress(&if jobs.is_empty() { String::new() } else { format!("buckets being sent: {}", jobs.len()) });
         sleep(pause).await;
     }
 }

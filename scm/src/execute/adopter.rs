@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use ozone_common::Result;
 use ozone_common::id::{ContainerId, DatanodeId};
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
 use ozone_proto::scm::v1::{DescribeReplicas, LabelState, ReplicaDescription, node_command};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -154,21 +153,9 @@ pub(crate) async fn discard(scm: &Scm, containers: Vec<ContainerId>) -> Result<(
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let task = scm.config.tasks.add("container adoption", &scm.env.clock);
     let mut adopter = Adopter { scm, reported: (0, Duration::ZERO), examined_for: (0, 0) };
-    let work = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = adopter.tick().await
-                && !matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable)
-            {
-                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(suppressed) = LIMIT.pass() {
-                    tracing::warn!(%error, suppressed, "failed to adopt containers; retrying");
-                }
-            }
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
+    task.every(INTERVAL, shutdown, async move || adopter.tick().await).await;
 }
 
 struct Adopter {

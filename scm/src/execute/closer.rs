@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::Result;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
 use ozone_proto::scm::v1::{CloseContainer, DeleteReplica, ReplicaState, node_command};
 use tokio_util::sync::CancellationToken;
 
@@ -46,6 +46,7 @@ const BATCH_MAX: usize = 1000;
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let interval = REVIEW_INTERVAL.min(scm.config.stale_after.duration() / 3);
     let mut leadership = scm.leadership.subscribe();
+    let task = scm.config.tasks.add("closing of containers", &scm.env.clock);
     let mut closer = Closer::new(scm);
     let mut next_review = tokio::time::Instant::now();
     loop {
@@ -56,22 +57,13 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
             () = closer.scm.wakeups.containers_changed.notified() => false,
             () = tokio::time::sleep_until(next_review) => true,
         };
-        let result = if review {
+        if review {
             next_review = tokio::time::Instant::now() + interval;
-            closer.review().await
+            task.step(closer.review()).await;
         } else {
             tokio::time::sleep(BATCH_DELAY).await;
             let changed = closer.scm.wakeups.take_for_closer();
-            closer.check(changed).await
-        };
-        // After `NotLeader`, the new leader continues the work.
-        if let Err(error) = result
-            && error.code != ErrorCode::NotLeader
-        {
-            static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(suppressed) = LIMIT.pass() {
-                tracing::warn!(%error, suppressed, "failed to close or delete containers; retrying");
-            }
+            task.step(closer.check(changed)).await;
         }
     }
 }

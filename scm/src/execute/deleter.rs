@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ozone_common::Result;
 use ozone_common::id::{ContainerId, DatanodeId};
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
 use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{ContainerBlocks, DeleteBlocks, LocalRange, node_command};
 use tokio_util::sync::CancellationToken;
@@ -36,6 +35,7 @@ const OLDEST_REVIEWED: usize = 100;
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let mut leadership = scm.leadership.subscribe();
+    let task = scm.config.tasks.add("block deletion", &scm.env.clock);
     let mut next_review = tokio::time::Instant::now() + REVIEW_INTERVAL;
     loop {
         let review = tokio::select! {
@@ -50,15 +50,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
         } else {
             tokio::time::sleep(BATCH_DELAY).await;
         }
-        // After `NotLeader`, the new leader continues the work.
-        if let Err(error) = tick(&scm, review).await
-            && error.code != ErrorCode::NotLeader
-        {
-            static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(suppressed) = LIMIT.pass() {
-                tracing::warn!(%error, suppressed, "failed to process delete transactions; retrying");
-            }
-        }
+        task.step(tick(&scm, review)).await;
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Redundancy;
-use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, Result};
 use ozone_proto::scm::v1::{LabelReplicas, LabelState, ReplicaLabel, node_command};
 use tokio_util::sync::CancellationToken;
@@ -26,20 +25,10 @@ const ORIGINS_TTL: Duration = Duration::from_secs(600);
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let task = scm.config.tasks.add("replica labels", &scm.env.clock);
     let mut labeler =
         Labeler { scm, cursors: BTreeMap::new(), origins: HashMap::new(), origins_used_at: Duration::ZERO };
-    let work = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = labeler.tick().await {
-                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(suppressed) = LIMIT.pass() {
-                    tracing::warn!(%error, suppressed, "failed to label replicas; retrying");
-                }
-            }
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
+    task.every(INTERVAL, shutdown, async move || labeler.tick().await).await;
 }
 
 fn label_of(container: &Container) -> ReplicaLabel {

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::{Redundancy, Replication};
-use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1::{Media, NodeAddress};
 use ozone_proto::scm::v1::{
@@ -65,21 +64,9 @@ const USED_MIN: u64 = 1 << 20;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let task = scm.config.tasks.add("packing of small blocks", &scm.env.clock);
     let mut packer = Packer::new(scm);
-    let work = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = packer.tick().await
-                && error.code != ErrorCode::NotLeader
-            {
-                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(suppressed) = LIMIT.pass() {
-                    tracing::warn!(%error, suppressed, "failed to pack small blocks; retrying");
-                }
-            }
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
+    task.every(INTERVAL, shutdown, async move || packer.tick().await).await;
 }
 
 /// A packing in progress.

@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ozone_common::Result;
 use ozone_common::id::ContainerId;
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
 use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
@@ -26,20 +25,8 @@ const BATCH_MAX: usize = 1000;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let work = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = tick(&scm).await
-                && error.code != ErrorCode::NotLeader
-            {
-                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(suppressed) = LIMIT.pass() {
-                    tracing::warn!(%error, suppressed, "failed to refill spent containers; retrying");
-                }
-            }
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
+    let task = scm.config.tasks.add("container refill", &scm.env.clock);
+    task.every(INTERVAL, shutdown, async move || tick(&scm).await).await;
 }
 
 async fn tick(scm: &Scm) -> Result<()> {

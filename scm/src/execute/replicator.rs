@@ -23,8 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Redundancy;
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{Error, ErrorCode, Result};
+use ozone_common::{Error, Result};
 use ozone_proto::common::v1::{Media, NodeAddress};
 use ozone_proto::scm::v1::{DeleteReplica, ReplicaState, ReplicateContainer, node_command};
 use tokio_util::sync::CancellationToken;
@@ -61,22 +60,15 @@ const BATCH_MAX: usize = 1000;
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let interval = scm.config.replication_interval.duration();
+    let task = scm.config.tasks.add("replica check and repair", &scm.env.clock);
     let mut replicator = Replicator::new(scm);
     let work = async {
         let mut next = tokio::time::Instant::now() + interval;
         loop {
             tokio::time::sleep_until(next).await;
             next = tokio::time::Instant::now() + interval;
-            match replicator.tick().await {
-                Ok(NextTick::Immediately) => next = tokio::time::Instant::now(),
-                Ok(NextTick::AfterInterval) => {}
-                Err(error) if error.code == ErrorCode::NotLeader => {}
-                Err(error) => {
-                    static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                    if let Some(suppressed) = LIMIT.pass() {
-                        tracing::warn!(%error, suppressed, "failed to check or repair container replicas; retrying");
-                    }
-                }
+            if let Some(NextTick::Immediately) = task.step(replicator.tick()).await {
+                next = tokio::time::Instant::now();
             }
         }
     };

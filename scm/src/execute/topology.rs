@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, Result};
 use tokio_util::sync::CancellationToken;
 
@@ -34,15 +33,16 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     if scm.config.topology_table.is_none() && scm.config.topology_script.is_none() {
         return;
     }
+    let task = scm.config.tasks.add("topology refresh", &scm.env.clock);
     let mut history = History::default();
     let work = async {
         loop {
-            let error = refresh(&scm, &mut history).await.err().map(|error| error.message);
-            let previous = std::mem::replace(&mut *scm.topology_error.lock(), error.clone());
-            static LIMIT: RateLimit = RateLimit::every_ms(60_000);
-            if error.is_some() && (LIMIT.pass().is_some() || error != previous) {
-                tracing::warn!(error, "failed to refresh the topology");
-            }
+            let step = async {
+                let outcome = refresh(&scm, &mut history).await;
+                *scm.topology_error.lock() = outcome.as_ref().err().map(|error| error.message.clone());
+                outcome
+            };
+            task.step(step).await;
             tokio::time::sleep(INTERVAL).await;
         }
     };

@@ -20,9 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ozone_common::Result;
 use ozone_common::id::DatanodeId;
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
 use ozone_proto::consensus::v1::GroupCommand;
 use ozone_rpc::pki::{CertificateRole, Subject};
 use parking_lot::Mutex;
@@ -196,21 +195,16 @@ pub(crate) async fn joined(scm: &Scm, name: &str, subjects: &[Subject]) -> Resul
 
 /// Keeps the records up to date while this member leads, until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let log = |outcome: Result<()>| {
-        static LIMIT: RateLimit = RateLimit::every_ms(60_000);
-        if let Err(error) = outcome
-            && error.code != ErrorCode::NotLeader
-            && let Some(suppressed) = LIMIT.pass()
-        {
-            tracing::warn!(%error, suppressed, "failed to update the records of the hosts; retrying");
-        }
-    };
+    let [recording, revoking, removing] =
+        ["host records", "revocation of replaced certificates", "removal of replaced datanodes"]
+            .map(|name| scm.config.tasks.add(name, &scm.env.clock));
     let records = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if scm.leadership.current().is_some() {
-                log(update(&scm, |_| {}).await);
+                recording.step(update(&scm, |_| {})).await;
             } else {
+                recording.stand_by();
                 // Another leader may remove a host meanwhile.
                 scm.hosts.unstored.lock().clear();
             }
@@ -222,8 +216,11 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
             tokio::time::sleep(pause).await;
             let started = scm.env.clock.boot();
             if scm.leadership.current().is_some() {
-                log(certificates::revoke_replaced(&scm).await);
-                log(change::remove_replaced_datanodes(&scm).await);
+                revoking.step(certificates::revoke_replaced(&scm)).await;
+                removing.step(change::remove_replaced_datanodes(&scm)).await;
+            } else {
+                revoking.stand_by();
+                removing.stand_by();
             }
             // LIMIT: the scan of all containers takes at most a twentieth of the time.
             pause = (scm.env.clock.boot().saturating_sub(started) * 20).clamp(2 * INTERVAL, 600 * INTERVAL);

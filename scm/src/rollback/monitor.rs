@@ -8,7 +8,7 @@ use bytes::Bytes;
 use metrics::gauge;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::telemetry::RateLimit;
-use ozone_common::{Error, ErrorCode, Result};
+use ozone_common::{Error, Result};
 use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{Marks, node_command};
 use tokio_util::sync::CancellationToken;
@@ -43,23 +43,11 @@ pub(super) struct AffectedContainers {
 
 /// Runs the monitor until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let task = scm.config.tasks.add("high-water marks", &scm.env.clock);
     let mut monitor =
         Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), rate_limited_until: Duration::ZERO };
     let mut verifier = Verifier::default();
-    let running = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Err(error) = monitor.tick(&mut verifier).await
-                && !matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable)
-            {
-                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(suppressed) = LIMIT.pass() {
-                    tracing::warn!(%error, suppressed, "failed to update the high-water marks; retrying");
-                }
-            }
-        }
-    };
-    shutdown.run_until_cancelled(running).await;
+    task.every(INTERVAL, shutdown, async move || monitor.tick(&mut verifier).await).await;
 }
 
 struct Monitor {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::keyring::Purpose;
-use ozone_common::telemetry::{Outcome, RateLimit, Record, audit};
+use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_common::{Error, Result};
 use ozone_proto::scm::v1::RetireRoots;
 use ozone_rpc::pki::{Authority, BACKDATE_MS, CertificateRole, Subject};
@@ -89,14 +89,13 @@ pub(super) fn plan(situation: &Situation<'_>) -> Vec<Step> {
 
 /// Advances the rotations while this member is the leader, until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let warnings = RateLimit::every_ms(60_000);
+    let task = scm.config.tasks.add("rotation of keys and roots", &scm.env.clock);
     let ticks = async {
         for count in 0u64.. {
-            if scm.leadership.current().is_some()
-                && let Err(error) = tick(&scm, count.is_multiple_of(SWEEP_TICKS)).await
-                && let Some(suppressed) = warnings.pass()
-            {
-                tracing::warn!(%error, suppressed, "failed to rotate keys and roots");
+            if scm.leadership.current().is_some() {
+                task.step(tick(&scm, count.is_multiple_of(SWEEP_TICKS))).await;
+            } else {
+                task.stand_by();
             }
             tokio::time::sleep(trust::interval(&scm)).await;
         }

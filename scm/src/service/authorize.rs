@@ -70,6 +70,8 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::ListEvents(_) => ("LIST_EVENTS", Anyone),
         Op::GetCapacityHistory(_) => ("GET_CAPACITY_HISTORY", Anyone),
         Op::ListBackups(_) => ("LIST_BACKUPS", Operator),
+        // An error may name a bucket or a key.
+        Op::ListTasks(_) => ("LIST_TASKS", Operator),
         Op::CloseContainers(_) => ("CLOSE_CONTAINER", Operator),
         Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Admin),
         Op::PruneContainers(_) => ("PRUNE_CONTAINER", Admin),

@@ -43,7 +43,7 @@ const OPERATIONS: [(&str, &str); 9] = [
     (
         "admin console",
         "list_disks check_stop check_drain set_node_operation close_containers reconcile_containers set_replication_manager \
-         set_container_balancer plan_container_balancer list_backups",
+         set_container_balancer plan_container_balancer list_backups list_tasks",
     ),
     (
         "admin",

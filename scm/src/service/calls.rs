@@ -53,7 +53,7 @@ impl RequestHandler {
         }
         let is_read = matches!(required, RequiredCaller::Anyone | RequiredCaller::FsGateway)
             || reads_checkpoint
-            || matches!(op, Op::ListBackups(_))
+            || matches!(op, Op::ListBackups(_) | Op::ListTasks(_))
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM makes these calls several times a second, which would fill the audit log.
         let is_routine = matches!(op, Op::CompareMarks(_) | Op::GetHoldings(_)) || super::disks::is_polled(&op);
@@ -216,6 +216,7 @@ impl RequestHandler {
             Op::ChangeSetting(request) => {
                 super::settings::change(scm, id, call, &request).await.map(scm_response::Op::StoredSettings).map(encode)
             }
+            Op::ListTasks(request) => Ok(encode(scm_response::Op::Tasks(crate::status::tasks::list(scm, &request)))),
             Op::GetActivity(_) => {
                 let activity = scm.observations.activity.lock().summarize(scm.env.clock.boot());
                 Ok(encode(scm_response::Op::Activity(activity)))

@@ -103,6 +103,7 @@ fn samples() -> Vec<Op> {
             until_ms: 0,
         }),
         Op::ListHosts(wire::ListHosts {}),
+        Op::ListTasks(wire::ListTasks::default()),
         Op::ChangeHost(wire::ChangeHost { name: "127.0.0.1".into(), action: 1, force: true, dry_run: true }),
         Op::CheckDrain(wire::CheckDrain { nodes: vec![Bytes::copy_from_slice(datanode(3).as_bytes())] }),
         Op::GetStoredSettings(wire::GetStoredSettings {}),

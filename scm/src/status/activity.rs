@@ -41,6 +41,7 @@ pub(crate) fn report(scm: &Scm, peer: &Peer, mut report: ReportActivity) -> Resu
     let port = port.ok_or_else(|| Error::invalid("a field of the activity report is out of range"))?;
     let address = peer.address.map(|ip| SocketAddr::new(ip.to_canonical(), port).to_string()).unwrap_or_default();
     super::settings::check(&report)?;
+    super::tasks::check(&report)?;
     report.host = hosts::reports::record(scm, peer, &report.service, report.host.take())?;
     scm.observations.activity.lock().insert(peer.client, address, report, scm.env.clock.boot())
 }
@@ -93,8 +94,10 @@ impl Reports {
         let mut services = BTreeMap::<&str, ServiceRates>::new();
         let mut roles = BTreeMap::new();
         for Entry { address, report, at } in entries {
-            let ReportActivity { service, version, alerts, full_disks, https_not_after_ms, .. } = report;
-            let has_news = !alerts.is_empty() || !full_disks.is_empty() || *https_not_after_ms != 0;
+            let ReportActivity { service, version, alerts, full_disks, https_not_after_ms, tasks, .. } = report;
+            let stuck_tasks: Vec<_> = tasks.iter().filter(|task| task.is_stuck).map(|task| task.name.clone()).collect();
+            let has_news =
+                !alerts.is_empty() || !full_disks.is_empty() || !stuck_tasks.is_empty() || *https_not_after_ms != 0;
             if matches!(service.as_str(), "s3" | "fs") || has_news {
                 let role = ActiveRole {
                     service: service.clone(),
@@ -103,6 +106,7 @@ impl Reports {
                     alerts: alerts.clone(),
                     full_disks: full_disks.clone(),
                     https_not_after_ms: *https_not_after_ms,
+                    stuck_tasks,
                 };
                 roles.insert((service, address), role);
             }

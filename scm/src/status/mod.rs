@@ -11,6 +11,7 @@ pub(crate) mod progress;
 pub(crate) mod recorder;
 pub(crate) mod refusals;
 pub(crate) mod settings;
+pub(crate) mod tasks;
 pub(crate) mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};

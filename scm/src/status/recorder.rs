@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::telemetry::RateLimit;
-use ozone_common::{ErrorCode, Result};
+use ozone_common::Result;
 use ozone_proto::consensus::v1::GroupCommand;
 use ozone_proto::scm::v1 as wire;
 use tokio_util::sync::CancellationToken;
@@ -26,22 +25,13 @@ const TRANSITIONS_MAX: usize = 200;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let work = async {
-        let mut leader = (0, String::new());
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            scm.observations.activity.lock().expire(scm.env.clock.boot());
-            if let Err(error) = record(&scm, &mut leader).await {
-                static LIMIT: RateLimit = RateLimit::every_ms(60_000);
-                if error.code != ErrorCode::NotLeader
-                    && let Some(suppressed) = LIMIT.pass()
-                {
-                    tracing::warn!(%error, suppressed, "failed to record events or the capacity; retrying");
-                }
-            }
-        }
+    let task = scm.config.tasks.add("events and capacity", &scm.env.clock);
+    let mut leader = (0, String::new());
+    let step = async move || {
+        scm.observations.activity.lock().expire(scm.env.clock.boot());
+        record(&scm, &mut leader).await
     };
-    shutdown.run_until_cancelled(work).await;
+    task.every(INTERVAL, shutdown, step).await;
 }
 
 /// Records what has changed. `leader` caches this member's last term as the leader, and its address.

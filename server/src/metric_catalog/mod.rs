@@ -59,6 +59,7 @@ pub const CATALOG: &[(&str, &[Metric])] = &[
     ("Metadata store", shared::STORE),
     ("RPC", shared::RPC),
     ("Certificates", shared::NODE),
+    ("Background tasks", shared::TASKS),
     ("Process", shared::PROCESS),
 ];
 
@@ -80,13 +81,14 @@ pub const LABELS: &[(&str, &str)] = &[
     ("path", "The directory of a current disk volume of the datanode."),
     ("protocol", "`hdfs` or `webhdfs`."),
     ("result", "The class of a request's result; at most 3 values per metric."),
-    ("role", "The role in the process's own certificate."),
+    ("role", "The role in the process's own certificate, or the role that runs a `task`."),
     ("scope", "The subject of a rate limit, `user` or `bucket`."),
     ("section", "The section of the settings that names the certificate, such as `s3`."),
     ("server", "The kind of port, such as `S3` or `gRPC`; at most 6 values per process."),
     ("service", "The session service of the OM or the SCM."),
     ("state", "A datanode's operational state; one per `id` at a time."),
     ("target", "A notification target in the OM's settings, or a former one that has undelivered events."),
+    ("task", "The name of a background task; at most 20 values per role."),
     ("version", "The version of the running program."),
     ("volume", "The volume of a `bucket`."),
 ];

@@ -96,6 +96,15 @@ pub(super) const NODE: &[Metric] = &[
     .by(&["role", "id"]),
 ];
 
+pub(super) const TASKS: &[Metric] = &[
+    counter("ozone_task_steps_total", "Steps of a background task that have succeeded.").by(&["role", "task"]),
+    counter("ozone_task_failures_total", "Steps of a background task that have failed.").by(&["role", "task"]),
+    gauge("ozone_task_stuck", "Tasks of this name that have failed for five minutes without a success.")
+        .by(&["role", "task"]),
+    gauge("ozone_task_last_success_timestamp_seconds", "Unix time of a task's last successful step, or 0.")
+        .by(&["role", "task"]),
+];
+
 pub(super) const PROCESS: &[Metric] = &[
     gauge("ozone_build_info", "Always 1; the label has the version and the commit.").by(&["version"]),
     gauge("process_start_time_seconds", "Unix time at which the process started its first role."),

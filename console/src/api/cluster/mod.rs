@@ -1,4 +1,4 @@
-//! Hosts, datanodes, managers, containers, the balancer and backups. All operations are for admins.
+//! Hosts, datanodes, managers, containers, the balancer, backups and tasks. All operations are for admins.
 
 mod backups;
 mod balancer;
@@ -7,6 +7,7 @@ mod disks;
 mod hosts;
 mod managers;
 mod nodes;
+mod tasks;
 
 use ozone_client::proto::common::v1::NodeAddress;
 use serde::Serialize;
@@ -24,6 +25,7 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
         .merge(containers::routes())
         .merge(balancer::routes())
         .merge(backups::routes())
+        .merge(tasks::routes())
 }
 
 /// A reference to a datanode.

@@ -252,6 +252,13 @@ export interface paths {
     };
     get: operations["get_cluster_status"];
   };
+  "/tasks": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_tasks"];
+  };
   "/tenants": {
     parameters: {
       query?: never;
@@ -531,6 +538,24 @@ export interface components {
       statements: components["schemas"]["AccessStatement"][];
       tls: boolean;
       volume: string;
+    };
+    BackgroundTask: {
+      address: string;
+      failures: number;
+      host: string;
+      lastError: string | null;
+      lastErrorAt: string | null;
+      lastSuccessAt: string | null;
+      name: string;
+      progress: string | null;
+      role: string;
+      state: string;
+      steps: number;
+      subject: string | null;
+    };
+    BackgroundTasks: {
+      tasks: components["schemas"]["BackgroundTask"][];
+      total: number;
     };
     BackupPin: {
       backup: string;
@@ -2430,6 +2455,25 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["ClusterStatus"];
+        };
+      };
+    };
+  };
+  list_tasks: {
+    parameters: {
+      query?: {
+        host?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["BackgroundTasks"];
         };
       };
     };

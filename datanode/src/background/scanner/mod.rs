@@ -135,15 +135,14 @@ impl Scanner {
 
     /// Runs until the store stops or the volume fails.
     pub(crate) fn run(mut self) {
+        let task = self.shared.add_disk_task("scan", &self.volume);
         loop {
-            let pause = match self.step() {
-                Ok(true) => Duration::ZERO,
-                Ok(false) => IDLE_INTERVAL,
-                Err(error) => {
-                    self.shared.handle_disk_error(&self.volume, &error);
-                    IDLE_INTERVAL
-                }
-            };
+            let step = || self.step().inspect_err(|error| self.shared.handle_disk_error(&self.volume, error));
+            let pause = if task.step_blocking(step) == Some(true) { Duration::ZERO } else { IDLE_INTERVAL };
+            task.set_progress(&match self.data.pass.bytes_left() {
+                0 => String::new(),
+                bytes => format!("{} MiB left in this pass", bytes.div_ceil(1 << 20)),
+            });
             if self.shared.sleep_or_stop(pause) || self.volume.is_out_of_use() {
                 return;
             }

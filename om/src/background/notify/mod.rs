@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::credentials::Credentials;
 pub(crate) use self::worker::Worker;
-use super::{Step, Wakers, run};
+use super::{Step, Wakers, task};
 use crate::config::Config;
 use crate::core::command::Command;
 use crate::core::event::rules::{self, RULES_MAX};
@@ -129,27 +129,29 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
         worker::metrics(target).0.set(0.0);
     }
     let state = Mutex::new((Dispatcher::default(), BTreeMap::<String, Arc<Notify>>::new()));
-    run("event dispatch", &wakers.events, shutdown.clone(), || async {
-        let (dispatcher, workers) = &mut *state.lock().await;
-        let (targets, step) = dispatcher.step(&om).await?;
-        for target in targets {
-            workers.entry(target).or_insert_with_key(|target| spawn_worker(&om, target, &shutdown)).notify_one();
-        }
-        Ok(step)
-    })
-    .await;
+    task(&om, "event dispatch")
+        .run(&wakers.events, shutdown.clone(), || async {
+            let (dispatcher, workers) = &mut *state.lock().await;
+            let (targets, step) = dispatcher.step(&om).await?;
+            for target in targets {
+                workers.entry(target).or_insert_with_key(|target| spawn_worker(&om, target, &shutdown)).notify_one();
+            }
+            Ok(step)
+        })
+        .await;
 }
 
 /// Starts the worker of a target, and returns the signal that wakes it.
 fn spawn_worker<L: Log>(om: &Arc<Om<L>>, target: &str, shutdown: &CancellationToken) -> Arc<Notify> {
     let worker = Mutex::new(Worker::new(&om.config, target));
+    let delivery = om.config.tasks.add_for("event delivery", target, &om.env.clock);
     let waker = Arc::new(Notify::new());
     let tasks = &om.tasks;
     let om = om.clone();
     let woken = waker.clone();
     let shutdown = shutdown.clone();
     tasks.spawn(async move {
-        run("event delivery", &woken, shutdown, || async { worker.lock().await.step(&om).await }).await;
+        delivery.run(&woken, shutdown, || async { worker.lock().await.step(&om).await }).await;
     });
     waker
 }

@@ -1,0 +1,269 @@
+//! Runs the background tasks of a role, and keeps the state that `ozone admin task list` shows.
+//!
+//! A task does its work in *steps*. [`Task::run`] and [`Task::every`] schedule them. A task that has a schedule of its
+//! own, or a thread, passes each step to [`Task::step`] or [`Task::step_blocking`]. All four record the outcome and log
+//! a failure, so a step only returns its error.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ozone_common::env::Clock;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, Result, RetryClass};
+use ozone_proto::scm::v1::{TaskState, TaskStatus};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+/// LIMIT: the tasks that a role reports, and the bytes of each text in their status.
+pub const TASKS_MAX: usize = 256;
+/// See [`TASKS_MAX`].
+pub const TEXT_MAX: usize = 500;
+/// A task is stuck once its steps have failed for this long without a success.
+const STUCK_AFTER: Duration = Duration::from_secs(5 * 60);
+/// The longest time that [`Task::run`] sleeps, because a wake-up may be lost or this member may become the leader.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+/// The range of the pause after a failed step of [`Task::run`]. It doubles with each further failure.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The result of a step of [`Task::run`], which determines when the next one begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// More work may be available immediately.
+    Again,
+    /// No work is due for this many milliseconds.
+    After(u64),
+    /// No work is due until the task is woken.
+    Idle,
+}
+
+/// The tasks of one role. Its clones share them.
+///
+/// It is a field of the role's settings, but is not itself a setting, so all values compare as equal.
+#[derive(Clone, Default, Debug)]
+pub struct TaskList(Arc<Mutex<Vec<Weak<Mutex<TaskStatus>>>>>);
+
+impl PartialEq for TaskList {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl TaskList {
+    /// Adds a task, which is listed until it is dropped. `name` is also its label in the metrics.
+    pub fn add(&self, name: &'static str, clock: &Arc<dyn Clock>) -> Task {
+        self.add_for(name, "", clock)
+    }
+
+    /// Adds one of several tasks of the same name. `subject`, such as a disk, tells it from the others.
+    pub fn add_for(&self, name: &'static str, subject: &str, clock: &Arc<dyn Clock>) -> Task {
+        let status = TaskStatus { name: name.to_owned(), subject: shorten(subject), ..TaskStatus::default() };
+        let status = Arc::new(Mutex::new(status));
+        let mut tasks = self.0.lock();
+        tasks.retain(|task| task.strong_count() != 0);
+        tasks.push(Arc::downgrade(&status));
+        Task { status, clock: clock.clone(), failing_since: Mutex::new(None), warnings: RateLimit::every_ms(60_000) }
+    }
+
+    /// Returns the status of up to [`TASKS_MAX`] tasks, the stuck ones first.
+    pub fn report(&self) -> Vec<TaskStatus> {
+        let mut tasks: Vec<_> = self.0.lock().iter().filter_map(|task| Some(task.upgrade()?.lock().clone())).collect();
+        tasks.sort_by_key(|task| !task.is_stuck);
+        tasks.truncate(TASKS_MAX);
+        tasks
+    }
+}
+
+fn shorten(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_MAX)].to_owned()
+}
+
+/// One background task.
+pub struct Task {
+    status: Arc<Mutex<TaskStatus>>,
+    clock: Arc<dyn Clock>,
+    /// The boot time of the first failure since the last success.
+    failing_since: Mutex<Option<Duration>>,
+    warnings: RateLimit,
+}
+
+impl Task {
+    /// Describes how much work is left, as in `3 buckets left`. An empty text means none.
+    pub fn set_progress(&self, text: &str) {
+        self.status.lock().progress = shorten(text);
+    }
+
+    /// Calls `step` until `shutdown` is cancelled, without interrupting a call. Sleeps between the calls as each
+    /// [`Step`] requests or until `waker` is notified, and backs off after errors.
+    pub async fn run<F: Future<Output = Result<Step>>>(
+        &self,
+        waker: &Notify,
+        shutdown: CancellationToken,
+        mut step: impl FnMut() -> F,
+    ) {
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let sleep = match self.step(step()).await {
+                Some(Step::Again) => Duration::ZERO,
+                Some(Step::After(ms)) => Duration::from_millis(ms).min(SLEEP_MAX),
+                Some(Step::Idle) => SLEEP_MAX,
+                None => {
+                    let delay = backoff;
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    tokio::select! {
+                        () = shutdown.cancelled() => return,
+                        () = tokio::time::sleep(delay) => continue,
+                    }
+                }
+            };
+            backoff = BACKOFF_MIN;
+            if shutdown.is_cancelled() {
+                return;
+            }
+            if !sleep.is_zero() {
+                tokio::select! {
+                    () = shutdown.cancelled() => return,
+                    () = waker.notified() => {}
+                    () = tokio::time::sleep(sleep) => {}
+                }
+            }
+        }
+    }
+
+    /// Sleeps for `interval` and then calls `step`, until `shutdown` is cancelled. That also interrupts a call.
+    pub async fn every(
+        self,
+        interval: Duration,
+        shutdown: CancellationToken,
+        mut step: impl AsyncFnMut() -> Result<()>,
+    ) {
+        let steps = async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                self.step(step()).await;
+            }
+        };
+        shutdown.run_until_cancelled(steps).await;
+    }
+
+    /// Runs one step. Returns `None` if it has failed.
+    pub async fn step<T>(&self, work: impl Future<Output = Result<T>>) -> Option<T> {
+        self.begin();
+        self.end(work.await)
+    }
+
+    /// Like [`Self::step`], for a thread.
+    pub fn step_blocking<T>(&self, work: impl FnOnce() -> Result<T>) -> Option<T> {
+        self.begin();
+        self.end(work())
+    }
+
+    /// Records that the task skips its steps, because another member leads. That ends a failure.
+    pub fn stand_by(&self) {
+        self.end_failure(TaskState::Standby);
+    }
+
+    fn end_failure(&self, state: TaskState) {
+        *self.failing_since.lock() = None;
+        let mut status = self.status.lock();
+        status.set_state(state);
+        status.is_stuck = false;
+    }
+
+    fn begin(&self) {
+        let mut status = self.status.lock();
+        // A retry does not end a failure.
+        if status.state() != TaskState::Failing {
+            status.set_state(TaskState::Running);
+        }
+    }
+
+    fn end<T>(&self, outcome: Result<T>) -> Option<T> {
+        match &outcome {
+            Ok(_) => {
+                self.end_failure(TaskState::Idle);
+                let mut status = self.status.lock();
+                status.steps += 1;
+                status.last_success_ms = self.clock.now_ms();
+            }
+            // The leader does the work, or the peer's release has no such work.
+            Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::NotSupported) => self.stand_by(),
+            Err(error) => self.fail(error),
+        }
+        outcome.ok()
+    }
+
+    fn fail(&self, error: &Error) {
+        let now = self.clock.boot();
+        let is_stuck = now.saturating_sub(*self.failing_since.lock().get_or_insert(now)) >= STUCK_AFTER;
+        let mut status = self.status.lock();
+        status.set_state(TaskState::Failing);
+        status.is_stuck = is_stuck;
+        status.failures += 1;
+        status.last_error = shorten(&error.message);
+        status.last_error_ms = self.clock.now_ms();
+        let task = status.name.clone();
+        let subject = Some(status.subject.clone()).filter(|subject| !subject.is_empty());
+        drop(status);
+        // An election or a restart makes many tasks fail for a moment.
+        let is_passing =
+            error.retry != RetryClass::Never && !matches!(error.code, ErrorCode::Internal | ErrorCode::Corrupt);
+        if is_passing && !is_stuck {
+            tracing::debug!(%error, task, subject, "background task failed; retrying");
+        } else if let Some(suppressed) = self.warnings.pass() {
+            tracing::warn!(%error, task, subject, suppressed, "background task failed; retrying");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn a_task_is_stuck_from_five_minutes_of_failures_until_its_next_success() {
+        let clock = Arc::new(ManualClock::at(0));
+        let list = TaskList::default();
+        let task = list.add("purge", &(clock.clone() as Arc<dyn Clock>));
+        for (minutes, code, state, is_stuck) in [
+            (0, Some(ErrorCode::Internal), TaskState::Failing, false),
+            (4, Some(ErrorCode::Unavailable), TaskState::Failing, false),
+            (1, Some(ErrorCode::Internal), TaskState::Failing, true),
+            (1, None, TaskState::Idle, false),
+            (9, Some(ErrorCode::Internal), TaskState::Failing, false),
+            (9, Some(ErrorCode::NotLeader), TaskState::Standby, false),
+        ] {
+            clock.advance(minutes * 60_000);
+            let outcome = task.step_blocking(|| code.map_or(Ok(()), |code| Err(Error::new(code, "é".repeat(300)))));
+            let status = list.report().remove(0);
+            assert_eq!((outcome.is_some(), status.state(), status.is_stuck), (code.is_none(), state, is_stuck));
+        }
+        let status = list.report().remove(0);
+        assert_eq!((status.steps, status.failures, status.last_error.len()), (1, 4, TEXT_MAX));
+        assert_eq!((status.last_success_ms, status.last_error_ms), (6 * 60_000, 15 * 60_000));
+        drop(task);
+        assert_eq!(list.report(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_back_off_and_a_success_sleeps_as_it_requests() {
+        let task = TaskList::default().add("purge", &(Arc::new(ManualClock::at(0)) as Arc<dyn Clock>));
+        let failure = || Err(Error::internal("failed"));
+        let mut outcomes = vec![failure(), failure(), Ok(Step::Again), Ok(Step::After(50)), failure(), Ok(Step::Idle)];
+        let shutdown = CancellationToken::new();
+        let start = tokio::time::Instant::now();
+        let mut times_ms = Vec::new();
+        let step = || {
+            times_ms.push(start.elapsed().as_millis());
+            if outcomes.len() == 1 {
+                shutdown.cancel();
+            }
+            std::future::ready(outcomes.remove(0))
+        };
+        task.run(&Notify::new(), shutdown.clone(), step).await;
+        assert_eq!(times_ms, [0, 200, 600, 600, 650, 850]);
+    }
+}
