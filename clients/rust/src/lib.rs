@@ -64,24 +64,27 @@
 //! | Use files and directories | [`fs::FileSystem`], [`FileWriter`] |
 //! | Administer datanodes and containers | [`Client::scm`] |
 //!
-//! Gateways also use [`memory`] to limit their buffers, [`flow`] to match buffers to the speed of each transfer, and
-//! [`health`] to report readiness. They run the [`worker`]. Writers use [`lease`] and [`exclude`] internally.
-//!
 //! # Errors
 //! Operations fail with an [`ozone_common::Error`]. Match on its `code`, because messages can change. The client
 //! retries overload and safe mode errors until the deadline of the [`CallContext`].
 
+// The hidden modules serve O3's own gateways, not applications. They are public because those are other crates.
 mod address;
 pub mod client;
 pub mod config;
 pub mod context;
 pub mod credentials;
+#[doc(hidden)]
 pub mod exclude;
+#[doc(hidden)]
 pub mod flow;
 pub mod fs;
+#[doc(hidden)]
 pub mod health;
+#[doc(hidden)]
 pub mod lease;
 pub mod member;
+#[doc(hidden)]
 pub mod memory;
 pub mod meta;
 mod placement;
@@ -90,6 +93,7 @@ pub mod read;
 pub mod scm;
 pub mod snapshot_diff;
 pub mod upload;
+#[doc(hidden)]
 pub mod worker;
 pub mod write;
 
