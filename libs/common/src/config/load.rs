@@ -210,22 +210,8 @@ fn suggest_known_setting(unknown: &str, known: &str) -> String {
 
 /// Returns the known name that is most similar to `unknown`, if that can be a misspelling of it.
 pub fn nearest<'a>(unknown: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let nearest = known.into_iter().min_by_key(|name| edit_distance(unknown, name));
-    nearest.filter(|nearest| edit_distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2)
-}
-
-/// Returns the Levenshtein distance between two strings.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, to) in b.iter().enumerate() {
-            let cost = (diagonal + usize::from(from != *to)).min(row[j] + 1).min(row[j + 1] + 1);
-            diagonal = std::mem::replace(&mut row[j + 1], cost);
-        }
-    }
-    row[b.len()]
+    let nearest = known.into_iter().min_by_key(|name| strsim::levenshtein(unknown, name));
+    nearest.filter(|nearest| strsim::levenshtein(unknown, nearest) <= nearest.len().max(unknown.len()) / 2)
 }
 
 #[cfg(test)]
@@ -330,13 +316,6 @@ mod tests {
         }
         let absent = load::<Settings>(&Sources { file: Some("/nowhere/ozone.toml".into()), ..Sources::default() });
         assert!(absent.unwrap_err().to_string().contains("failed to read the settings file `/nowhere/ozone.toml`"));
-    }
-
-    #[test]
-    fn distance_counts_edits() {
-        for (a, b, edits) in [("", "", 0), ("", "abc", 3), ("bind", "bnd", 1), ("kitten", "sitting", 3)] {
-            assert_eq!((edit_distance(a, b), edit_distance(b, a)), (edits, edits));
-        }
     }
 
     #[test]

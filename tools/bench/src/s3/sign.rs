@@ -1,16 +1,17 @@
 //! The subset of AWS Signature Version 4 that the load generators need. See "Authenticating Requests: Using the
 //! Authorization Header" in the S3 API reference.
 
-use std::fmt::Write;
-
 use hyper::Method;
 use ozone_common::time::Utc;
+use ozone_s3::signature::{RESERVED, RESERVED_IN_PATH, signing_key};
+use percent_encoding::percent_encode;
 use ring::{digest, hmac};
 
 /// The value that replaces the payload hash if the body is not signed.
 pub const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
-/// Signs requests for one user, and caches the signing key for the current day.
+/// Signs requests for one user. Unlike `ozone_s3`'s signer, it caches the signing key for the current day, so that the
+/// generator leaves its CPU to the servers.
 #[derive(Debug)]
 pub struct Signer {
     access_key: String,
@@ -41,14 +42,6 @@ pub struct SignatureHeaders {
     pub authorization: String,
 }
 
-fn mac(key: &hmac::Key, text: &str) -> hmac::Tag {
-    hmac::sign(key, text.as_bytes())
-}
-
-fn key(bytes: &[u8]) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, bytes)
-}
-
 /// Returns the hex-encoded SHA-256 of the concatenation of `buffers`.
 pub fn sha256_hex<'a>(buffers: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
@@ -61,7 +54,7 @@ impl Signer {
         let access_key = access_key.into();
         let secret_key = secret_key.into();
         let region = region.into();
-        Self { access_key, secret_key, region, day: String::new(), signing_key: key(&[]) }
+        Self { access_key, secret_key, region, day: String::new(), signing_key: hmac::Key::new(hmac::HMAC_SHA256, &[]) }
     }
 
     pub fn sign(&mut self, request: &SignableRequest<'_>, now_ms: u64) -> SignatureHeaders {
@@ -69,11 +62,7 @@ impl Signer {
         let day = format!("{year:04}{month:02}{day:02}");
         let date = format!("{day}T{hour:02}{minute:02}{second:02}Z");
         if day != self.day {
-            let mut tag = mac(&key(format!("AWS4{}", self.secret_key).as_bytes()), &day);
-            for part in [self.region.as_str(), "s3", "aws4_request"] {
-                tag = mac(&key(tag.as_ref()), part);
-            }
-            self.signing_key = key(tag.as_ref());
+            self.signing_key = signing_key(self.secret_key.as_bytes(), &day, &self.region, "s3");
             self.day = day;
         }
         let SignableRequest { method, host, path, query, payload, headers } = request;
@@ -89,7 +78,7 @@ impl Signer {
         canonical.extend(["\n", &names, "\n", payload]);
         let scope = format!("{}/{}/s3/aws4_request", self.day, self.region);
         let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", sha256_hex([canonical.as_bytes()]));
-        let signature = hex::encode(mac(&self.signing_key, &to_sign));
+        let signature = hex::encode(hmac::sign(&self.signing_key, to_sign.as_bytes()));
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
             self.access_key
@@ -101,15 +90,7 @@ impl Signer {
 /// Percent-encodes `text` as Signature Version 4 requires (RFC 3986): every byte except letters, digits and `-._~` is
 /// encoded. If `keep_slash` is set, `/` is also left unchanged.
 pub fn uri_encode(text: &[u8], keep_slash: bool) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => escaped.push(char::from(*byte)),
-            b'/' if keep_slash => escaped.push('/'),
-            _ => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
-        }
-    }
-    escaped
+    percent_encode(text, if keep_slash { RESERVED_IN_PATH } else { RESERVED }).to_string()
 }
 
 #[cfg(test)]

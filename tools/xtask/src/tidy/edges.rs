@@ -68,7 +68,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("ozone-backup", &["ozone-common", "ozone-client", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
-    ("ozone-bench", &["ozone-common", "ozone-client"]),
+    ("ozone-bench", &["ozone-common", "ozone-client", "ozone-s3"]),
     ("ozone-server", SERVER_DEPENDENCIES),
     ("ozone-cluster", &["ozone-common", "ozone-consensus", "ozone-client", "ozone-http-client", "ozone-server"]),
     ("ozone-sim", &["ozone-common", "ozone-consensus", "ozone-kvstore"]),
