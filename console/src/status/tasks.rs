@@ -23,7 +23,7 @@ pub struct BackgroundTask {
     pub host: String,
     /// `om`, `scm`, `datanode`, `s3` or `fs`.
     pub role: String,
-    /// The role's address, which tells several on one host apart.
+    /// The role's address, which tells the OMs or SCMs of one host apart.
     pub address: String,
     /// What the task does.
     pub name: String,

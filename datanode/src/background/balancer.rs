@@ -97,7 +97,9 @@ impl Balancer {
     pub(crate) fn run(mut self) {
         let mut drain = Drain::new(&self.shared);
         let mut idle_until = Duration::ZERO;
-        let task = self.shared.options.tasks.add("disk balancing and drains", &self.shared.clock);
+        // The first disk tells this datanode from the others on its host.
+        let disk = self.shared.volumes().next().map(|volume| volume.path.display().to_string()).unwrap_or_default();
+        let task = self.shared.options.tasks.add_for("disk balancing and drains", &disk, &self.shared.clock);
         loop {
             let step = || {
                 Ok(if relocate::advance(&self.shared) {

@@ -71,16 +71,34 @@ impl Reports {
         self.0.retain(|_, entry| now.saturating_sub(entry.at) < LISTED_FOR);
     }
 
-    /// Returns the latest report of each running role, with the name of its host.
+    /// Returns the latest report of each running role, with the name of its host. The datanodes of a host all report
+    /// the port 0, so they count as one.
     pub fn by_host(&self, now: Duration) -> impl Iterator<Item = (&str, &ReportActivity)> {
-        let mut entries: Vec<&Entry> =
-            self.0.values().filter(|entry| now.saturating_sub(entry.at) < LISTED_FOR).collect();
+        self.latest(now, |_, _| ())
+    }
+
+    /// Like [`Self::by_host`], but with each datanode. One that runs by itself is listed twice just after a restart.
+    pub fn by_process(&self, now: Duration) -> impl Iterator<Item = (&str, &ReportActivity)> {
+        self.latest(now, |client, report| {
+            let process = report.host.as_ref().and_then(|host| host.process.as_ref());
+            (report.service == "datanode").then(|| process.map(|process| process.name.clone()).ok_or(client))
+        })
+    }
+
+    /// Returns the latest report for each host, service, address and `instance`.
+    fn latest<K: Ord>(
+        &self,
+        now: Duration,
+        instance: fn(ClientId, &ReportActivity) -> K,
+    ) -> impl Iterator<Item = (&str, &ReportActivity)> {
+        let mut entries: Vec<_> =
+            self.0.iter().filter(|(_, entry)| now.saturating_sub(entry.at) < LISTED_FOR).collect();
         // The newest report of a role replaces that of the process before a restart.
-        entries.sort_by_key(|entry| entry.at);
+        entries.sort_by_key(|(_, entry)| entry.at);
         let mut roles = BTreeMap::new();
-        for Entry { address, report, .. } in entries {
+        for (client, Entry { address, report, .. }) in entries {
             let (host, address) = report.host.as_ref().map_or((address, address), |host| (&host.name, &host.address));
-            roles.insert((host, &report.service, address), (host.as_str(), report));
+            roles.insert((host, &report.service, address, instance(*client, report)), (host.as_str(), report));
         }
         roles.into_values()
     }
@@ -158,6 +176,17 @@ mod tests {
         let listed: Vec<_> = roles.iter().map(|role| (role.address.as_str(), role.version.as_str())).collect();
         assert_eq!(listed, [("a", "new"), ("b", "new")]);
         assert_eq!(reports.summarize(Duration::from_secs(15)), Activity::default());
+    }
+
+    #[test]
+    fn a_host_has_several_datanodes_but_one_of_any_other_role_at_an_address() {
+        let mut reports = Reports::default();
+        for (n, service) in ["datanode", "datanode", "om", "om"].into_iter().enumerate() {
+            let report = ReportActivity { service: service.into(), ..Default::default() };
+            reports.insert(client(n), "h:0".into(), report, Duration::ZERO).unwrap();
+        }
+        let services: Vec<_> = reports.by_process(Duration::ZERO).map(|(_, report)| &report.service).collect();
+        assert_eq!(services, ["datanode", "datanode", "om"]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(super) fn check(report: &ReportActivity) -> Result<()> {
 pub(crate) fn list(scm: &Scm, request: &ListTasks) -> TaskList {
     let reports = scm.observations.activity.lock();
     let mut tasks = Vec::new();
-    for (host, report) in reports.by_host(scm.env.clock.boot()) {
+    for (host, report) in reports.by_process(scm.env.clock.boot()) {
         let is_requested = (request.host.is_empty() || request.host.eq_ignore_ascii_case(host))
             && (request.service.is_empty() || request.service == report.service);
         if is_requested {
