@@ -225,8 +225,8 @@ impl<'a> Entity<'a> {
                 let mut directories = 0;
                 for volume in &volumes {
                     for bucket in self.buckets(volume).await? {
-                        buckets = buckets + 1;
-                        directories = directories + bucket.directory_count;
+                        buckets += 1;
+                        directories += bucket.directory_count;
                     }
                 }
                 ((self.kind == Kind::Root).then_some(volumes.len() as u64), Some(buckets), Some(directories))

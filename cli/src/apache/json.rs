@@ -34,7 +34,7 @@ impl Formatter for Layout {
     }
 
     fn begin_object<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        self.indent = self.indent + 2;
+        self.indent += 2;
         self.has_fields = false;
         out.write_all(b"{")
     }

@@ -98,7 +98,7 @@ async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: b
                 Outcome::Gone => result.pending_keys += 1,
                 Outcome::Different(kind, cause) => result.add_difference(&key, kind, &cause),
             }
-            result.equal_keys = result.equal_keys - 1;
+            result.equal_keys -= 1;
             counted = Some(key);
         }
         next = Some(page.next).filter(|next| !next.is_empty());
