@@ -339,7 +339,9 @@ def test_a_failover_undoes_no_revocation_that_was_still_unsent(sites):
     alice, bob = east.access_key("alice"), east.access_key("bob")
     create(east.s3(alice), "shared")
     east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
-    first = {it: east.s3(alice).put_object(Bucket="shared", Key=it, Body=b"x")["VersionId"] for it in ("same", "newer")}
+    below = east.s3(alice).put_object(Bucket="shared", Key="above", Body=b"x")["VersionId"]
+    keys = ("same", "newer", "tagged", "above")
+    first = {it: east.s3(alice).put_object(Bucket="shared", Key=it, Body=b"x")["VersionId"] for it in keys}
     sites.follow("Pair two clusters")
     east.json("site status --wait")
     west.stop("server")
@@ -349,6 +351,9 @@ def test_a_failover_undoes_no_revocation_that_was_still_unsent(sites):
     west.start()
     west.run("site promote --all")
     west.s3(alice).put_object(Bucket="shared", Key="newer", Body=b"y")
+    tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
+    for key, version in (("tagged", first["tagged"]), ("above", below)):
+        west.s3(alice).put_object_tagging(Bucket="shared", Key=key, VersionId=version, Tagging=tags)
     east.start()
     east.run("site demote --all --no-wait")
     west.json("site status --wait")
@@ -356,6 +361,31 @@ def test_a_failover_undoes_no_revocation_that_was_still_unsent(sites):
     for client in (east.s3(bob), west.s3(bob)):
         assert all(is_refused(client.get_object, Bucket="shared", Key=it, VersionId=first[it]) for it in first)
         assert readable(client, "shared", first) == ["newer"]
+
+
+def test_a_restored_primary_that_continues_undoes_no_revocation_until_a_resync(sites):
+    east, west = sites.east, sites.west
+    client, bob = east.s3(alice := east.access_key("alice")), west.s3(east.access_key("bob"))
+    create(client, "shared")
+    east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
+    where = {"Bucket": "shared", "Key": "k"}
+    version = client.put_object(**where, Body=b"x")["VersionId"]
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    Side(east, "east").back_up()
+    east.run("sh key removeacl /s3v/shared/k -a user:bob:r")
+    client.put_object(**where, Body=b"y")
+    east.json("site status --wait")
+    Side(east, "east").restore()
+    east.s3(alice).put_object(**where, Body=b"z")
+    for path in ("/", "shared"):
+        west.run(f"site demote {path} --force")
+    wait_for("east continues", lambda: bob.get_object(**where)["Body"].read(), expected=b"z")
+    east.json("site status --wait")
+    assert is_refused(bob.get_object, **where, VersionId=version)
+    east.run("site resync shared")
+    east.json("site status --wait")
+    assert not is_refused(bob.get_object, **where, VersionId=version)
 
 
 def test_the_copies_from_before_a_pair_get_the_acls_of_their_originals(sites):

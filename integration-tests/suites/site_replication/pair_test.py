@@ -292,6 +292,24 @@ def test_a_replica_hides_the_object_that_a_repeated_import_has_replaced(sides, m
     assert east.site("verify plain")[0]["equalKeys"] == 1
 
 
+@pytest.mark.usefixtures("minio_program")
+def test_an_import_knows_its_copies_after_a_failover(sides, minio):
+    east, west = sides
+    pair_all(east, west)
+    stores = [conftest.Store(f"http://{it.server.address}:9878", it.server.access_key("alice")) for it in sides]
+    minio.s3.create_bucket(Bucket="data")
+    for key in ("deleted", "kept"):
+        minio.s3.put_object(Bucket="data", Key=key, Body=b"x")
+    stores[0].pull(minio, "data", "--skip-settings")
+    stores[0].s3.put_object(Bucket="data", Key="own", Body=b"x")
+    switch(east, west)
+    minio.s3.delete_object(Bucket="data", Key="deleted")
+    stores[1].pull(minio, "data", "--skip-settings", "--verify", code=1)
+    stores[1].pull(minio, "data", "--skip-settings", "--delete")
+    stores[1].pull(minio, "data", "--skip-settings", "--verify")
+    assert [it["Key"] for it in stores[1].s3.list_objects_v2(Bucket="data")["Contents"]] == ["kept", "own"]
+
+
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
     east, west = sides
     own, vault = east.clients["s3v"], west.clients["s3v"]

@@ -10,10 +10,11 @@ use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_http_client::{Body, Chunks};
 use ozone_s3::checksum::Algorithm;
 use ozone_s3::etag::ETag;
+use ozone_s3::replica;
 use quick_xml::escape::escape;
 use serde::Deserialize;
 
-use crate::copier::Item;
+use crate::copier::{Destination, Item};
 use crate::error::{Error, Result};
 use crate::foreign::label;
 use crate::metadata::{Metadata, STORAGE_CLASS, Tags};
@@ -169,8 +170,11 @@ impl<'a> Item<'a> {
         value(&BASE64_STANDARD.encode(md5.finish()))
     }
 
-    /// Adds the lock to a request. Only a replica write takes a retention that has ended.
-    fn locked(self, metadata: &Metadata, request: Request<'a>) -> Result<Request<'a>> {
+    /// Adds the lock and the origin to a request. Only a replica write takes a retention that has ended.
+    fn described(self, metadata: &Metadata, mut request: Request<'a>) -> Result<Request<'a>> {
+        if self.copier.destination == Destination::Site && metadata.0.contains_key(replica::IS_COPY) {
+            request = request.header(replica::IMPORTED, "true")?;
+        }
         metadata.lock(request, if self.is_foreign() { self.copier.target.store.now_ms() } else { 0 })
     }
 
@@ -245,7 +249,7 @@ impl<'a> Item<'a> {
         if let Some((algorithm, sum)) = metadata.checksum().filter(|(_, sum)| !sum.contains('-')) {
             headers.insert(algorithm.header().clone(), value(sum)?);
         }
-        let put = self.locked(&metadata, self.replica_write(Method::PUT, after)?)?.headers(headers);
+        let put = self.described(&metadata, self.replica_write(Method::PUT, after)?)?.headers(headers);
         match put.upload(size, body).await {
             Err(error) if error.code() == "BadDigest" => Err(etag_mismatch()),
             stored => stored.map(|_| metadata),
@@ -265,7 +269,7 @@ impl<'a> Item<'a> {
                 create.header("x-amz-checksum-algorithm", algorithm.name())?.header("x-amz-checksum-type", kind)?;
         }
         if self.is_foreign() {
-            create = self.locked(&metadata, create)?;
+            create = self.described(&metadata, create)?;
         }
         let Initiated { upload_id } = create.fetch_document().await?;
         let Err(error) = self.upload(&upload_id, parts, &metadata, after).await else { return Ok(metadata) };
@@ -319,7 +323,7 @@ impl<'a> Item<'a> {
         }
         let mut complete = self.replica_write(Method::POST, after)?.query("uploadId", upload);
         if !self.is_foreign() {
-            complete = self.locked(metadata, complete)?;
+            complete = self.described(metadata, complete)?;
         }
         if let Some((algorithm, sum)) = checksum {
             complete = complete.headers(HeaderMap::from_iter([(algorithm.header().clone(), value(sum)?)]));

@@ -22,6 +22,8 @@ pub const OTHER_SITE: &str = "x-amz-ozone-replica-site";
 pub const VOLUME: &str = "x-amz-ozone-replica-volume";
 /// Makes a DeleteObject report that the source has erased the version [`VERSION_ID`].
 pub const ERASED: &str = "x-amz-ozone-replica-erased";
+/// In a write of site replication, says that the original has [`IS_COPY`].
+pub const IMPORTED: &str = "x-amz-ozone-replica-imported";
 /// The response header of HeadObject and GetObject for an import's unchanged copy.
 pub const IS_COPY: &str = "x-ozone-copy";
 /// Tells a site's own worker that a version has its retention only from this site's default, so that it is not sent.

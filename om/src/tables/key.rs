@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–53 in use.
+/// A key or directory. Tags 1–29, 32 and 40–55 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -161,6 +161,13 @@ pub struct KeyRow {
     /// Whether the retention of another site's version is this bucket's default, and not the original's.
     #[prost(bool, tag = "53")]
     pub has_default_retention: bool,
+    /// When a client of either site last set the version's owner or an ACL; 0 = never, or not recorded. See
+    /// `core::site::access`.
+    #[prost(uint64, tag = "54")]
+    pub access_changed_ms: u64,
+    /// Whether the original of another site's version is an import's unchanged copy.
+    #[prost(bool, tag = "55")]
+    pub has_imported_original: bool,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

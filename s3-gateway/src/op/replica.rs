@@ -5,7 +5,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::name::VolumeName;
 use ozone_iam::Action;
 use ozone_s3::etag::ETag;
-use ozone_s3::replica::{AFTER, ERASED, ETAG, MODIFIED, OTHER_SITE, SUPPORTED, VERSION_ID, VOLUME};
+use ozone_s3::replica::{AFTER, ERASED, ETAG, IMPORTED, MODIFIED, OTHER_SITE, SUPPORTED, VERSION_ID, VOLUME};
 
 use super::authorize::{Admission, access_denied};
 use super::object::strict_text;
@@ -155,6 +155,7 @@ fn parse(headers: &HeaderMap) -> S3Result<om::ReplicaWrite> {
         etag_parts,
         lock: parse_lock(headers)?,
         is_erased: headers.contains_key(ERASED),
+        is_imported: headers.contains_key(IMPORTED),
     })
 }
 

@@ -389,6 +389,7 @@ fn only_admins_reach_the_leftovers_even_without_acls() {
     let (volume, name) = crate::tables::bucket::split(&name).unwrap();
     let aside = place(volume, name);
     assert_eq!(aside.volume.as_str(), LEFTOVERS);
+    assert_eq!(crate::tables::bucket::get(&west.core.store, "vol", "one").unwrap(), None);
     let caller = Caller { user: "ann".into(), ..Caller::default() };
     for target in [AclTarget::Volume(aside.volume.clone()), AclTarget::Bucket(aside)] {
         let reached = reach_bucket(&west.core.view(), &caller, &RequiredAccess::new(target, Right::Read), false);

@@ -12,6 +12,7 @@ use crate::core::command::SetAttributes;
 use crate::core::directories::path::{Entry, EntryLocation};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::keys::condition::key_not_found;
+use crate::core::site;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::Feature;
 use crate::tables::bucket::BucketRow;
@@ -81,6 +82,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         implicit: false,
         ..row
     };
+    let row = if set.owner.is_some() { site::access::changed(tx, &bucket, row) } else { row };
     tx.put_row(id, &entry.location.name, &row)?;
     Ok(empty_response())
 }

@@ -40,6 +40,7 @@ use crate::core::directories::path::Directory;
 use crate::core::directories::{trash, tree};
 use crate::core::keys::condition::key_not_found;
 use crate::core::permissions::TREE_PATHS_MAX;
+use crate::core::site;
 use crate::core::snapshots::snapshot;
 use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::{Tx, bucket_address, find_bucket, find_bucket_or_link, volume_not_found};
@@ -682,7 +683,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
             let reply = acl_info(owner, &entries, changed);
             if changed {
                 let row = KeyRow { acl: entries, ..tx.supersede(id, &entry.location.name, &entry.row)? };
-                tx.put_row(id, &entry.location.name, &row)?;
+                tx.put_row(id, &entry.location.name, &site::access::changed(tx, &bucket, row))?;
             }
             reply
         }

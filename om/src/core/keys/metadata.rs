@@ -9,6 +9,7 @@ use super::condition::key_not_found;
 use crate::core::CoreError;
 use crate::core::command::{Conditions, LockChange, MetaChange, SetMeta};
 use crate::core::directories::path::find_object;
+use crate::core::site::access;
 use crate::core::transaction::Tx;
 use crate::core::versions::{object_lock, version};
 use crate::tables::bucket::BucketRow;
@@ -33,7 +34,8 @@ fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChang
         MetaChange::S3Acl(acl) => MetaRow { s3_acl: Some(acl.clone()), ..meta },
         MetaChange::Lock(change) => MetaRow { lock: Some(object_lock::change(tx, bucket, meta.lock, change)?), ..meta },
     };
-    Ok(KeyRow { meta: meta.unless_empty(), has_default_retention, ..row.clone() })
+    let row = KeyRow { meta: meta.unless_empty(), has_default_retention, ..row.clone() };
+    Ok(if matches!(change, MetaChange::S3Acl(_)) { access::changed(tx, bucket, row) } else { row })
 }
 
 /// Replaces the row of a key or version by what `change` makes of it, and returns that.

@@ -1,5 +1,8 @@
 //! The owners and ACLs of versions, which follow in the buckets of paired clusters, because only those have the same
 //! users. A copy is created without any, and gets them in a step of its own.
+//!
+//! Each version stores when a client last changed them, and the later change wins. So neither a restored source nor a
+//! new primary undoes a revocation that it has never seen.
 
 use std::ops::Bound;
 
@@ -15,15 +18,16 @@ use crate::core::keys::metadata;
 use crate::core::transaction::Tx;
 use crate::core::versions::version::{self, Versions};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
+use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::key::{KeyRow, MetaRow};
-use crate::tables::site;
 use crate::tables::version::{VersionId, VersionRow};
+use crate::tables::{Feature, site};
 
 /// LIMIT: the versions that a page lists, so that it fits into one step, and those that it examines.
 pub(crate) const LISTED_MAX: usize = 16;
 const EXAMINED_MAX: usize = 1000;
 
-/// Returns the owner and the ACLs of a version, without its ID and time.
+/// Returns the owner and the ACLs of a version, without its ID and times.
 pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
     om::VersionAccess {
         owner: row.owner.clone(),
@@ -36,13 +40,27 @@ pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
 
 /// Reverses [`of`].
 pub(in crate::core) fn with(row: KeyRow, access: om::VersionAccess) -> Result<KeyRow, CoreError> {
-    let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, .. } = access;
+    let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, changed_ms, .. } = access;
     let meta = MetaRow { s3_acl, owned_by_bucket_owner, ..row.meta.clone().unwrap_or_default() };
-    Ok(KeyRow { owner, acl: parse_acl(&acl)?, meta: meta.unless_empty(), ..row })
+    Ok(KeyRow { owner, acl: parse_acl(&acl)?, meta: meta.unless_empty(), access_changed_ms: changed_ms, ..row })
+}
+
+/// Records in `row` that a client has just set its owner or one of its ACLs.
+pub(in crate::core) fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: KeyRow) -> KeyRow {
+    if bucket.versioning() == Versioning::Off || !tx.has(Feature::SitePairs) {
+        return row;
+    }
+    // The previous change may have the time of a faster clock.
+    KeyRow { access_changed_ms: tx.stamp.now_ms.max(row.access_changed_ms.saturating_add(1)), ..row }
 }
 
 fn identified(row: &KeyRow) -> om::VersionAccess {
-    om::VersionAccess { version: VersionId::of(row).to_string(), modified_ms: row.modified_ms, ..of(row) }
+    om::VersionAccess {
+        version: VersionId::of(row).to_string(),
+        modified_ms: row.modified_ms,
+        changed_ms: row.access_changed_ms,
+        ..of(row)
+    }
 }
 
 /// Returns a page of the versions that a worker has sent of a queued key, newest first.
@@ -55,6 +73,8 @@ pub(crate) fn list(
     let Some(work) = site::work_on(view, site.id, key)? else { return Ok(page) };
     // For a key that a scan has queued, the worker also copies older versions that the destination lacks.
     let is_scanned = work.queued_ms <= site.state.scanned_ms;
+    // Only a scan that compares queues a key from generation 0.
+    let overrides = site.state.scan_compares && work.generation == 0;
     let mut versions = match after {
         0 => Versions::from(view, &site.bucket, key, Bound::Included(key))?,
         after => Versions::after(view, &site.bucket, key, key, *after)?,
@@ -63,13 +83,12 @@ pub(crate) fn list(
     while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
         let is_sent = !version.is_marker() && !version.is_hidden();
         let row = version.into_row();
-        let is_unchanged = row.generation < work.generation;
-        if is_unchanged && !is_scanned {
+        if row.generation < work.generation && !is_scanned {
             break;
         }
-        let may_be_revoked = work.old_version_changed != 0 && !is_unchanged;
-        if is_sent && (may_be_revoked || of(&row) != om::VersionAccess::default()) {
-            page.versions.push(om::VersionAccess { is_unchanged, ..identified(&row) });
+        let equals_new_copy = row.access_changed_ms == 0 && of(&row) == om::VersionAccess::default();
+        if is_sent && (overrides || !equals_new_copy) {
+            page.versions.push(om::VersionAccess { overrides, ..identified(&row) });
         }
         examined += 1;
         if page.versions.len() == LISTED_MAX || examined == EXAMINED_MAX {
@@ -80,7 +99,7 @@ pub(crate) fn list(
     Ok(page)
 }
 
-/// Returns the ID of the copy that `wanted` describes, if that exists and differs.
+/// Returns the ID of the copy that `wanted` describes, if that exists, differs, and has no later change.
 pub(crate) fn differing(
     view: &NamespaceView<'_>,
     site: &Site,
@@ -98,15 +117,8 @@ pub(crate) fn differing(
         found => found?.filter(|found| !found.is_marker()).map(VersionRow::into_row),
     };
     let Some(copy) = found.filter(|copy| copy.modified_ms == wanted.modified_ms) else { return Ok(None) };
-    let differs = om::VersionAccess { is_unchanged: wanted.is_unchanged, ..identified(&copy) } != *wanted;
-    Ok((differs && (!wanted.is_unchanged || is_new(view, site, key, &copy)?)).then_some(id))
-}
-
-/// Returns whether a copy has no owner and no ACLs yet, rather than because this site has revoked them.
-fn is_new(view: &NamespaceView<'_>, site: &Site, key: &KeyName, copy: &KeyRow) -> Result<bool, CoreError> {
-    let unsent = site::work_on(view, site.id, key.as_bytes())?;
-    let is_unsent = unsent.is_some_and(|work| (work.generation..=work.sequence).contains(&copy.generation));
-    Ok(copy.is_replica && !is_unsent && of(copy) == om::VersionAccess::default())
+    let differs = om::VersionAccess { overrides: wanted.overrides, ..identified(&copy) } != *wanted;
+    Ok((differs && (wanted.overrides || wanted.changed_ms >= copy.access_changed_ms)).then_some(id))
 }
 
 pub(super) fn set(tx: &mut Tx<'_>, site: &Site, key: &KeyName, wanted: om::VersionAccess) -> Result<(), CoreError> {

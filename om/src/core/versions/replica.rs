@@ -56,10 +56,9 @@ fn is_unchanged_replica(row: &KeyRow) -> bool {
     row.is_copy() && row.appended == 0 && row.last_lease == 0 && !row.is_open()
 }
 
-/// Returns whether all of a row's data came from an import. Another site's version may be one that a client wrote
-/// there.
+/// Returns whether all of a row's data came from an import, into this site or into the other one.
 pub(crate) fn is_imported(row: &KeyRow) -> bool {
-    is_unchanged_replica(row) && !row.is_replica
+    is_unchanged_replica(row) && (!row.is_replica || row.has_imported_original)
 }
 
 impl Tx<'_> {
@@ -93,6 +92,7 @@ impl Tx<'_> {
             row.copied_ms = self.stamp.now_ms;
         }
         row.is_replica = self.caller.is_other_site;
+        row.has_imported_original = row.is_replica && write.is_imported && self.has(Feature::SitePairs);
         Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
     }
 
