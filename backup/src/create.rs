@@ -16,6 +16,7 @@ use ozone_client::{CallContext, Client};
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_common::pace::Pacer;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, ErrorCode, Result};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -225,6 +226,7 @@ impl Cluster {
         bandwidth: u64,
     ) -> Result<()> {
         let checkpoint = created.checkpoint;
+        let mut pacer = Pacer::new(Instant::now());
         for (number, file) in created.files.iter().enumerate() {
             let mut offset = 0;
             while offset < file.size {
@@ -237,7 +239,7 @@ impl Cluster {
                 }
                 writer.write(&chunk.data).await?;
                 if bandwidth > 0 {
-                    sleep_until(started + Duration::from_secs_f64(chunk.data.len() as f64 / bandwidth as f64)).await;
+                    sleep_until(pacer.reserve(started, chunk.data.len() as u64, bandwidth).end).await;
                 }
             }
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ozone_common::pace::Pacer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ struct Clients {
     link: Option<(Direction, Mutex<LinkShare>)>,
 }
 
-/// Gives each transfer a time slot in proportion to its size. Slots do not overlap.
+/// Paces background transfers, and slows them down for clients.
 ///
 /// Tasks share a limiter and call [`Self::acquire`] before a transfer. A thread owns its limiter and calls
 /// [`Self::pause_after`] after a transfer. Use only one of the two methods on a limiter.
@@ -29,8 +30,7 @@ pub(crate) struct BandwidthLimiter {
     /// 0 means that the work is disabled, which the limiter's owner must check.
     bytes_per_second: Arc<AtomicU64>,
     clients: Option<Clients>,
-    /// The end of the last slot.
-    free_at: Mutex<Instant>,
+    slots: Mutex<Pacer<Instant>>,
     /// The clock of [`Self::pause_after`]. Only pauses advance it.
     paused_until: Instant,
 }
@@ -45,7 +45,7 @@ impl BandwidthLimiter {
     /// Creates a limiter whose rate can change while it is in use.
     pub(crate) fn following(bytes_per_second: Arc<AtomicU64>) -> Self {
         let now = Instant::now();
-        Self { bytes_per_second, clients: None, free_at: Mutex::new(now), paused_until: now }
+        Self { bytes_per_second, clients: None, slots: Mutex::new(Pacer::new(now)), paused_until: now }
     }
 
     /// Makes [`Self::acquire`] halve the rate while clients wait for the disks longer than usual, and leave them most
@@ -103,31 +103,14 @@ impl BandwidthLimiter {
         Some(pause)
     }
 
-    /// Reserves the first free slot for `bytes` that begins at or after `now`.
     fn reserve(&self, now: Instant, bytes: u64) -> Range<Instant> {
-        let mut free_at = self.free_at.lock();
-        let start = (*free_at).max(now);
-        *free_at = match self.bytes_per_second.load(Ordering::Relaxed) {
-            0 => start,
-            rate => start + Duration::from_secs_f64(bytes as f64 / rate as f64),
-        };
-        start..*free_at
+        self.slots.lock().reserve(now, bytes, self.bytes_per_second.load(Ordering::Relaxed))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn slots_are_consecutive_and_idle_time_earns_no_credit() {
-        let limiter = BandwidthLimiter::new(1000);
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(limiter.reserve(at(0), 1000), at(0)..at(1));
-        assert_eq!(limiter.reserve(at(0), 2000), at(1)..at(3));
-        assert_eq!(limiter.reserve(at(10), 1000), at(10)..at(11));
-    }
 
     #[test]
     fn only_clients_in_the_same_direction_slow_a_transfer_down() {

@@ -1,4 +1,7 @@
-//! Exponential backoff with jitter, for the pauses between retries.
+//! Exponential backoff, for the pauses between retries.
+//!
+//! [`Backoff`] adds jitter, for requests that many callers repeat at once. [`Doubling`] has none, for background work,
+//! whose times must be equal on all members of a group or are stored with the work.
 
 use std::time::Duration;
 
@@ -74,6 +77,33 @@ impl Backoff {
     }
 }
 
+/// Pauses that double from `initial` up to `max`.
+#[derive(Clone, Copy, Debug)]
+pub struct Doubling {
+    /// The first pause.
+    pub initial: Duration,
+    /// The longest pause.
+    pub max: Duration,
+}
+
+impl Doubling {
+    /// Takes both pauses in milliseconds.
+    pub const fn from_ms(initial: u64, max: u64) -> Self {
+        assert!(0 < initial && initial <= max);
+        Self { initial: Duration::from_millis(initial), max: Duration::from_millis(max) }
+    }
+
+    /// Returns the pause that follows `previous`, which is zero before the first.
+    pub fn next(self, previous: Duration) -> Duration {
+        previous.saturating_mul(2).clamp(self.initial, self.max)
+    }
+
+    /// Returns the pause that follows `count` earlier ones.
+    pub fn nth(self, count: u32) -> Duration {
+        self.initial.saturating_mul(2_u32.saturating_pow(count)).min(self.max)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,6 +120,16 @@ mod tests {
         let mut backoff = Backoff::default();
         for longest_ms in [10, 20, 40, 80, 160, 320, 640, 1000, 1000] {
             assert_pause(&mut backoff, None, longest_ms);
+        }
+    }
+
+    #[test]
+    fn pauses_without_jitter_double_up_to_their_limit() {
+        let pauses = Doubling::from_ms(200, 1000);
+        let mut pause = Duration::ZERO;
+        for (count, expected_ms) in [(0, 200), (1, 400), (2, 800), (3, 1000), (u32::MAX, 1000)] {
+            pause = pauses.next(pause);
+            assert_eq!([pause, pauses.nth(count)], [Duration::from_millis(expected_ms); 2]);
         }
     }
 

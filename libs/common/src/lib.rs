@@ -18,6 +18,7 @@ pub mod keyring;
 pub mod limits;
 pub mod media;
 pub mod name;
+pub mod pace;
 pub mod peer;
 pub mod replication;
 pub mod reserve;

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ozone_common::backoff::Doubling;
 use ozone_common::env::Clock;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result, RetryClass};
@@ -23,9 +24,8 @@ pub const TEXT_MAX: usize = 500;
 const STUCK_AFTER: Duration = Duration::from_secs(5 * 60);
 /// The longest time that [`Task::run`] sleeps, because a wake-up may be lost or this member may become the leader.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// The range of the pause after a failed step of [`Task::run`]. It doubles with each further failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The pauses after failed steps of [`Task::run`].
+const BACKOFF: Doubling = Doubling::from_ms(200, 30_000);
 
 /// The result of a step of [`Task::run`], which determines when the next one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,22 +102,21 @@ impl Task {
         shutdown: CancellationToken,
         mut step: impl FnMut() -> F,
     ) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Duration::ZERO;
         loop {
             let sleep = match self.step(step()).await {
                 Some(Step::Again) => Duration::ZERO,
                 Some(Step::After(ms)) => Duration::from_millis(ms).min(SLEEP_MAX),
                 Some(Step::Idle) => SLEEP_MAX,
                 None => {
-                    let delay = backoff;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    backoff = BACKOFF.next(backoff);
                     tokio::select! {
                         () = shutdown.cancelled() => return,
-                        () = tokio::time::sleep(delay) => continue,
+                        () = tokio::time::sleep(backoff) => continue,
                     }
                 }
             };
-            backoff = BACKOFF_MIN;
+            backoff = Duration::ZERO;
             if shutdown.is_cancelled() {
                 return;
             }
@@ -187,22 +186,31 @@ impl Task {
                 status.steps += 1;
                 status.last_success_ms = self.clock.now_ms();
             }
-            // The leader does the work, or the peer's release has no such work.
-            Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::NotSupported) => self.stand_by(),
+            Err(error) if error.code == ErrorCode::NotLeader => self.stand_by(),
+            // The work waits for an upgrade. That is no failure, but the list shows the reason.
+            Err(error) if error.code == ErrorCode::NotSupported => {
+                self.stand_by();
+                self.record_error(error);
+            }
             Err(error) => self.fail(error),
         }
         outcome.ok()
     }
 
+    fn record_error(&self, error: &Error) {
+        let mut status = self.status.lock();
+        status.last_error = shorten(&error.message);
+        status.last_error_ms = self.clock.now_ms();
+    }
+
     fn fail(&self, error: &Error) {
+        self.record_error(error);
         let now = self.clock.boot();
         let is_stuck = now.saturating_sub(*self.failing_since.lock().get_or_insert(now)) >= STUCK_AFTER;
         let mut status = self.status.lock();
         status.set_state(TaskState::Failing);
         status.is_stuck = is_stuck;
         status.failures += 1;
-        status.last_error = shorten(&error.message);
-        status.last_error_ms = self.clock.now_ms();
         let task = status.name.clone();
         let subject = Some(status.subject.clone()).filter(|subject| !subject.is_empty());
         drop(status);
@@ -244,6 +252,9 @@ mod tests {
         let status = list.report().remove(0);
         assert_eq!((status.steps, status.failures, status.last_error.len()), (1, 4, TEXT_MAX));
         assert_eq!((status.last_success_ms, status.last_error_ms), (6 * 60_000, 15 * 60_000));
+        task.step_blocking(|| Err::<(), _>(Error::new(ErrorCode::NotSupported, "finalize first")));
+        let status = list.report().remove(0);
+        assert_eq!((status.state(), status.failures, &*status.last_error), (TaskState::Standby, 4, "finalize first"));
         drop(task);
         assert_eq!(list.report(), []);
     }

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use ozone_common::pace::Pacer;
 use ozone_http_client::Chunks;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::error::{Error, Result};
 
@@ -42,13 +43,15 @@ impl Limits {
 
 struct Pace {
     bytes_per_second: u64,
-    /// The time at which all chunks so far are paid for.
-    paid_at: Mutex<Instant>,
+    slots: Mutex<Pacer<Instant>>,
 }
 
 impl Pace {
     pub fn new(bytes_per_second: u64) -> Arc<Self> {
-        Arc::new(Self { bytes_per_second: bytes_per_second.max(BANDWIDTH_MIN), paid_at: Mutex::new(Instant::now()) })
+        Arc::new(Self {
+            bytes_per_second: bytes_per_second.max(BANDWIDTH_MIN),
+            slots: Mutex::new(Pacer::new(Instant::now())),
+        })
     }
 
     /// Delays `chunks`. Splits them too, so that each transfer gets frequent turns.
@@ -59,18 +62,11 @@ impl Pace {
                 rest = next;
             }
             let chunk = rest.split_to(rest.len().min(pace.bytes_per_second as usize / 32));
-            sleep_until(pace.reserve(chunk.len())).await;
+            let pause = pace.slots.lock().charge(Instant::now(), chunk.len() as u64, pace.bytes_per_second, BURST);
+            sleep(pause).await;
             Ok(Some((chunk, (pace, chunks, rest))))
         });
         paced.boxed()
-    }
-
-    fn reserve(&self, length: usize) -> Instant {
-        let cost = Duration::from_secs_f64(length as f64 / self.bytes_per_second as f64);
-        let mut paid_at = self.paid_at.lock();
-        let unused = paid_at.elapsed().saturating_sub(BURST);
-        *paid_at += unused + cost;
-        *paid_at
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::backoff::Doubling;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Redundancy;
 use ozone_common::{Error, ErrorCode, Result};
@@ -25,8 +26,8 @@ use crate::tables::{node, packing};
 const TRACKED_MAX: usize = 20_000;
 /// LIMIT: a datanode that has this many replication tasks and merges is sent no further merge.
 const PER_NODE_MAX: usize = 64;
-/// Initial and maximum backoff before repeating a merge that changed nothing. The backoff doubles each time.
-const BACKOFF: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+/// The pauses before repeating a merge that changed nothing.
+const BACKOFF: Doubling = Doubling::from_ms(2000, 300_000);
 
 /// Returns the reported replicas of a container.
 pub(crate) fn observed_replicas(
@@ -155,7 +156,7 @@ impl Merges {
         for task in tracked {
             let progress = self.0.entry(key(task)).or_insert(before[&key(task)]);
             if progress.token != task.token {
-                *progress = Progress { token: task.token, due: now, backoff: BACKOFF[0], ..*progress };
+                *progress = Progress { token: task.token, due: now, backoff: BACKOFF.initial, ..*progress };
             }
             let Some(leading) = leading.filter(|_| now >= progress.due) else { continue };
             let sent = sent.entry(task.node).or_default();
@@ -173,11 +174,14 @@ impl Merges {
                     address = %scm.datanode_address(task.node), "merging replicas that differ"
                 );
             }
-            let backoff = (progress.backoff * 2).min(BACKOFF[1]);
+            let backoff = BACKOFF.next(progress.backoff);
             *progress = Progress { due: now + progress.backoff, backoff, is_counted: true, ..*progress };
         }
         for task in new.into_iter().take(TRACKED_MAX.saturating_sub(self.0.len())) {
-            self.0.insert(key(task), Progress { token: task.token, due: now, backoff: BACKOFF[0], is_counted: false });
+            self.0.insert(
+                key(task),
+                Progress { token: task.token, due: now, backoff: BACKOFF.initial, is_counted: false },
+            );
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ozone_common::backoff::Doubling;
 use ozone_common::id::ContainerId;
 
 use crate::plan::packing::Obstacle;
@@ -10,8 +11,8 @@ use crate::plan::packing::Obstacle;
 const REPORT_AFTER_MS: u64 = 60_000;
 /// A repacking counts as failing after this many aborted attempts in a row.
 const FAILURES_MIN: u32 = 3;
-/// The initial and the maximum delay of a failing repacking. The delay doubles with each attempt.
-const BACKOFF_MS: [u64; 2] = [15_000, 300_000];
+/// The delays of a failing repacking.
+const BACKOFF: Doubling = Doubling::from_ms(15_000, 300_000);
 
 struct Blocked {
     obstacle: Obstacle,
@@ -64,7 +65,7 @@ impl Obstacles {
     /// Returns whether the next attempt of a failing repacking must still wait.
     pub fn is_backing_off(&self, id: ContainerId, now_ms: u64) -> bool {
         self.failures.get(&id).is_some_and(|(count, failed_ms)| {
-            let delay_ms = |doublings: u32| (BACKOFF_MS[0] << doublings.min(16)).min(BACKOFF_MS[1]);
+            let delay_ms = |doublings: u32| BACKOFF.nth(doublings).as_millis() as u64;
             count.checked_sub(FAILURES_MIN).is_some_and(|doublings| now_ms.abs_diff(*failed_ms) < delay_ms(doublings))
         })
     }

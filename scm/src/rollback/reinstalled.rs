@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::Result;
+use ozone_common::backoff::Doubling;
 use ozone_common::id::DatanodeId;
 
 use crate::core::Command;
@@ -20,8 +21,7 @@ use crate::tables::container::ContainerState;
 use crate::tables::marks;
 
 /// LIMIT: the range of the pause between two scans of all containers. It doubles while the same datanodes wait.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const PAUSES: Doubling = Doubling::from_ms(1000, 300_000);
 
 /// The datanodes that wait for their verification.
 #[derive(Default)]
@@ -64,12 +64,12 @@ impl Verifier {
         let waiting = flagged.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>();
         let now = scm.env.clock.boot();
         if waiting != self.waiting {
-            *self = Self { waiting, pause: PAUSE_MIN, due: now + PAUSE_MIN };
+            *self = Self { waiting, pause: PAUSES.initial, due: now + PAUSES.initial };
         }
         if flagged.is_empty() || now < self.due {
             return Ok(false);
         }
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = PAUSES.next(self.pause);
         self.due = now + self.pause;
         // A datanode that restarts during the scan has another mark, and is not cleared.
         let mut candidates = marks::rolled_back(&scm.log.view()).map_err(storage_error)?;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::backoff::Doubling;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::peer::{PROOF_SKEW_MAX_MS, PeerRole};
 use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
@@ -54,8 +55,8 @@ const DUPLICATE_HEARTBEATS: u32 = 3;
 /// Maximum time that a registration waits for its record to be logged before the datanode is asked to retry. It is
 /// shorter than the datanode's own timeout.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Initial and maximum delay between two checks for the record. The delay doubles after each check.
-const POLL_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
+/// The delays between two checks for the record.
+const POLL_DELAYS: Doubling = Doubling::from_ms(5, 100);
 /// LIMIT: maximum length in bytes of a datanode's host name and of its version.
 const TEXT_MAX: usize = 253;
 
@@ -241,7 +242,7 @@ async fn register(
 /// - `Unavailable` after [`RECORD_TIMEOUT`], or if another process registers meanwhile. The datanode should retry.
 pub(crate) async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
-    let [mut pause, pause_max] = POLL_DELAYS;
+    let mut pause = POLL_DELAYS.initial;
     let mut first_seen = None;
     loop {
         let stored = node::get(&scm.log.view(), node.id).map_err(storage_error)?;
@@ -276,7 +277,7 @@ pub(crate) async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, 
             return Err(timeout_error);
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(pause_max);
+        pause = POLL_DELAYS.next(pause);
     }
 }
 

@@ -11,6 +11,7 @@ use metrics::{counter, gauge};
 use ozone_backup::{BackupId, Cluster, Config, Entry, Key, Request, State, Target};
 use ozone_client::proto::scm::v1::{BackupSchedule, StoredBackup};
 use ozone_client::{Authentication, Client, Identity};
+use ozone_common::backoff::Doubling;
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
@@ -23,9 +24,8 @@ use crate::{Role, Settings};
 
 /// How often the leadership is checked, and the progress is passed on.
 const TICK: Duration = Duration::from_millis(500);
-/// The range of the pause after a failure. The pause doubles with each further failure.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+/// The pauses after failures.
+const RETRIES: Doubling = Doubling::from_ms(2000, 15 * 60_000);
 /// The target is listed at least this often, which reveals backups that an admin made or deleted.
 const LIST_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 /// The timeout of each call to a manager.
@@ -157,7 +157,7 @@ impl Schedule {
 
     async fn make_backups(&self, host: &BackupHost) {
         let failures = counter!("ozone_scm_backup_failures_total");
-        let mut retry = RETRY_MIN;
+        let mut retry = RETRIES.initial;
         loop {
             if !host.is_leader() {
                 self.progress.send_replace(Progress::default());
@@ -169,14 +169,14 @@ impl Schedule {
             self.progress.send_modify(|progress| progress.failure = failure);
             let pause = match outcome {
                 Ok(pause) => {
-                    retry = RETRY_MIN;
+                    retry = RETRIES.initial;
                     pause.min(LIST_INTERVAL_MAX)
                 }
                 Err(error) => {
                     failures.increment(1);
                     let pause = retry.min(self.config.interval.duration());
                     tracing::error!(%error, retry_s = pause.as_secs(), "the scheduled backup failed; retrying");
-                    retry = (retry * 2).min(RETRY_MAX);
+                    retry = RETRIES.next(retry);
                     pause
                 }
             };

@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use ozone_common::config::ByteSize;
-use ozone_rpc::rate_limit::Allowance;
+use ozone_common::pace;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// An object counts as at least this many bytes, because its calls and syncs cost about as much as copying them.
 const OBJECT_COST_MIN: u64 = 256 << 10;
+/// The time whose bytes may be copied at once.
+const BURST: Duration = Duration::from_secs(1);
 /// A copy rests this many times as long as it has worked.
 const REST_FACTOR: u32 = 2;
 /// The longest rest. A slower step has waited for a fault rather than for clients.
@@ -19,14 +21,13 @@ const REST_MAX: Duration = Duration::from_secs(1);
 
 /// The pace of all copies of one worker.
 pub(crate) struct Pacer {
-    created: Instant,
     bandwidth: Box<dyn Fn() -> ByteSize + Send + Sync>,
-    allowance: Mutex<Allowance>,
+    slots: Mutex<pace::Pacer<Instant>>,
 }
 
 impl Pacer {
     pub(super) fn new(bandwidth: Box<dyn Fn() -> ByteSize + Send + Sync>) -> Self {
-        Self { created: Instant::now(), bandwidth, allowance: Mutex::default() }
+        Self { bandwidth, slots: Mutex::new(pace::Pacer::new(Instant::now())) }
     }
 
     /// Returns whether copies are currently paced.
@@ -50,11 +51,10 @@ impl Pacer {
     fn pause(&self, bytes: usize, elapsed: Duration) -> Duration {
         match (self.bandwidth)().get() {
             0 => Duration::ZERO,
-            rate => self
-                .allowance
-                .lock()
-                .charge(self.created.elapsed(), bytes, rate)
-                .max(REST_MAX.min(elapsed * REST_FACTOR)),
+            rate => {
+                let pause = self.slots.lock().charge(Instant::now(), bytes as u64, rate, BURST);
+                pause.max(REST_MAX.min(elapsed * REST_FACTOR))
+            }
         }
     }
 }

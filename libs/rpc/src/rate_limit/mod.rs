@@ -18,6 +18,7 @@ use std::{fmt, iter};
 
 use lru::LruCache;
 use ozone_common::env::Clock;
+use ozone_common::pace::Pacer;
 use ozone_common::{Error, ErrorCode};
 use parking_lot::{Mutex, RwLock};
 
@@ -93,20 +94,7 @@ struct Rates {
 #[derive(Default)]
 struct Usage {
     requests: Duration,
-    bytes: Allowance,
-}
-
-/// A token bucket for bytes, stored as the time since boot at which it is full again.
-#[derive(Default)]
-pub struct Allowance(Duration);
-
-impl Allowance {
-    /// Counts `bytes` at the time `now`, and returns the pause that keeps transfers within `rate` bytes per second.
-    /// `rate` must not be 0.
-    pub fn charge(&mut self, now: Duration, bytes: usize, rate: u64) -> Duration {
-        self.0 = self.0.max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        self.0.saturating_sub(now + BURST)
-    }
+    bytes: Pacer<Duration>,
 }
 
 impl Scope {
@@ -256,7 +244,7 @@ struct Meter {
 impl Meter {
     fn charge(&self, bytes: usize) -> Duration {
         let now = self.clock.boot();
-        self.usage.lock().bytes.charge(now, bytes, self.rate)
+        self.usage.lock().bytes.charge(now, bytes as u64, self.rate, BURST)
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::Error;
+use ozone_common::backoff::Doubling;
 use ozone_common::id::BucketId;
 use ozone_kvstore::Read;
 
@@ -32,11 +33,9 @@ pub(super) const EVENTS_MAX: usize = if cfg!(test) { 16 } else { 256 };
 pub(super) const SCANNED_MAX: usize = 8 * EVENTS_MAX;
 /// LIMIT: size of a batch's rows, in bytes, at which no more are added.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Delay before the first retry of a failed delivery. The delay doubles with each further failure.
-pub(super) const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Maximum delay between retries.
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// LIMIT: age at which an event is dropped, once its partition or key has failed until [`BACKOFF_MAX`].
+/// The delays between the retries of a failed delivery.
+pub(super) const BACKOFF: Doubling = Doubling::from_ms(1000, 60_000);
+/// LIMIT: age at which an event is dropped, once its partition or key has failed until the longest [`BACKOFF`].
 pub(super) const EVENT_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// An event in a queue.
@@ -240,7 +239,7 @@ impl Backlog {
                 event.partition == partition && outcome.error().is_some() && !held.contains(event)
             })
         };
-        let may_expire = previous_backoff == BACKOFF_MAX && own_partition.is_some_and(has_failed);
+        let may_expire = previous_backoff == BACKOFF.max && own_partition.is_some_and(has_failed);
         let mut settled = Settled::default();
         for (event, outcome) in results() {
             if *outcome == Outcome::Delivered {
@@ -253,7 +252,7 @@ impl Backlog {
                     if !has_failed(event.partition) {
                         return Lagging { position, retry_at: now, backoff: previous_backoff };
                     }
-                    let backoff = (previous_backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                    let backoff = BACKOFF.next(previous_backoff);
                     Lagging { position, retry_at: now + backoff, backoff }
                 });
             }

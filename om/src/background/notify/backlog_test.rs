@@ -7,7 +7,7 @@ use ozone_common::Error;
 use ozone_common::env::{Rng, SeededRng};
 use ozone_common::id::BucketId;
 
-use super::backlog::{BACKOFF_MAX, BACKOFF_MIN, BATCHES_MAX, EVENT_TTL_MS, EVENTS_MAX, SCANNED_MAX};
+use super::backlog::{BACKOFF, BATCHES_MAX, EVENT_TTL_MS, EVENTS_MAX, SCANNED_MAX};
 use super::backlog::{Backlog, Outcome, QueuedEvent, Settled};
 use super::held::HELD_KEYS_MAX;
 use super::kafka;
@@ -75,7 +75,7 @@ fn delivers_each_event_once_and_in_order_despite_failures_and_restarts() {
                 .extend(run_round((&mut backlog, &mut queues), (partitions, now), outcome_of).unwrap_or_default().0);
         }
         // A key that the current pass skips is delivered by the next one.
-        for time in (1..=1 + u32::from(has_rejections)).map(|pass| (partitions, now + pass * BACKOFF_MAX)) {
+        for time in (1..=1 + u32::from(has_rejections)).map(|pass| (partitions, now + pass * BACKOFF.max)) {
             while let Some((events, _)) = run_round((&mut backlog, &mut queues), time, |_, _| Outcome::Delivered) {
                 accepted.extend(events);
             }
@@ -110,7 +110,7 @@ fn a_failing_partition_with_a_long_backlog_delays_no_other_partition_or_bucket()
     }
     assert_eq!(accepted, 11);
     let round = backlog.next_round(&queues.store, TARGET, 2, Duration::ZERO).unwrap();
-    assert_eq!((round.queued, round.retry_in), (3 * SCANNED_MAX as u64, Some(BACKOFF_MIN)));
+    assert_eq!((round.queued, round.retry_in), (3 * SCANNED_MAX as u64, Some(BACKOFF.initial)));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::backlog::{BACKOFF_MAX, BACKOFF_MIN, Batch, Outcome, QueuedEvent, Settled};
+use super::backlog::{BACKOFF, Batch, Outcome, QueuedEvent, Settled};
 
 /// LIMIT: maximum number of held keys in a queue. Beyond it, a rejection delays the queue like any other failure.
 pub(super) const HELD_KEYS_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
@@ -38,8 +38,8 @@ impl HeldKeys {
     /// Holds the key of a rejected event, unless [`HELD_KEYS_MAX`] keys are held.
     pub fn hold(&mut self, event: &QueuedEvent, now: Duration) {
         if self.keys.is_empty() {
-            self.retry_at = now + BACKOFF_MIN;
-            self.backoff = BACKOFF_MIN;
+            self.retry_at = now + BACKOFF.initial;
+            self.backoff = BACKOFF.initial;
         }
         if self.keys.len() < HELD_KEYS_MAX {
             // The current pass may be beyond the event already.
@@ -75,7 +75,7 @@ impl HeldKeys {
             failed_keys.extend(outcome.error().map(|_| hash(event)));
             if *outcome == Outcome::Delivered {
                 settled.delivered.push(event.row_key.clone());
-            } else if self.backoff == BACKOFF_MAX && failed_keys.contains(&hash(event)) && event.is_old(expiry_ms) {
+            } else if self.backoff == BACKOFF.max && failed_keys.contains(&hash(event)) && event.is_old(expiry_ms) {
                 settled.expired.push(event.row_key.clone());
             } else if matches!(outcome, Outcome::Rejected(_)) {
                 self.keys.insert(hash(event), true);
@@ -89,11 +89,11 @@ impl HeldKeys {
             self.keys.retain(|_, is_skipped| std::mem::take(is_skipped));
         }
         if is_complete || outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(_))) {
-            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+            self.backoff = BACKOFF.next(self.backoff);
             self.retry_at = now + self.backoff;
         } else if settled.delivered.is_empty() && !failed_keys.is_empty() {
             // Spare a target that rejects everything.
-            self.retry_at = now + BACKOFF_MIN;
+            self.retry_at = now + BACKOFF.initial;
         }
         settled
     }

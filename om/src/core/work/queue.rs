@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use ozone_common::backoff::Doubling;
 use ozone_common::id::BucketId;
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
@@ -27,10 +28,10 @@ use crate::tables::{decode, deleted, split_u64};
 const EXAMINED_MAX: usize = 256;
 /// LIMIT: bytes of an error message that a row stores.
 const MESSAGE_MAX: usize = 300;
-/// The delay after the first failure, which doubles with each further one.
-const RETRY_MIN_MS: u64 = 5_000;
-/// The maximum delay while datanodes or a remote are down. Such an attempt should follow their return soon.
-const OUTAGE_RETRY_MAX_MS: u64 = 60_000;
+/// The delays after failures.
+const RETRIES: Doubling = Doubling::from_ms(5000, RETRY_MAX_MS);
+/// Those while datanodes or a remote are down. Such an attempt should follow their return soon.
+const OUTAGE_RETRIES: Doubling = Doubling::from_ms(5000, 60_000);
 
 /// The end of an attempt, or a request to evaluate a row.
 #[derive(Clone, Debug)]
@@ -281,8 +282,8 @@ pub(super) fn evaluate(
 /// Returns `row` after another failed attempt.
 pub(in crate::core) fn with_failure(row: WorkRow, error: &Error, now_ms: u64) -> WorkRow {
     let is_outage = matches!(error.code, ErrorCode::InsufficientDatanodes | ErrorCode::Unavailable);
-    let delay_ms = RETRY_MIN_MS << row.attempts.min(16);
-    let retry_ms = now_ms + delay_ms.min(if is_outage { OUTAGE_RETRY_MAX_MS } else { RETRY_MAX_MS });
+    let retries = if is_outage { OUTAGE_RETRIES } else { RETRIES };
+    let retry_ms = now_ms + retries.nth(row.attempts).as_millis() as u64;
     WorkRow { cause: Some(cause_row(error)), attempts: row.attempts.saturating_add(1), retry_ms, ..row }
 }
 
