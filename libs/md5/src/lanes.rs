@@ -27,9 +27,11 @@ pub(crate) fn width() -> usize {
 /// Updates each lane's state with its blocks. All lanes must have the same number of blocks, and there must be at most
 /// [`width`] lanes.
 pub(crate) fn compress(lanes: &mut [Lane<'_>]) {
+    assert!(lanes.iter().all(|lane| lane.blocks.len() == lanes[0].blocks.len()), "the lanes have equal lengths");
     #[cfg(target_arch = "x86_64")]
     if lanes.len() > 1 && is_x86_feature_detected!("avx2") {
         use std::array::from_fn;
+        assert!(lanes.len() <= avx2::WIDTH, "one pass hashes every lane");
         // Fill unused lanes with the first lane's blocks, which are already in the CPU cache, and discard their
         // results.
         let blocks = from_fn(|index| lanes.get(index).unwrap_or(&lanes[0]).blocks);

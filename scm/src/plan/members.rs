@@ -148,6 +148,7 @@ fn lowest<'a, R: Ord>(nodes: &[&'a Node], rank: impl Fn(&Node) -> R) -> Vec<&'a 
 
 /// Returns one of `nodes`, which must not be empty, with a probability in proportion to its space.
 fn draw_by_space<'a>(nodes: &[&'a Node], random_below: &mut dyn FnMut(u64) -> u64) -> &'a Node {
+    assert!(!nodes.is_empty(), "there is a node to draw");
     let mut rest = random_below(nodes.iter().fold(0, |sum, node| node.space.saturating_add(sum)));
     for node in nodes {
         match rest.checked_sub(node.space) {
