@@ -10,9 +10,10 @@ use futures::TryFutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::http_server::{self, Ended, drive};
 use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -78,17 +79,14 @@ impl Endpoint {
             let open = handle.open_request();
             router.call(request).map_ok(|response| response.map(|body| open.until_sent(body)))
         });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(self.config.head_timeout.duration())
-            .max_buf_size(BUFFER_MAX)
+        let connection = http_server::http1(self.config.head_timeout.duration(), BUFFER_MAX)
             .serve_connection(TokioIo::new(Paced::new(stream, pacing.clone())), service);
-        let mut connection = Box::pin(connection);
-        tokio::select! {
-            result = pacing.clone().scope(connection.as_mut()) => return Ok(result?),
-            () = self.closing.cancelled() => {}
+        let stop = self.closing.cancelled();
+        let drain_timeout = Some(self.config.drain_timeout.duration());
+        let served = drive(Box::pin(connection), stop, http1::Connection::graceful_shutdown, drain_timeout);
+        match pacing.scope(served).await? {
+            Ended::Closed => Ok(()),
+            Ended::Cut => Err("its requests did not finish within console.drain_timeout".into()),
         }
-        connection.as_mut().graceful_shutdown();
-        Ok(timeout(self.config.drain_timeout.duration(), pacing.scope(connection)).await??)
     }
 }

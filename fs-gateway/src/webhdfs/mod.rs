@@ -31,10 +31,11 @@ use http::{Method, StatusCode, Uri, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::{Span, traffic};
 use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::http_server::{self, drive};
 use ozone_rpc::https::Certificate;
 use ozone_rpc::keep_alive::announce_close;
 use ozone_rpc::pacing::{Paced, Pacing};
@@ -151,9 +152,6 @@ pub(crate) async fn serve(
 }
 
 /// Serves the requests of a connection.
-///
-/// This function drives the connection itself, because `axum::serve` has no header timeout, buffer limit or
-/// per-connection task scope, which [`Pacing`] needs.
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     connection: Connection,
@@ -168,18 +166,9 @@ async fn serve_http(
         let open = connection.handle.open_request();
         router.call(request).map_ok(|response| response.map(|body| open.until_sent(body)))
     });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    let mut connection = std::pin::pin!(connection);
-    tokio::select! {
-        ended = pacing.clone().scope(connection.as_mut()) => return ended.map_err(io::Error::other),
-        () = shutdown.cancelled() => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    pacing.scope(connection).await.map_err(io::Error::other)
+    let connection = http_server::http1(IDLE_TIMEOUT, BUFFER_MAX).serve_connection(TokioIo::new(stream), service);
+    let served = drive(Box::pin(connection), shutdown.cancelled(), http1::Connection::graceful_shutdown, None);
+    pacing.scope(served).await.map(drop).map_err(io::Error::other)
 }
 
 async fn handle_operation(

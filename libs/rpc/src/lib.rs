@@ -38,6 +38,7 @@ pub mod frame;
 #[cfg(test)]
 mod fuzz_test;
 pub mod grpc;
+pub mod http_server;
 pub mod https;
 pub mod keep_alive;
 pub mod listener;

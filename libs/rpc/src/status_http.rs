@@ -21,7 +21,7 @@ use axum::{Extension, Router};
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::{Scraper, render_metrics_for};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,6 +29,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::connections::ConnectionHandle;
+use crate::http_server::{self, drive};
 use crate::keep_alive::announce_close;
 use crate::listener;
 use crate::login_throttle::{Client, LoginThrottle};
@@ -86,22 +87,9 @@ async fn serve_connection(stream: TcpStream, handle: ConnectionHandle, router: R
             response.await
         }
     });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(16 << 10)
-        .serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    let result = tokio::time::timeout(CONNECTION_TIMEOUT, async {
-        tokio::select! {
-            result = connection.as_mut() => result,
-            () = shutdown.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
-        }
-    });
-    if let Ok(Err(error)) = result.await {
+    let connection = http_server::http1(HEADER_TIMEOUT, 16 << 10).serve_connection(TokioIo::new(stream), service);
+    let served = drive(Box::pin(connection), shutdown.cancelled(), http1::Connection::graceful_shutdown, None);
+    if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, served).await {
         tracing::debug!(%error, "a connection to the status server failed");
     }
 }
