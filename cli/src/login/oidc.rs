@@ -9,10 +9,8 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use ozone_client::credentials::SavedSession;
 use ozone_common::text;
+use ozone_s3::sts;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quick_xml::Reader;
-use quick_xml::escape::unescape;
-use quick_xml::events::Event;
 
 use super::{Gateway, TEXT_MAX};
 
@@ -39,44 +37,14 @@ pub(super) async fn login(gateway: &Gateway, token: &str, duration: Duration) ->
     );
     let request = Request::post(gateway.url.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     let response = gateway.send(request.body(form.into())?).await?;
-    let document = String::from_utf8_lossy(response.body());
-    if !response.status().is_success() {
-        match (element(&document, "Code"), element(&document, "Message")) {
-            (Some(code), Some(message)) => bail!("{} refused the login: {code}: {message}", gateway.url),
-            _ => bail!("{} responded with {}; check that it is an S3 gateway", gateway.url, response.status()),
-        }
+    let sts::Response { session, refusal } = sts::Response::parse(response.body());
+    if let Some(sts::Refusal { code, message }) = refusal {
+        bail!("{} refused the login: {code}: {message}", gateway.url);
     }
-    let field = |name| element(&document, name).with_context(|| format!("the gateway's response has no {name}"));
-    let access_key = field("AccessKeyId")?;
-    let secret_key = field("SecretAccessKey")?;
-    let token = field("SessionToken")?;
-    let role_id = field("AssumedRoleId")?;
-    let user = role_id.rsplit_once(':').map_or(&*role_id, |(user, _)| user);
-    Ok((user.to_owned(), SavedSession::Sts { access_key, secret_key, token }))
-}
-
-/// Returns the text of the first element with this name.
-fn element(document: &str, name: &str) -> Option<String> {
-    let mut reader = Reader::from_str(document);
-    loop {
-        match reader.read_event().ok()? {
-            Event::Start(start) if start.local_name().as_ref() == name => {
-                let text = reader.read_text(start.name()).ok()?;
-                return unescape(&text).ok().map(String::from);
-            }
-            Event::Eof => return None,
-            _ => {}
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_and_unescapes_an_element() {
-        let document = "<?xml version='1.0'?><A xmlns='x'><B>oidc:r&amp;d</B><C>";
-        assert_eq!(["B", "C", "D"].map(|name| element(document, name)), [Some("oidc:r&d".into()), None, None]);
-    }
+    let Some(session) = session.filter(|_| response.status().is_success()) else {
+        bail!("{} responded with {}; check that it is an S3 gateway", gateway.url, response.status());
+    };
+    let user = session.user().context("the gateway's response has no AssumedRoleId")?.to_owned();
+    let sts::Credentials { access_key_id, secret_access_key, session_token } = session.credentials;
+    Ok((user, SavedSession::Sts { access_key: access_key_id, secret_key: secret_access_key, token: session_token }))
 }

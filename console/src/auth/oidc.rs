@@ -6,7 +6,6 @@
 //! The S3 gateway verifies the ID token and exchanges it for an STS session. The user's name, groups and policies are
 //! therefore the same as over S3.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use ozone_common::env::Env;
 use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_http_client::{BodyLimit, Client};
 use ozone_rpc::https::read_pem;
-use quick_xml::events::Event;
+use ozone_s3::sts;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
@@ -225,15 +224,15 @@ impl Provider {
         ]);
         let request = Request::post(format!("{}/", endpoint.trim_end_matches('/')));
         let response = self.send("the S3 gateway (`console.s3_endpoint` or `sts_endpoint`)", request, body).await?;
-        let mut texts = element_texts(&String::from_utf8_lossy(response.body()));
-        match ["AccessKeyId", "SecretAccessKey", "SessionToken", "Message"].map(|name| texts.remove(name)) {
-            [Some(access_key), Some(secret_key), token @ Some(_), _] => {
-                Ok(Credential::new(access_key, secret_key, token))
+        let sts::Response { session, refusal } = sts::Response::parse(response.body());
+        match (session.map(|session| session.credentials), refusal.map(|refusal| refusal.message)) {
+            (Some(keys), _) => {
+                Ok(Credential::new(keys.access_key_id, keys.secret_access_key, Some(keys.session_token)))
             }
-            [.., Some(message)] if response.status().is_client_error() => {
+            (None, Some(message)) if response.status().is_client_error() => {
                 Err(ApiError::forbidden(format!("the S3 gateway refused the login: {message}")))
             }
-            [.., message] => Err(unavailable(format!(
+            (None, message) => Err(unavailable(format!(
                 "the S3 gateway returned {}: {}",
                 response.status(),
                 message.unwrap_or_default()
@@ -263,26 +262,6 @@ fn nonce(id_token: &str) -> Option<String> {
     claims["nonce"].as_str().map(str::to_owned)
 }
 
-/// Returns the text of each complete element of an XML document that has no children, by the element's name.
-fn element_texts(xml: &str) -> HashMap<String, String> {
-    let mut reader = quick_xml::Reader::from_str(xml);
-    let mut texts = HashMap::new();
-    let mut text = String::new();
-    loop {
-        match reader.read_event() {
-            Ok(Event::Start(_)) => text.clear(),
-            Ok(Event::Text(fragment)) => text.push_str(&fragment.xml10_content()),
-            Ok(Event::GeneralRef(entity)) => match entity.resolve_char_ref() {
-                Ok(Some(character)) => text.push(character),
-                _ => text.push_str(quick_xml::escape::resolve_xml_entity(&entity).unwrap_or_default()),
-            },
-            Ok(Event::End(end)) => drop(texts.insert(end.name().0.to_owned(), std::mem::take(&mut text))),
-            Ok(Event::Eof) | Err(_) => return texts,
-            Ok(_) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -300,11 +279,5 @@ mod tests {
         for url in ["http://idp.example", "http://localhost.example", "javascript:alert(1)", "/auth", ""] {
             assert!(!is_protected(url), "{url}");
         }
-    }
-
-    #[test]
-    fn reads_escaped_text_of_an_sts_response() {
-        let texts = element_texts("<E><Code>Denied</Code><Message>a &lt;b&gt; &#38; c</Message><Cut>off");
-        assert_eq!((texts["Message"].as_str(), texts.get("Cut")), ("a <b> & c", None));
     }
 }

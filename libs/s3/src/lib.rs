@@ -7,5 +7,6 @@ pub mod lifecycle;
 pub mod range;
 pub mod replica;
 pub mod signature;
+pub mod sts;
 pub mod transition;
 pub mod upload;

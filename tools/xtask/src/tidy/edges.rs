@@ -96,6 +96,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "ozone-cli",
         &[
             "ozone-allocator",
+            "ozone-s3",
             "ozone-s3-copy",
             "ozone-backup",
             "ozone-bench",
