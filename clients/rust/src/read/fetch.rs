@@ -82,32 +82,36 @@ impl BlockSource {
     pub(crate) fn new(located: &LocatedBlock) -> Result<Self, Error> {
         let block = required(located.block, "block")?;
         block_id(block.id)?;
+        let replicas = targets(&located.replicas)?;
+        let token = required(located.token.clone(), "token")?;
         Ok(Self {
-            block,
             offset: located.offset,
-            replicas: targets(&located.replicas)?,
             decoders: located.decoders as usize,
-            token: required(located.token.clone(), "token")?,
             scheme: (!located.scheme.is_empty()).then(|| located.scheme.parse()).transpose()?,
+            ..Self::replicated(block, replicas, token)
+        })
+    }
+
+    /// Returns the source of a finished, replicated block at the start of its key.
+    pub(crate) const fn replicated(block: Block, replicas: Vec<Target>, token: Token) -> Self {
+        Self {
+            block,
+            offset: 0,
+            replicas,
+            decoders: 0,
+            token,
+            scheme: None,
             missing_shards: Vec::new(),
             has_checksum: true,
             keeps_cached: false,
-        })
+        }
     }
 
     /// Returns a source for the first `length` bytes that the datanode at `index` stores of this block.
     pub(super) fn member(&self, index: usize, length: u64) -> Self {
-        Self {
-            block: Block { length, ..self.block },
-            offset: 0,
-            replicas: vec![self.replicas[index].clone()],
-            decoders: 0,
-            token: self.token.clone(),
-            scheme: None,
-            missing_shards: Vec::new(),
-            has_checksum: false,
-            keeps_cached: self.keeps_cached,
-        }
+        let member =
+            Self::replicated(Block { length, ..self.block }, vec![self.replicas[index].clone()], self.token.clone());
+        Self { has_checksum: false, keeps_cached: self.keeps_cached, ..member }
     }
 
     /// Returns the number of datanodes that store the block itself, rather than parity.

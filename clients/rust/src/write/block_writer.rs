@@ -105,18 +105,7 @@ impl BlockWriter {
         if replicas.is_empty() {
             return Err(cause);
         }
-        let token = lease.token.clone();
-        let source = BlockSource {
-            block,
-            offset: 0,
-            replicas,
-            decoders: 0,
-            token,
-            scheme: None,
-            missing_shards: Vec::new(),
-            has_checksum: true,
-            keeps_cached: false,
-        };
+        let source = BlockSource::replicated(block, replicas, lease.token.clone());
         Ok(Ended::Readable { source, hold, cause })
     }
 

@@ -10,6 +10,7 @@ use ozone_proto::om::v1 as om;
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::call_state::CallState;
 use super::encrypt::FileKeys;
 use super::merge::{self, Schedule};
 use super::tail::Tail;
@@ -83,7 +84,7 @@ pub struct FileWriter {
     /// The name under which the lease is held. If it is unknown, blocks are merged only from `tail`.
     holder: Option<String>,
     merge_schedule: Schedule,
-    failure: Option<Error>,
+    calls: CallState,
     /// Stops the lease renewal on drop. It is `None` if another client holds and renews the lease.
     renewal: Option<DropGuard>,
 }
@@ -197,7 +198,7 @@ impl Client {
             tail: Tail::default(),
             holder: None,
             merge_schedule: Schedule::new(length),
-            failure: None,
+            calls: CallState::Idle,
             renewal: None,
         }
     }
@@ -306,10 +307,9 @@ impl FileWriter {
     /// # Errors
     /// The same as [`KeyWriter::write`]. After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.check_usable()?;
-        self.begin_call();
+        self.calls.begin()?;
         let outcome = self.write_inner(bytes).await;
-        self.end_call(outcome)
+        self.calls.end(outcome)
     }
 
     /// Switches between low memory use and high throughput, like [`KeyWriter::set_narrow`].
@@ -317,14 +317,13 @@ impl FileWriter {
     /// # Errors
     /// The same as [`FileWriter::write`].
     pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
-        self.check_usable()?;
-        self.begin_call();
+        self.calls.begin()?;
         self.is_narrow = is_narrow;
         let outcome = match &mut self.writer {
             Some(writer) => writer.set_narrow(is_narrow).await,
             None => Ok(()),
         };
-        self.end_call(outcome)
+        self.calls.end(outcome)
     }
 
     /// Returns where the data is that was written since the last sync.
@@ -344,13 +343,12 @@ impl FileWriter {
     /// # Errors
     /// The same as [`FileWriter::write`].
     pub async fn push(&mut self) -> Result<(), Error> {
-        self.check_usable()?;
-        self.begin_call();
+        self.calls.begin()?;
         let outcome = match &mut self.writer {
             Some(writer) => Box::pin(writer.push()).await,
             None => Ok(()),
         };
-        self.end_call(outcome)
+        self.calls.end(outcome)
     }
 
     async fn new_writer(&mut self) -> Result<KeyWriter, Error> {
@@ -383,15 +381,15 @@ impl FileWriter {
     /// `LeaseEnded` or `KeyNotFound` if another client closed, replaced or deleted the file. The failed sync does not
     /// affect data that was synced earlier.
     pub async fn sync(&mut self) -> Result<(), Error> {
-        self.check_usable()?;
+        self.calls.check()?;
         let Some(writer) = self.writer.take() else { return Ok(()) };
-        self.begin_call();
+        self.calls.begin()?;
         let outcome = self.sync_block(writer).await;
         if outcome.is_ok() {
             // Boxed, to keep the rarely used state out of every sync's future.
             Box::pin(self.merge_if_due()).await;
         }
-        self.end_call(outcome)
+        self.calls.end(outcome)
     }
 
     /// Finishes and commits the current block, which may replace small blocks at the end of the file.
@@ -444,7 +442,7 @@ impl FileWriter {
     /// # Errors
     /// The same as [`FileWriter::sync`].
     pub async fn close(mut self) -> Result<(), Error> {
-        self.check_usable()?;
+        self.calls.check()?;
         let written = match self.writer.take() {
             Some(mut writer) => {
                 if self.synced != 0 {
@@ -529,20 +527,6 @@ impl FileWriter {
         }
         Ok(())
     }
-
-    fn check_usable(&self) -> Result<(), Error> {
-        self.failure.clone().map_or(Ok(()), Err)
-    }
-
-    /// Marks the writer as failed until `end_call` runs. A cancelled call has lost bytes, so no more may be appended.
-    fn begin_call(&mut self) {
-        self.failure = Some(Error::internal("the writer is unusable because an earlier call was cancelled"));
-    }
-
-    fn end_call(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        self.failure = outcome.as_ref().err().cloned();
-        outcome
-    }
 }
 
 #[cfg(test)]
@@ -573,7 +557,7 @@ mod tests {
         writer.set_narrow(true).await.unwrap();
 
         let failure = Error::internal("an earlier write failed");
-        writer.failure = Some(failure.clone());
+        writer.calls = CallState::Failed(failure.clone());
         for is_narrow in [true, false] {
             assert_eq!(writer.set_narrow(is_narrow).await, Err(failure.clone()));
         }

@@ -17,6 +17,7 @@ use ozone_rpc::data::Payload;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::call_state::CallState;
 use super::encrypt::{Cipher, Content};
 use super::large_block::{ChunkOutcome, FinishTask, Finished, LargeBlock};
 use super::staging::Staging;
@@ -68,9 +69,7 @@ pub struct KeyWriter {
     holds: Vec<GrantHold>,
     /// See [`Finished::sources`].
     sources: Vec<GrantHold>,
-    failure: Option<Error>,
-    /// Set while a write runs. If it is still set at the next call, that write was cancelled and has lost bytes.
-    is_writing: bool,
+    calls: CallState,
 }
 
 impl Client {
@@ -157,8 +156,7 @@ impl Client {
             blocks: Vec::new(),
             holds: Vec::new(),
             sources: Vec::new(),
-            failure: None,
-            is_writing: false,
+            calls: CallState::Idle,
         }
     }
 
@@ -206,8 +204,7 @@ impl KeyWriter {
     ///
     /// After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.check_usable()?;
-        self.is_writing = true;
+        self.calls.begin()?;
         let outcome = match self.cipher {
             Cipher::Off(_) => self.write_inner(bytes).await,
             _ => Box::pin(self.write_encrypted(bytes)).await,
@@ -237,8 +234,7 @@ impl KeyWriter {
         if !is_narrow && !self.is_narrow {
             return Ok(());
         }
-        self.check_usable()?;
-        self.is_writing = true;
+        self.calls.begin()?;
         // Boxed, here and below, to keep the rarely used state out of every upload's future.
         let outcome = Box::pin(self.apply_mode(is_narrow)).await;
         self.end_call(outcome)
@@ -337,8 +333,7 @@ impl KeyWriter {
 
     /// Starts to send the buffered data without waiting for a full chunk. Less than 16 KiB of it stays behind.
     pub(super) async fn push(&mut self) -> Result<(), Error> {
-        self.check_usable()?;
-        self.is_writing = true;
+        self.calls.begin()?;
         let outcome = match self.start_streaming().await {
             Ok(()) => self.send_whole_windows().await,
             failed => failed,
@@ -355,22 +350,10 @@ impl KeyWriter {
     }
 
     fn end_call(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        self.is_writing = false;
-        if let Err(error) = &outcome {
-            self.failure = Some(error.clone());
+        if outcome.is_err() {
             self.block = None;
         }
-        outcome
-    }
-
-    fn check_usable(&self) -> Result<(), Error> {
-        match &self.failure {
-            Some(failure) => Err(failure.clone()),
-            None if self.is_writing => {
-                Err(Error::internal("the writer is unusable because an earlier write was cancelled"))
-            }
-            None => Ok(()),
-        }
+        self.calls.end(outcome)
     }
 
     /// Replaces the writer's context, and so its deadline. Call this before [`KeyWriter::finish`] if the data may have
@@ -570,7 +553,7 @@ impl KeyWriter {
     /// The same as [`KeyWriter::write`], and `Overloaded` if this client writes more small objects than the datanodes
     /// can store.
     pub async fn finish(mut self) -> Result<Written, Error> {
-        self.check_usable()?;
+        self.calls.check()?;
         if let Cipher::Pending(_) = self.cipher {
             Box::pin(self.write_encrypted(Bytes::new())).await?;
         }

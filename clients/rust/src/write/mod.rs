@@ -21,6 +21,7 @@ mod admission;
 mod attempts;
 mod block_writer;
 mod budget;
+mod call_state;
 mod encrypt;
 mod file_writer;
 mod health;

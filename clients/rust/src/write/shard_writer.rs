@@ -251,16 +251,11 @@ impl ShardWriter {
         let shards = 0..self.shards.len();
         // Shards keep their positions, but failed replicas are omitted.
         let listed = shards.clone().filter(|shard| !self.is_replicated || survivors.contains(shard));
+        let replicas = listed.map(|shard| lease.replicas[shard].clone()).collect();
         BlockSource {
-            block,
-            offset: 0,
-            replicas: listed.map(|shard| lease.replicas[shard].clone()).collect(),
-            token: lease.token.clone(),
             scheme: (!self.is_replicated).then_some(self.scheme),
-            decoders: 0,
-            has_checksum: true,
-            keeps_cached: false,
             missing_shards: shards.filter(|shard| !self.is_replicated && !survivors.contains(shard)).collect(),
+            ..BlockSource::replicated(block, replicas, lease.token.clone())
         }
     }
 }
