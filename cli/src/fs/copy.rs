@@ -10,7 +10,8 @@ use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::name::POSIX_ACL;
 
 use super::list::for_each_entry;
-use super::transfer::{self, GetArgs, PutArgs, Tuning, create_options};
+use super::threads::{Queue, Tuning};
+use super::transfer::{self, GetArgs, PutArgs, create_options};
 use super::{FsShell, address, globs, split_last, visit};
 use crate::exit::Usage;
 
@@ -43,8 +44,8 @@ impl CopyArgs {
             let Self { force, tuning, paths, .. } = self;
             let preserve = false;
             return match is_download {
-                true => transfer::get(shell, &GetArgs { force, preserve, _tuning: tuning, paths }).await,
-                false => transfer::put(shell, &PutArgs { force, preserve, _tuning: tuning, paths }).await,
+                true => transfer::get(shell, &GetArgs { force, preserve, tuning, paths }).await,
+                false => transfer::put(shell, &PutArgs { force, preserve, tuning, paths }).await,
             };
         }
         let from = globs::expand(shell, from).await?;
@@ -64,10 +65,14 @@ impl CopyArgs {
         let status = shell.fs.status(&shell.context(), from).await?;
         if status.is_directory {
             shell.fs.make_directory(&shell.context(), to, 0o777, true).await?;
+            let mut queue = Queue::new(&self.tuning);
             for_each_entry(shell, from, async |entry| {
-                Box::pin(self.copy(shell, &from.join(&entry.name)?, &to.join(&entry.name)?)).await
+                let from = from.join(&entry.name)?;
+                let to = to.join(&entry.name)?;
+                queue.add(entry.is_directory, async move { Box::pin(self.copy(shell, &from, &to)).await }).await
             })
             .await?;
+            queue.run().await?;
         } else {
             copy_file(shell, from, to, self.force).await?;
         }

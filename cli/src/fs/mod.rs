@@ -15,6 +15,7 @@ mod list;
 mod mode;
 mod remove;
 mod snapshot;
+mod threads;
 mod transfer;
 mod trash;
 mod usage;

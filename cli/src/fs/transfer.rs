@@ -16,24 +16,12 @@ use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::Error;
 
 use super::list::for_each_entry;
+use super::threads::{Queue, Tuning};
 use super::visit::{self, Failures};
 use super::{FsShell, address, globs, split_last};
 use crate::exit::Usage;
 use crate::render;
 use crate::sh::file::{BackgroundWriter, DownloadTarget, read_ahead};
-
-// Hadoop's options for temporary files, memory storage and threads. The copy is the same without them.
-#[derive(Args, Debug)]
-pub struct Tuning {
-    #[arg(id = "direct", short = 'd', hide = true)]
-    _direct: bool,
-    #[arg(id = "lazy", short = 'l', hide = true)]
-    _lazy: bool,
-    #[arg(id = "threads", short = 't', hide = true)]
-    _threads: Option<u32>,
-    #[arg(id = "queue", short = 'q', hide = true)]
-    _queue: Option<u32>,
-}
 
 // The arguments of `put` and `moveFromLocal`.
 #[derive(Args, Debug)]
@@ -45,7 +33,7 @@ pub struct PutArgs {
     #[arg(short)]
     pub preserve: bool,
     #[command(flatten)]
-    pub _tuning: Tuning,
+    pub tuning: Tuning,
     /// Local sources (for `put`, `-` reads stdin), then the destination, such as /VOLUME/BUCKET/DIR
     #[arg(required = true, num_args = 2..)]
     pub paths: Vec<String>,
@@ -61,7 +49,7 @@ pub struct GetArgs {
     #[arg(short)]
     pub preserve: bool,
     #[command(flatten)]
-    pub _tuning: Tuning,
+    pub tuning: Tuning,
     /// Source paths or globs, then the local destination; with one argument, download to the current directory
     #[arg(required = true, num_args = 1..)]
     pub paths: Vec<String>,
@@ -173,10 +161,15 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
         let mut entries =
             from.read_dir().with_context(error_context)?.collect::<io::Result<Vec<_>>>().with_context(error_context)?;
         entries.sort_by_key(std::fs::DirEntry::file_name);
+        let mut queue = Queue::new(&args.tuning);
         for entry in entries {
+            let from = entry.path();
             let to = to.join(entry.file_name().as_encoded_bytes())?;
-            Box::pin(put_one(shell, &entry.path(), &to, args, is_move && is_real_directory)).await?;
+            let is_directory = from.is_dir();
+            let copy = async move { Box::pin(put_one(shell, &from, &to, args, is_move && is_real_directory)).await };
+            queue.add(is_directory, copy).await?;
         }
+        queue.run().await?;
     } else {
         upload(shell, File::open(from).with_context(error_context)?, to, args.force)
             .await
@@ -228,14 +221,18 @@ async fn get_one(shell: &FsShell, from: &ResolvedPath, to: &Path, args: &GetArgs
     };
     if status.is_directory {
         std::fs::create_dir_all(to).with_context(|| format!("`{}`", to.display()))?;
+        let mut queue = Queue::new(&args.tuning);
         for_each_entry(shell, from, async |entry| {
             let name = String::from_utf8_lossy(&entry.name).into_owned();
             if name.contains('/') || name == ".." {
                 bail!("`{name}` is not a valid local file name");
             }
-            Box::pin(get_one(shell, &from.join(&entry.name)?, &to.join(name), args)).await
+            let from = from.join(&entry.name)?;
+            let to = to.join(name);
+            queue.add(entry.is_directory, async move { Box::pin(get_one(shell, &from, &to, args)).await }).await
         })
         .await?;
+        queue.run().await?;
         if args.preserve {
             preserve(&File::open(to)?)?;
         }
