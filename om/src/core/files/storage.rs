@@ -242,7 +242,11 @@ fn changed_target(bucket: &BucketRow, location: &EntryLocation, row: &KeyRow, ch
             match policies.erasure_coding.filter(|coding| coding.scheme().is_some()) {
                 Some(coding) if follow.erasure_coding => target.redundancy = coding.redundancy,
                 None if follow.erasure_coding && target.scheme().is_some() => {
-                    target.redundancy = row.replication().redundancy
+                    // A request for fewer replicas does not return, because a conversion may have overridden it.
+                    let requested = row.attributes.as_ref().map_or(0, |attributes| attributes.replicas);
+                    let stored = row.replication();
+                    let adds_replicas = stored.scheme().is_none() && requested as usize > stored.replicas();
+                    target.redundancy = if adds_replicas { redundancy_of(requested) } else { stored.redundancy };
                 }
                 _ => {}
             }

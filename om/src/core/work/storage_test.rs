@@ -48,6 +48,18 @@ fn file_gets_the_requested_replicas_up_to_three() {
 }
 
 #[test]
+fn request_for_more_replicas_outlasts_a_policy_that_is_set_and_unset() {
+    let mut test = Test::new(Layout::FileSystemOptimized);
+    test.put("d/f", Replication::ONE);
+    set(&mut test, "d/f", Replicas(3)).unwrap();
+    for coding in [Some(ec()), None] {
+        set(&mut test, "d", ErasureCoding(coding)).unwrap();
+        set(&mut test, "d/f", FOLLOW).unwrap();
+    }
+    assert_eq!((test.drain(), stored(&test, "d/f")), (1, (Replication::THREE, 3)));
+}
+
+#[test]
 fn later_request_stops_a_copy_in_flight() {
     let mut test = with_file();
     set(&mut test, "d/e/f", Replicas(1)).unwrap();
