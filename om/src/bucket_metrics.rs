@@ -24,7 +24,7 @@ use crate::core::site::Site;
 use crate::core::statistics::space;
 use crate::core::{CoreError, StrictLevel};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::SiteService;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::{decode, usage};
@@ -55,11 +55,11 @@ impl Sample {
 }
 
 /// Reports the metrics until `shutdown` is cancelled.
-pub(crate) async fn run<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+pub(crate) async fn run<L: Log>(service: Arc<SiteService<L>>, shutdown: CancellationToken) {
     let _collector = Collector::register_by_scraper(move |scraper| {
-        if om.log.state().leader
-            && let Err(error) = report(&om.log.view(), &om.config, scraper)
-                .and_then(|()| report_sites(&om, scraper))
+        if service.shared.log.state().leader
+            && let Err(error) = report(&service.shared.log.view(), &service.shared.config, scraper)
+                .and_then(|()| report_sites(&service, scraper))
                 .map_err(Error::from)
         {
             tracing::warn!(%error, "failed to read the usage of buckets for the metrics");
@@ -148,13 +148,16 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
 
 /// Reports each bucket of site replication, and the pair of clusters as `/`. A scraper that may not see names gets a
 /// bucket's ID, so that the alerts still work.
-fn report_sites<L: Log>(om: &Om<L>, scraper: Scraper) -> Result<(), CoreError> {
-    let view = om.log.view();
-    let describe = om.site_describer();
-    let mut all = Vec::from_iter(ClusterRow::get(&view)?.map(|row| ("/".to_owned(), om.describe_cluster(row))));
+fn report_sites<L: Log>(service: &SiteService<L>, scraper: Scraper) -> Result<(), CoreError> {
+    let view = service.shared.log.view();
+    let describe = service.site_describer();
+    let mut all = Vec::from_iter(ClusterRow::get(&view)?.map(|row| ("/".to_owned(), service.describe_cluster(row))));
     for site in Site::all(&view)? {
-        let bucket =
-            if shows_names(&view, &om.config, scraper)? { site.address.to_string() } else { site.id.to_string() };
+        let bucket = if shows_names(&view, &service.shared.config, scraper)? {
+            site.address.to_string()
+        } else {
+            site.id.to_string()
+        };
         all.push((bucket, describe(&view, &site)?));
     }
     for (bucket, status) in all {

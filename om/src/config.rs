@@ -57,7 +57,7 @@ pub struct Config {
     /// Time after which a block grant expires unless the writer renews it.
     pub grant_ttl: TimeSpan,
     /// Maximum bytes that the block grants of one user's native clients can hold. A writing process takes 1 to 17 GiB,
-    /// plus its uncommitted data.
+    /// plus its uncommitted data. Replicas and parity are not counted.
     pub uncommitted_max: ByteSize,
     /// Number of block IDs that the OM prefetches from the SCM for blocks of up to 1 MiB.
     pub pool_small_blocks: u32,

@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::log::Log;
 use crate::rollback;
-use crate::service::Om;
+use crate::service::{Om, Shared};
 use crate::tables::{LAYOUT, TABLES};
 
 pub use ozone_rpc::startup::ManagerHandle as Handle;
@@ -218,17 +218,18 @@ pub(crate) async fn serve<L: Log>(
         SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
     let kms = ozone_kms::find(&config.kms, &env)?;
-    let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm).with_kms(kms));
-    sessions.users = Some(om.clone());
-    let tasks = om.tasks.clone();
+    let shared = Shared::new(log, config, credentials.cluster, env, scm);
+    let om = Arc::new(Om::new(shared, credentials.keys().clone(), kms));
+    sessions.users = Some(om.access.clone());
+    let tasks = om.shared.tasks.clone();
     let routes = grpc::Routes::new(service(sessions.clone(), om.clone()));
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
-    let member = om.clone();
+    let member = om.shared.clone();
     let manager = typed::Manager {
         api: &typed::OM,
         config: sessions,
         handler: om.clone(),
-        readiness: readiness_check(om.clone()),
+        readiness: readiness_check(om.shared.clone()),
         is_leader: Box::new(move || member.log.state().leader),
         tasks: tasks.clone(),
     };
@@ -242,35 +243,36 @@ pub(crate) async fn serve<L: Log>(
         credentials.tls().cloned(),
         shutdown.clone(),
     );
-    tasks.spawn(rollback::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(key_purge::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(reclaim::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(grant_expiry::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(notify::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(housekeeping::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(backfill::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(crate::bucket_metrics::run(om.clone(), shutdown.clone()));
-    tasks.spawn(inline_size::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(key_use::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(crate::background::work::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(lifecycle::run_loop(om.clone(), wakers, shutdown.clone()));
+    tasks.spawn(rollback::run_loop(om.shared.clone(), shutdown.clone()));
+    tasks.spawn(key_purge::run_loop(om.blocks.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(reclaim::run_loop(om.shared.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(grant_expiry::run_loop(om.shared.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(notify::run_loop(om.access.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(housekeeping::run_loop(om.files.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(backfill::run_loop(om.shared.clone(), shutdown.clone()));
+    tasks.spawn(crate::bucket_metrics::run(om.sites.clone(), shutdown.clone()));
+    tasks.spawn(inline_size::run_loop(om.buckets.clone(), shutdown.clone()));
+    tasks.spawn(key_use::run_loop(om.access.clone(), shutdown.clone()));
+    tasks.spawn(reencrypt::run_loop(om.access.clone(), shutdown.clone()));
+    tasks.spawn(crate::background::work::run_loop(om.work.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(lifecycle::run_loop(om.access.clone(), wakers, shutdown.clone()));
     tasks.spawn(crate::fsck::run_loop(
-        om.clone(),
-        crate::fsck::DatanodeClient::new(&credentials, &om.env),
+        om.fsck.clone(),
+        crate::fsck::DatanodeClient::new(&credentials, &om.shared.env),
         shutdown.clone(),
     ));
-    tasks.spawn(crate::background::site::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
-    let limited = om.clone();
-    let reload = om.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
+    tasks.spawn(crate::background::site::run_loop(om.sites.clone(), shutdown.clone()));
+    tasks.spawn(time::run_loop(om.shared.clone(), shutdown.clone()));
+    let limited = om.access.clone();
+    let reload = om.shared.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
-    let cluster = om.cluster;
-    let group = om.clone();
+    let cluster = om.shared.cluster;
+    let group = om.shared.clone();
     let warnings = Arc::new(move || [group.log.problems().warnings, Vec::from_iter(group.restore_warning())].concat());
-    let throttle = Arc::new(ozone_rpc::login_throttle::LoginThrottle::new("status", om.env.clock.clone()));
-    let token = om.config.metrics_token_file.clone().map(|file| (crate::bucket_metrics::token_check(file), throttle));
-    let checks = status_http::Checks { ready: readiness_check(om), warnings, token };
+    let throttle = Arc::new(ozone_rpc::login_throttle::LoginThrottle::new("status", om.shared.env.clock.clone()));
+    let token =
+        om.shared.config.metrics_token_file.clone().map(|file| (crate::bucket_metrics::token_check(file), throttle));
+    let checks = status_http::Checks { ready: readiness_check(om.shared.clone()), warnings, token };
     let status = status_http::serve_checks(listeners.status, checks, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");
@@ -278,8 +280,14 @@ pub(crate) async fn serve<L: Log>(
 }
 
 /// Returns the readiness check. The OM is ready if it is the leader or follows one, and has not detected a rollback.
-fn readiness_check<L: Log>(om: Arc<Om<L>>) -> status_http::ReadinessCheck {
+fn readiness_check<L: Log>(shared: Arc<Shared<L>>) -> status_http::ReadinessCheck {
     Arc::new(move || {
-        om.log.problems().not_ready_reasons(om.log.state()).into_iter().chain(om.fence.behind_reason()).collect()
+        shared
+            .log
+            .problems()
+            .not_ready_reasons(shared.log.state())
+            .into_iter()
+            .chain(shared.fence.behind_reason())
+            .collect()
     })
 }

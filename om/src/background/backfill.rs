@@ -16,7 +16,7 @@ use crate::core::command::Command;
 use crate::core::directories::inodes;
 use crate::core::statistics::backfill;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::Shared;
 use crate::tables::{Feature, bucket, expiry};
 
 /// LIMIT: maximum number of entries that one command adds.
@@ -42,25 +42,25 @@ enum Task {
 type Remaining = Mutex<Option<Vec<Task>>>;
 
 /// Runs the loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(shared: Arc<Shared<L>>, shutdown: CancellationToken) {
     let remaining = Remaining::default();
-    task(&om, "backfill").run(&Notify::new(), shutdown, || step(&om, &remaining)).await;
+    task(&shared, "backfill").run(&Notify::new(), shutdown, || step(&shared, &remaining)).await;
 }
 
-async fn step<L: Log>(om: &Om<L>, remaining: &Remaining) -> Result<Step, Error> {
+async fn step<L: Log>(shared: &Shared<L>, remaining: &Remaining) -> Result<Step, Error> {
     if remaining.lock().as_ref().is_some_and(Vec::is_empty) {
         return Ok(Step::Idle);
     }
-    if !om.can_run_background_work().await {
+    if !shared.can_run_background_work().await {
         return Ok(Step::After(POLL_MS));
     }
     if remaining.lock().is_none() {
         // ORDER: the reply waits for all earlier commands, so the search sees every bucket of the previous layout.
-        match om.log.propose_internal(Command::CheckInodeIndex).await {
+        match shared.log.propose_internal(Command::CheckInodeIndex).await {
             Err(error) if error.code == ErrorCode::NotSupported => return Ok(Step::After(POLL_MS)),
             checked => checked?,
         };
-        let found = om.read_blocking(|view| {
+        let found = shared.read_blocking(|view| {
             let statistics = backfill::pending_buckets(view)?.into_iter().map(Task::Statistics);
             let index = inodes::unindexed_buckets(view)?.into_iter().map(Task::InodeIndex);
             let uploads = (!expiry::upload_ages_backfill(view)?.done).then_some(Task::UploadAges);
@@ -76,8 +76,8 @@ async fn step<L: Log>(om: &Om<L>, remaining: &Remaining) -> Result<Step, Error> 
         Task::Statistics(bucket) => Command::BackfillStatistics { bucket, limit: ROWS_MAX },
         Task::UploadAges => Command::IndexUploads { limit: ROWS_MAX },
     };
-    om.log.propose_internal(command).await?;
-    if is_pending(&om.log.view(), task).map_err(|error| crate::error::store(&error))? {
+    shared.log.propose_internal(command).await?;
+    if is_pending(&shared.log.view(), task).map_err(|error| crate::error::store(&error))? {
         return Ok(Step::After(PAUSE_MS));
     }
     match task {

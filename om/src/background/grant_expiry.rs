@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Step, Wakers, task};
 use crate::core::command::Command;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::Shared;
 use crate::tables::decode;
 use crate::tables::grant::{self, GrantRow};
 
@@ -42,28 +42,28 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<G
 }
 
 /// Runs the grant expiry loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    task(&om, "grant expiry").run(&wakers.grants, shutdown, || step(&om)).await;
+pub(crate) async fn run_loop<L: Log>(shared: Arc<Shared<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+    task(&shared, "grant expiry").run(&wakers.grants, shutdown, || step(&shared)).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    if !om.can_run_background_work().await {
+pub(crate) async fn step<L: Log>(shared: &Shared<L>) -> Result<Step, Error> {
+    if !shared.can_run_background_work().await {
         return Ok(Step::Idle);
     }
-    let now_ms = om.now_ms();
-    let view = om.log.view();
-    let started = om.env.clock.boot();
+    let now_ms = shared.now_ms();
+    let view = shared.log.view();
+    let started = shared.env.clock.boot();
     let (grants, next) = tokio::task::spawn_blocking(move || plan(&view, now_ms))
         .await
         .map_err(|error| Error::internal(format!("the scan for expired grants was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
-    let pause_ms = om.env.clock.boot().saturating_sub(started).as_millis() as u64 * SCAN_PAUSE_FACTOR;
+    let pause_ms = shared.env.clock.boot().saturating_sub(started).as_millis() as u64 * SCAN_PAUSE_FACTOR;
     if grants.is_empty() {
         return Ok(next.map_or(Step::Idle, |next| Step::After((next - now_ms + BATCH_DELAY_MS).max(pause_ms))));
     }
     for grants in grants.chunks(GRANTS_MAX) {
-        om.log.propose_internal(Command::ExpireGrants { grants: grants.to_vec() }).await?;
-        om.metrics.expired_grants.increment(grants.len() as u64);
+        shared.log.propose_internal(Command::ExpireGrants { grants: grants.to_vec() }).await?;
+        shared.metrics.expired_grants.increment(grants.len() as u64);
     }
     if grants.len() < SCAN_MAX && pause_ms > 0 {
         return Ok(Step::After(pause_ms));

@@ -22,7 +22,7 @@ use crate::core::directories::trash;
 use crate::core::lifecycle::rules;
 use crate::core::{CoreError, NamespaceView, bucket_address};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::FileService;
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::{decode, expiry};
@@ -175,9 +175,9 @@ fn plan_unindexed_upload_aborts(
 }
 
 /// Recovers the acknowledged data of the files that `command` closes. A file for which that fails stays open.
-async fn with_recovered_streams<L: Log>(om: &Om<L>, command: Command) -> Command {
+async fn with_recovered_streams<L: Log>(service: &FileService<L>, command: Command) -> Command {
     let Command::ExpireLeases { files, idle_ms } = command else { return command };
-    let outcomes = join_all(files.iter().map(|file| om.recover_stream(*file))).await;
+    let outcomes = join_all(files.iter().map(|file| service.recover_stream(*file))).await;
     let mut recovered = Vec::new();
     for (file, outcome) in files.into_iter().zip(outcomes) {
         match outcome {
@@ -189,21 +189,25 @@ async fn with_recovered_streams<L: Log>(om: &Om<L>, command: Command) -> Command
 }
 
 /// Runs the housekeeping loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<FileService<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let pass = Mutex::new(Pass::START);
-    task(&om, "housekeeping").run(&wakers.housekeeping, shutdown, || step(&om, &pass)).await;
+    task(&service.shared, "housekeeping").run(&wakers.housekeeping, shutdown, || step(&service, &pass)).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<Step, Error> {
-    let limits = [om.config.lease_hard_limit, om.config.multipart_upload_ttl, om.config.trash_interval];
+pub(crate) async fn step<L: Log>(service: &FileService<L>, progress: &Mutex<Pass>) -> Result<Step, Error> {
+    let limits = [
+        service.shared.config.lease_hard_limit,
+        service.shared.config.multipart_upload_ttl,
+        service.shared.config.trash_interval,
+    ];
     let idle = limits.iter().map(|limit| limit.as_millis()).filter(|ms| *ms != 0).min().map_or(Step::Idle, Step::After);
     let mut pass = std::mem::replace(&mut *progress.lock(), Pass::START);
-    if !om.can_run_background_work().await {
+    if !service.shared.can_run_background_work().await {
         return Ok(idle);
     }
-    let time = om.time();
-    let view = om.log.view();
-    let config = om.config.clone();
+    let time = service.shared.time();
+    let view = service.shared.log.view();
+    let config = service.shared.config.clone();
     let planned = tokio::task::spawn_blocking(move || (plan(&view, &config, time, &mut pass), pass)).await;
     let (commands, pass) =
         planned.map_err(|error| Error::internal(format!("the housekeeping scan was interrupted: {error}")))?;
@@ -212,7 +216,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     if !is_complete {
         *progress.lock() = pass;
     }
-    let propose = |command| async { om.log.propose_internal(with_recovered_streams(om, command).await).await };
+    let propose =
+        |command| async { service.shared.log.propose_internal(with_recovered_streams(service, command).await).await };
     let outcomes = join_all(commands.into_iter().map(propose)).await;
     // A single command may be rejected because a client changed the row first. The loop backs off only if all commands
     // fail.

@@ -21,7 +21,7 @@ use super::{Step, Wakers, task};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::{Command, PinChange};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::BlockService;
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
 use crate::tables::{decode, hold, pinned};
 
@@ -95,34 +95,34 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
 }
 
 /// Runs the key purge loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<BlockService<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let paced = || async {
-        let next = step(&om).await?;
+        let next = step(&service).await?;
         if next != Step::Again {
             // Ignore hints during this delay, because every delete sends one.
             shutdown.run_until_cancelled(tokio::time::sleep(BATCH_DELAY)).await;
         }
         Ok(next)
     };
-    task(&om, "key purge").run(&wakers.deleted, shutdown.clone(), paced).await;
+    task(&service.shared, "key purge").run(&wakers.deleted, shutdown.clone(), paced).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    if !om.log.state().leader {
+pub(crate) async fn step<L: Log>(service: &BlockService<L>) -> Result<Step, Error> {
+    if !service.shared.log.state().leader {
         return Ok(Step::Idle);
     }
-    let now_ms = om.now_ms();
-    let view = om.log.view();
+    let now_ms = service.shared.now_ms();
+    let view = service.shared.log.view();
     let plan = tokio::task::spawn_blocking(move || plan(&view, now_ms))
         .await
         .map_err(|error| Error::internal(format!("the scan for deleted blocks was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
-    let hold_remaining_ms = plan.hold_expires_ms.map(|ms| ms.saturating_sub(om.time().expiry_ms));
-    if hold_remaining_ms == Some(0) && om.can_run_background_work().await {
-        om.log.propose_internal(Command::ChangePins(PinChange::Expire)).await?;
+    let hold_remaining_ms = plan.hold_expires_ms.map(|ms| ms.saturating_sub(service.shared.time().expiry_ms));
+    if hold_remaining_ms == Some(0) && service.shared.can_run_background_work().await {
+        service.shared.log.propose_internal(Command::ChangePins(PinChange::Expire)).await?;
         return Ok(Step::Again);
     }
-    if let Some(step) = om.defer_leased_blocks(&plan).await? {
+    if let Some(step) = service.defer_leased_blocks(&plan).await? {
         return Ok(step);
     }
     let wait_until_due = plan.due_ms.map(|due_ms| Step::After(due_ms - now_ms));
@@ -133,13 +133,15 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     let from = plan.from;
     let through = plan.through;
     let blocks = plan.blocks;
-    om.admit_deletes().await?;
+    service.shared.admit_deletes().await?;
     let deletes = scm::QueueDeletes { om_sequence: through, containers: plan.containers, marks: None };
     let op = scm_request::Op::QueueDeletes(deletes);
-    let scm_response::Op::Empty(_) = om.scm.call(op).await? else { return Err(unexpected_response("QueueDeletes")) };
+    let scm_response::Op::Empty(_) = service.shared.scm.call(op).await? else {
+        return Err(unexpected_response("QueueDeletes"));
+    };
     // ORDER: remove the rows only after the SCM has stored their blocks durably. After a crash in between, the OM sends
     // the batch again.
-    om.log.propose_internal(Command::Purged { from, through }).await?;
-    om.metrics.purged_blocks.increment(blocks);
+    service.shared.log.propose_internal(Command::Purged { from, through }).await?;
+    service.shared.metrics.purged_blocks.increment(blocks);
     Ok(wait_until_due.unwrap_or(Step::Again))
 }

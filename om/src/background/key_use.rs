@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Step, task};
 use crate::core::command::Command;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::AccessService;
 use crate::tables::secret::SecretRow;
 
 /// How much older than the latest use the stored time may be.
@@ -66,21 +66,21 @@ impl KeyUses {
 }
 
 /// Runs the loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    task(&om, "key use").run(&Notify::new(), shutdown, || step(&om)).await;
+pub(crate) async fn run_loop<L: Log>(service: Arc<AccessService<L>>, shutdown: CancellationToken) {
+    task(&service.shared, "key use").run(&Notify::new(), shutdown, || step(&service)).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    let pending = &om.key_uses.0;
-    if !om.log.state().leader {
+pub(crate) async fn step<L: Log>(service: &AccessService<L>) -> Result<Step, Error> {
+    let pending = &service.key_uses.0;
+    if !service.shared.log.state().leader {
         // A later term must not store these over the times that another leader has stored.
         pending.lock().clear();
     }
     let uses: Vec<_> = pending.lock().iter().take(BATCH_MAX).map(|(key, used_ms)| (key.clone(), *used_ms)).collect();
-    if uses.is_empty() || !om.can_run_background_work().await {
+    if uses.is_empty() || !service.shared.can_run_background_work().await {
         return Ok(Step::After(INTERVAL_MS));
     }
-    match om.log.propose_internal(Command::RecordKeyUses { uses: uses.clone() }).await {
+    match service.shared.log.propose_internal(Command::RecordKeyUses { uses: uses.clone() }).await {
         Ok(_) => {}
         // The uses stay in memory until the upgrade is finalized.
         Err(error) if error.code == ErrorCode::NotSupported => return Ok(Step::After(INTERVAL_MS)),

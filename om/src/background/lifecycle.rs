@@ -17,7 +17,7 @@ use super::{Step, Wakers, buckets_left, task};
 use crate::core::command::Command;
 use crate::core::lifecycle::plan::{self, Cursor, Limits};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::AccessService;
 
 /// Interval between the searches for buckets that have work. Work becomes due only at midnight or with a hint, so the
 /// other searches only compensate for lost hints and for commands that were in flight at midnight.
@@ -42,32 +42,32 @@ pub(crate) struct Progress {
 }
 
 /// Runs the lifecycle loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<AccessService<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let progress = Mutex::new(Progress::default());
-    let task = task(&om, "lifecycle expiry");
+    let task = task(&service.shared, "lifecycle expiry");
     task.run(&wakers.lifecycle, shutdown, || async {
         let mut progress = progress.lock().await;
         let hinted = std::mem::take(&mut *wakers.lifecycle_buckets.lock());
         for bucket in hinted {
             progress.buckets.entry(bucket).or_default();
         }
-        let result = step(&om, &mut progress).await;
-        om.metrics.lifecycle_buckets.set(progress.buckets.len() as f64);
+        let result = step(&service, &mut progress).await;
+        service.shared.metrics.lifecycle_buckets.set(progress.buckets.len() as f64);
         task.set_progress(&buckets_left(progress.buckets.len()));
         result
     })
     .await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<Step, Error> {
-    if !om.can_run_background_work().await {
+pub(crate) async fn step<L: Log>(service: &AccessService<L>, progress: &mut Progress) -> Result<Step, Error> {
+    if !service.shared.can_run_background_work().await {
         *progress = Progress::default();
         return Ok(Step::Idle);
     }
-    let now_ms = om.time().expiry_ms;
-    let search = Some((om.log.state().term, now_ms / SEARCH_INTERVAL_MS));
+    let now_ms = service.shared.time().expiry_ms;
+    let search = Some((service.shared.log.state().term, now_ms / SEARCH_INTERVAL_MS));
     if progress.searched != search {
-        for bucket in om.read_blocking(move |view| plan::buckets_with_work(view, now_ms)).await? {
+        for bucket in service.shared.read_blocking(move |view| plan::buckets_with_work(view, now_ms)).await? {
             progress.buckets.entry(bucket).or_default();
         }
         progress.searched = search;
@@ -76,32 +76,33 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
     let Some(bucket) = in_turn.next().map(|(bucket, _)| *bucket) else { return Ok(Step::Idle) };
     // The turn passes on even if this step fails, so that one bucket cannot block the others.
     progress.next_bucket = bucket.get() + 1;
-    if let Some(error) = om.job_refusal(bucket, SettingKind::Lifecycle).await? {
+    if let Some(error) = service.job_refusal(bucket, SettingKind::Lifecycle).await? {
         tracing::warn!(%error, %bucket, "lifecycle rules are stopped; checking again within an hour");
         progress.buckets.remove(&bucket);
         return Ok(Step::Again);
     }
     let mut cursor = progress.buckets.insert(bucket, Cursor::default()).unwrap_or_default();
-    let started = om.env.clock.boot();
-    let planned =
-        om.read_blocking(move |view| Ok((plan::next_step(view, bucket, &mut cursor, now_ms, Limits::STEP)?, cursor)));
+    let started = service.shared.env.clock.boot();
+    let planned = service
+        .shared
+        .read_blocking(move |view| Ok((plan::next_step(view, bucket, &mut cursor, now_ms, Limits::STEP)?, cursor)));
     let (Some(commands), cursor) = planned.await? else {
         progress.buckets.remove(&bucket);
         return Ok(Step::Again);
     };
-    let pause = om.env.clock.boot().saturating_sub(started).min(PAUSE_MAX);
-    prefetch(om, &commands).await?;
-    propose(om, commands).await?;
+    let pause = service.shared.env.clock.boot().saturating_sub(started).min(PAUSE_MAX);
+    prefetch(service, &commands).await?;
+    propose(service, commands).await?;
     progress.buckets.insert(bucket, cursor);
     Ok(Step::After(pause.as_millis() as u64))
 }
 
 /// Reads the rows that `commands` will expire, on several threads.
-async fn prefetch<L: Log>(om: &Om<L>, commands: &[Command]) -> Result<(), Error> {
+async fn prefetch<L: Log>(service: &AccessService<L>, commands: &[Command]) -> Result<(), Error> {
     let mut reads = Vec::new();
     for command in commands {
         if let Command::ExpireEntries { entries, .. } = command {
-            let view = om.log.view();
+            let view = service.shared.log.view();
             let entries = entries.clone();
             reads.push(async move {
                 let read = tokio::task::spawn_blocking(move || plan::prefetch(&view, &entries)).await;
@@ -115,12 +116,12 @@ async fn prefetch<L: Log>(om: &Om<L>, commands: &[Command]) -> Result<(), Error>
 
 /// Proposes the commands of a step in order. None waits for an earlier one to become durable, because the latency of a
 /// commit would then limit the rate of expiry.
-async fn propose<L: Log>(om: &Om<L>, commands: Vec<Command>) -> Result<(), Error> {
+async fn propose<L: Log>(service: &AccessService<L>, commands: Vec<Command>) -> Result<(), Error> {
     let paced = commands.into_iter().enumerate().map(|(index, command)| async move {
         tokio::time::sleep(index as u32 * COMMAND_INTERVAL).await;
         let entries = if let Command::ExpireEntries { entries, .. } = &command { entries.len() } else { 0 };
-        om.log.propose_internal(command).await?;
-        om.metrics.lifecycle_checks.increment(entries as u64);
+        service.shared.log.propose_internal(command).await?;
+        service.shared.metrics.lifecycle_checks.increment(entries as u64);
         Ok::<(), Error>(())
     });
     // A full disk refuses new entries but not expiry, which must not slow down then. Failed work is planned again.

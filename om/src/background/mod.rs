@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use crate::core::Hint;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::Shared;
 
 /// The signals that wake the background loops.
 #[derive(Debug, Default)]
@@ -71,8 +71,8 @@ impl Wakers {
 }
 
 /// Adds a task to the OM's list.
-pub(crate) fn task<L: Log>(om: &Om<L>, name: &'static str) -> Task {
-    om.config.tasks.add(name, &om.env.clock)
+pub(crate) fn task<L: Log>(shared: &Shared<L>, name: &'static str) -> Task {
+    shared.config.tasks.add(name, &shared.env.clock)
 }
 
 /// Returns the progress of a task that visits buckets.

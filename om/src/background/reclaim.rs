@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Step, Wakers, task};
 use crate::core::command::{Command, PinChange};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::Shared;
 use crate::tables::{deleted, pinned, snapshot};
 
 /// LIMIT: maximum number of parts, directory entries, snapshot changes or pinned rows that one command processes.
@@ -33,12 +33,12 @@ const COMMAND_INTERVAL: Duration = Duration::from_millis(2);
 const COMMANDS_MAX: u32 = 32;
 
 /// Runs the reclaim loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(shared: Arc<Shared<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     // One command empties most queues. While work remains, each step doubles the number of commands.
     let commands = AtomicU32::new(1);
-    task(&om, "reclaim")
+    task(&shared, "reclaim")
         .run(&wakers.reclaim, shutdown, || async {
-            let result = step(&om, commands.load(Ordering::Relaxed)).await;
+            let result = step(&shared, commands.load(Ordering::Relaxed)).await;
             let next = if matches!(result, Ok(Step::Again)) { 2 * commands.load(Ordering::Relaxed) } else { 1 };
             commands.store(next.min(COMMANDS_MAX), Ordering::Relaxed);
             result
@@ -46,18 +46,18 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
         .await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Error> {
-    if !om.can_run_background_work().await {
+pub(crate) async fn step<L: Log>(shared: &Shared<L>, commands: u32) -> Result<Step, Error> {
+    if !shared.can_run_background_work().await {
         return Ok(Step::Idle);
     }
     let mut next_step = Step::Idle;
     // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
-    for command in pending_work(&om.log.view()).map_err(|error| crate::error::store(&error))? {
+    for command in pending_work(&shared.log.view()).map_err(|error| crate::error::store(&error))? {
         let paced = (0..commands).map(|index| {
             let command = command.clone();
             async move {
                 tokio::time::sleep(index * COMMAND_INTERVAL).await;
-                om.log.propose_internal(command).await
+                shared.log.propose_internal(command).await
             }
         });
         try_join_all(paced).await?;

@@ -17,7 +17,7 @@ use crate::core::CoreError;
 use crate::core::command::{Command, ReencryptedRow};
 use crate::log::Log;
 use crate::secret_cipher::{SecretCipher, key_id};
-use crate::service::Om;
+use crate::service::AccessService;
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::secret::{self, SecretRow};
 use crate::tables::site::{self, RemoteRow};
@@ -40,34 +40,34 @@ pub(crate) struct Scan {
 }
 
 /// Runs the loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<AccessService<L>>, shutdown: CancellationToken) {
     let scan = Mutex::default();
-    task(&om, "secret encryption").run(&Notify::new(), shutdown, || step(&om, &scan)).await;
+    task(&service.shared, "secret encryption").run(&Notify::new(), shutdown, || step(&service, &scan)).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>, scan: &Mutex<Option<Scan>>) -> Result<Step, Error> {
-    let state = om.log.state();
+pub(crate) async fn step<L: Log>(service: &AccessService<L>, scan: &Mutex<Option<Scan>>) -> Result<Step, Error> {
+    let state = service.shared.log.state();
     if !state.leader {
         return Ok(Step::After(POLL_MS));
     }
-    let began = (state.term, om.secrets.current_key_id()?);
+    let began = (state.term, service.secrets.current_key_id()?);
     let current = scan.lock().clone().filter(|scan| scan.began == began);
-    if current.as_ref().is_some_and(|scan| scan.cursor.is_none()) || !om.can_run_background_work().await {
+    if current.as_ref().is_some_and(|scan| scan.cursor.is_none()) || !service.shared.can_run_background_work().await {
         return Ok(Step::After(POLL_MS));
     }
     let cursor = match current.and_then(|scan| scan.cursor) {
         // ORDER: the reply waits for all earlier commands, so the scan sees every row of the previous layout.
-        None => match om.log.propose_internal(Command::ReencryptSecrets { rows: Vec::new() }).await {
+        None => match service.shared.log.propose_internal(Command::ReencryptSecrets { rows: Vec::new() }).await {
             Ok(_) => Some((secret::TABLE, Bytes::new())),
             Err(error) if error.code == ErrorCode::NotSupported => return Ok(Step::After(POLL_MS)),
             Err(error) => return Err(error),
         },
         Some((table, after)) => {
-            let cipher = om.secrets.clone();
-            let (rows, last) = om.read_blocking(move |view| plan(view, &cipher, table, &after)).await?;
+            let cipher = service.secrets.clone();
+            let (rows, last) = service.shared.read_blocking(move |view| plan(view, &cipher, table, &after)).await?;
             if !rows.is_empty() {
                 tracing::info!(table = table.0, rows = rows.len(), key = began.1, "encrypting stored secrets");
-                om.log.propose_internal(Command::ReencryptSecrets { rows }).await?;
+                service.shared.log.propose_internal(Command::ReencryptSecrets { rows }).await?;
             }
             match last {
                 Some(key) => Some((table, key)),

@@ -20,7 +20,7 @@ use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::{Command, WorkCommand};
 use crate::core::work::scan::{self, Limits, Plan, ScanStep};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::WorkService;
 
 /// Interval between the searches for buckets that have a pass, which also update the metrics.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
@@ -41,71 +41,72 @@ pub(crate) struct Progress {
 }
 
 /// Runs the loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<WorkService<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let progress = Mutex::new(Progress::default());
     set_gauges(&om::WorkSummary::default());
-    let task = task(&om, "conversion scan");
+    let task = task(&service.shared, "conversion scan");
     task.run(&wakers.work, shutdown, || async {
         let mut progress = progress.lock().await;
         let hinted = std::mem::take(&mut *wakers.work_buckets.lock());
         for bucket in hinted {
             progress.buckets.entry(bucket).or_default();
         }
-        let result = step(&om, &mut progress).await;
+        let result = step(&service, &mut progress).await;
         task.set_progress(&buckets_left(progress.buckets.len()));
         result
     })
     .await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<Step, Error> {
+pub(crate) async fn step<L: Log>(service: &WorkService<L>, progress: &mut Progress) -> Result<Step, Error> {
     let after = |delay: Duration| Step::After(delay.as_millis() as u64 + 1);
-    if !om.can_run_background_work().await {
+    if !service.shared.can_run_background_work().await {
         if std::mem::take(progress).searched.is_some() {
             set_gauges(&om::WorkSummary::default());
         }
         return Ok(after(POLL));
     }
-    let term = om.log.state().term;
-    let now = om.env.clock.boot();
-    let layout = om.log.layout()?;
+    let term = service.shared.log.state().term;
+    let now = service.shared.env.clock.boot();
+    let layout = service.shared.log.layout()?;
     let search_at = match progress.searched {
         Some((searched_in, next)) if searched_in == term && now < next => next,
         _ => {
-            for bucket in om.read_blocking(move |view| scan::pending_buckets(view, layout)).await? {
+            for bucket in service.shared.read_blocking(move |view| scan::pending_buckets(view, layout)).await? {
                 progress.buckets.entry(bucket).or_default();
             }
-            set_gauges(&om.work_progress().await?);
+            set_gauges(&service.work_progress().await?);
             progress.searched.insert((term, now + SEARCH_INTERVAL)).1
         }
     };
     let Some((&bucket, due)) = progress.buckets.iter_mut().min_by_key(|(_, due)| **due) else {
-        om.workers.needs_finalization.store(false, Ordering::Relaxed);
+        service.workers.needs_finalization.store(false, Ordering::Relaxed);
         return Ok(after(search_at - now));
     };
     if *due > now {
         return Ok(after(*due - now));
     }
-    if om.lacks_space_for_work().await? {
+    if service.lacks_space_for_work().await? {
         return Ok(after(POLL));
     }
     // The turn passes on even if this step fails, so that one bucket cannot block the others.
     *due = now;
-    let mut next = match om.read_blocking(move |view| scan::plan(view, bucket, layout, Limits::STEP)).await? {
-        Plan::Step(next) => next,
-        Plan::Paused => {
-            *due = now + POLL;
-            return Ok(Step::Again);
-        }
-        Plan::Finished => {
-            progress.buckets.remove(&bucket);
-            return Ok(Step::Again);
-        }
-    };
-    retain_replicated(om, &mut next).await?;
-    let result = om.log.propose_internal(Command::Work(WorkCommand::Scan(bucket, next))).await;
+    let mut next =
+        match service.shared.read_blocking(move |view| scan::plan(view, bucket, layout, Limits::STEP)).await? {
+            Plan::Step(next) => next,
+            Plan::Paused => {
+                *due = now + POLL;
+                return Ok(Step::Again);
+            }
+            Plan::Finished => {
+                progress.buckets.remove(&bucket);
+                return Ok(Step::Again);
+            }
+        };
+    retain_replicated(service, &mut next).await?;
+    let result = service.shared.log.propose_internal(Command::Work(WorkCommand::Scan(bucket, next))).await;
     let is_refused = result.as_ref().is_err_and(|error| error.code == ErrorCode::NotSupported);
-    if om.workers.needs_finalization.swap(is_refused, Ordering::Relaxed) && !is_refused {
+    if service.workers.needs_finalization.swap(is_refused, Ordering::Relaxed) && !is_refused {
         // Buckets may have been created between the last search and the finalization.
         progress.searched = None;
     }
@@ -116,12 +117,14 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
 }
 
 /// Keeps the suspects of a survey whose large blocks are in containers of replicas. Only the SCM knows these.
-async fn retain_replicated<L: Log>(om: &Om<L>, step: &mut ScanStep) -> Result<(), Error> {
+async fn retain_replicated<L: Log>(service: &WorkService<L>, step: &mut ScanStep) -> Result<(), Error> {
     let containers: Vec<u64> = step.suspects.keys().map(|id| id.get()).collect();
     let mut replicated = BTreeSet::new();
     for chunk in containers.chunks(CONTAINERS_MAX) {
         let request = scm::GetContainers { containers: chunk.to_vec() };
-        let scm_response::Op::Containers(list) = om.scm.call(scm_request::Op::GetContainers(request)).await? else {
+        let scm_response::Op::Containers(list) =
+            service.shared.scm.call(scm_request::Op::GetContainers(request)).await?
+        else {
             return Err(unexpected_response("GetContainers"));
         };
         for container in list.containers {

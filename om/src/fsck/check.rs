@@ -87,7 +87,7 @@ impl<L: Log> Job<'_, L> {
             recheck: is_full.then(|| selection.listed.clone()),
             counted_below: progress.next_container,
             progress,
-            saved_at: self.om.env.clock.boot(),
+            saved_at: self.service.shared.env.clock.boot(),
             totals: FsckTotals::default(),
             containers: Vec::new(),
             counters: Vec::new(),
@@ -115,7 +115,7 @@ impl<L: Log> Job<'_, L> {
             let damage = inspection.holdings.damage(needed);
             let is_damaged = damage.sets().iter().any(|set| set.iter().any(|it| !inspection.holdings.is_deleted(it)));
             if is_damaged || record.is_live()? && !inspection.cause.is_empty() {
-                let current = cluster::record(&*self.om.scm, record.id()).await?;
+                let current = cluster::record(&*self.service.shared.scm, record.id()).await?;
                 if !current.has_same_location(record) {
                     *record = current;
                     continue;
@@ -176,7 +176,7 @@ impl<L: Log> Check<'_, L> {
                 next = references.end;
                 break;
             }
-            let mut records = cluster::records(&*job.om.scm, &ids).await?.into_iter().peekable();
+            let mut records = cluster::records(&*job.service.shared.scm, &ids).await?.into_iter().peekable();
             while records.peek().is_some() && size <= job.limits.memory {
                 let mut comparisons = Vec::new();
                 for record in records.by_ref().take(CONCURRENT_CONTAINERS) {
@@ -211,7 +211,7 @@ impl<L: Log> Check<'_, L> {
         let mut ids: BTreeSet<u64> = selection.listed.range(first..).take(BATCH_MAX).copied().collect();
         if selection.from != u64::MAX {
             ids.extend(references.containers.range(first..).take(BATCH_MAX).map(|(id, _)| *id));
-            ids.extend(cluster::container_ids(&*self.job.om.scm, first.max(selection.from)).await?);
+            ids.extend(cluster::container_ids(&*self.job.service.shared.scm, first.max(selection.from)).await?);
         }
         Ok(ids.range(..references.end).take(BATCH_MAX).copied().collect())
     }
@@ -258,7 +258,7 @@ impl<L: Log> Check<'_, L> {
         let ids: Vec<u64> = candidates.iter().filter(|(_, it)| !it.orphans.is_empty()).map(|(id, _)| *id).collect();
         let mut done = 0;
         while done < ids.len() {
-            for record in cluster::records(&*job.om.scm, &ids[done..]).await? {
+            for record in cluster::records(&*job.service.shared.scm, &ids[done..]).await? {
                 done += 1;
                 if let Some(found) = candidates.get_mut(&record.id()) {
                     job.confirm_orphans(record, found).await?;
@@ -326,14 +326,14 @@ impl<L: Log> Check<'_, L> {
     }
 
     async fn finish(mut self) -> Result<(), Error> {
-        let om = self.job.om;
+        let service = self.job.service;
         let run = self.job.run;
         let findings = Arc::new(std::mem::take(&mut self.findings));
         if findings.containers.values().any(|found| !found.damage.is_empty()) {
             let damaged = findings.clone();
             self.totals.affected_keys = self.job.scan(move |view| count_keys(view, &damaged)).await?;
         }
-        let is_saved = fsck::progress(&om.log.view()).map_err(|error| store(&error))?.is_some();
+        let is_saved = fsck::progress(&service.shared.log.view()).map_err(|error| store(&error))?.is_some();
         if is_saved && run.scope.is_empty() {
             self.store_progress(None).await;
         }
@@ -343,7 +343,7 @@ impl<L: Log> Check<'_, L> {
         run.update(|status| {
             status.totals = Some(totals);
             status.truncated = truncated;
-            status.finished_ms = om.now_ms();
+            status.finished_ms = service.shared.now_ms();
             status.containers = self.containers;
             status.counters = self.counters;
         });
@@ -360,7 +360,7 @@ impl<L: Log> Check<'_, L> {
     }
 
     async fn save_progress(&mut self) {
-        let now = self.job.om.env.clock.boot();
+        let now = self.job.service.shared.env.clock.boot();
         if let Some(recheck) = self.recheck.as_ref().filter(|_| now >= self.saved_at + self.job.limits.save_interval) {
             let row = ProgressRow { recheck: recheck.iter().copied().collect(), ..self.progress.clone() };
             self.saved_at = now;
@@ -370,9 +370,9 @@ impl<L: Log> Check<'_, L> {
 
     /// An OM that is behind or whose disk is full can still be checked, so a failure does not end the check.
     async fn store_progress(&self, row: Option<ProgressRow>) {
-        let om = self.job.om;
-        if om.can_run_background_work().await
-            && let Err(error) = om.log.propose_internal(Command::Fsck(FsckCommand::SaveProgress(row))).await
+        let service = self.job.service;
+        if service.shared.can_run_background_work().await
+            && let Err(error) = service.shared.log.propose_internal(Command::Fsck(FsckCommand::SaveProgress(row))).await
         {
             tracing::warn!(%error, "failed to save the progress of fsck; a resumed check repeats more work");
         }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::cluster::{DatanodeClient, Datanodes, original_container};
 pub(crate) use self::findings::Findings;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::FsckService;
 use crate::tables::fsck::ProgressRow;
 
 /// How often a running task verifies that this member still leads.
@@ -188,28 +188,32 @@ impl Runs {
 
 /// What a check or a repair works with.
 struct Job<'a, L> {
-    om: &'a Om<L>,
+    service: &'a FsckService<L>,
     datanodes: &'a dyn Datanodes,
     run: &'a Run,
     limits: Limits,
 }
 
 /// Executes the requested checks and repairs, one at a time, until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, datanodes: DatanodeClient, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(
+    service: Arc<FsckService<L>>,
+    datanodes: DatanodeClient,
+    shutdown: CancellationToken,
+) {
     let running = async {
         loop {
-            om.fsck.has_task.notified().await;
-            step(&om, &datanodes, LIMITS).await;
+            service.runs.has_task.notified().await;
+            step(&service, &datanodes, LIMITS).await;
         }
     };
     shutdown.run_until_cancelled(running).await;
 }
 
 /// Executes the task of the latest run, if it has one.
-async fn step<L: Log>(om: &Om<L>, datanodes: &dyn Datanodes, limits: Limits) {
-    let Some(run) = om.fsck.latest.lock().clone() else { return };
+async fn step<L: Log>(service: &FsckService<L>, datanodes: &dyn Datanodes, limits: Limits) {
+    let Some(run) = service.runs.latest.lock().clone() else { return };
     let Some(task) = run.task.lock().take() else { return };
-    let job = Job { om, datanodes, run: &run, limits };
+    let job = Job { service, datanodes, run: &run, limits };
     let work = async {
         match task {
             Task::Check(progress) => job.check(progress).await,
@@ -217,7 +221,7 @@ async fn step<L: Log>(om: &Om<L>, datanodes: &dyn Datanodes, limits: Limits) {
         }
     };
     let deposed = async {
-        while om.log.state().leader && om.log.state().term == run.term {
+        while service.shared.log.state().leader && service.shared.log.state().term == run.term {
             tokio::time::sleep(LEADERSHIP_INTERVAL).await;
         }
     };

@@ -23,8 +23,8 @@ use crate::core::fsck::repair::FsckCommand;
 use crate::core::fsck::usage::{CORRECTIONS_MAX, Field};
 use crate::core::invariants;
 use crate::log::Log;
-use crate::service::Om;
 use crate::service::test_support::{LocalLog, env};
+use crate::service::{Om, Shared};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::hold::{self, HoldRow};
 use crate::tables::meta::{self, GlobalCounter, UserCounter};
@@ -53,7 +53,11 @@ impl Test {
     /// Starts an OM that has only the replicated rows.
     fn start(log: Arc<LocalLog>, cluster: Arc<Cluster>, clock: Arc<ManualClock>) -> Self {
         let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
-        let om = Om::new(log, Config::default(), secret.cluster, secret.keys().clone(), env(&clock), cluster.clone());
+        let om = Om::new(
+            Shared::new(log, Config::default(), secret.cluster, env(&clock), cluster.clone()),
+            secret.keys().clone(),
+            None,
+        );
         Self { om, cluster, clock }
     }
 
@@ -62,12 +66,12 @@ impl Test {
     }
 
     async fn finish(&self, id: u64) -> FsckStatus {
-        step(&self.om, &*self.cluster, LIMITS).await;
-        self.om.get_fsck(om::GetFsck { id }).await.unwrap()
+        step(&self.om.fsck, &*self.cluster, LIMITS).await;
+        self.om.fsck.get_fsck(om::GetFsck { id }).await.unwrap()
     }
 
     async fn run(&self, request: om::StartFsck) -> FsckStatus {
-        self.finish(self.om.start_fsck(request).await.unwrap().id).await
+        self.finish(self.om.fsck.start_fsck(request).await.unwrap().id).await
     }
 
     async fn check(&self) -> FsckStatus {
@@ -77,7 +81,7 @@ impl Test {
     }
 
     async fn repair(&self, status: &FsckStatus) -> FsckTotals {
-        self.om.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await.unwrap();
+        self.om.fsck.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await.unwrap();
         let status = self.finish(status.id).await;
         assert_eq!(status.phase(), FsckPhase::Done, "{}", status.error);
         status.totals.unwrap()
@@ -86,14 +90,14 @@ impl Test {
     async fn assert_clean(&self) {
         let status = self.check().await;
         assert_eq!((status.containers, status.counters), (Vec::new(), Vec::new()));
-        assert_eq!(invariants::check(&*self.om.log.store()).unwrap(), Vec::<String>::new());
+        assert_eq!(invariants::check(&*self.om.shared.log.store()).unwrap(), Vec::<String>::new());
     }
 
     /// Returns a line for each affected key.
     async fn keys(&self, blocks: Blocks) -> Vec<String> {
         let (mut lines, mut request) = (Vec::new(), om::ListAffectedKeys { blocks: Some(blocks), cursor: "".into() });
         loop {
-            let page = self.om.list_affected_keys(request.clone()).await.unwrap();
+            let page = self.om.fsck.list_affected_keys(request.clone()).await.unwrap();
             for key in &page.keys {
                 let flags = [(key.current, "current"), (!key.version.is_empty(), "version")];
                 let flags = flags.into_iter().chain([(!key.upload.is_empty(), "upload")]).filter(|(is_set, _)| *is_set);
@@ -123,18 +127,18 @@ impl Test {
     fn write(&self, fill: impl FnOnce(&mut Batch)) {
         let mut batch = Batch::new();
         fill(&mut batch);
-        self.om.log.store().write(&batch).unwrap();
+        self.om.shared.log.store().write(&batch).unwrap();
     }
 
     fn edit<M: Message + Default>(&self, table: Table, key: &[u8], change: impl FnOnce(&mut M)) {
-        let mut row = tables::get::<M>(&*self.om.log.store(), table, key).unwrap().unwrap_or_default();
+        let mut row = tables::get::<M>(&*self.om.shared.log.store(), table, key).unwrap().unwrap_or_default();
         change(&mut row);
         self.write(|batch| batch.put(table, key.to_vec(), encode(&row)));
     }
 
     /// Changes the usage of the directory with these path components in the bucket `fixed`.
     fn edit_usage(&self, path: &[&str], change: impl FnOnce(&mut usage::UsageRow)) {
-        let store = self.om.log.store();
+        let store = self.om.shared.log.store();
         let id = BucketId(bucket::get(&*store, "vol", "fixed").unwrap().unwrap().id);
         let directory = path.iter().fold(0u64, |parent, part| {
             let name = [&parent.to_be_bytes()[..], part.as_bytes(), b"/"].concat();
@@ -247,11 +251,11 @@ async fn blocks_on_datanodes_that_are_down_are_unavailable_and_not_lost() {
     let status = test.run(om::StartFsck { containers: vec![container], ..Default::default() }).await;
     assert_eq!(status.totals.map(|totals| (totals.lost_blocks, totals.unavailable_blocks)), Some((0, 1)));
     let request = om::ListAffectedKeys { blocks: Some(Blocks::Fsck(status.id)), ..Default::default() };
-    assert_eq!(test.om.list_affected_keys(request).await.unwrap().keys[0].state(), BlockState::Unavailable);
+    assert_eq!(test.om.fsck.list_affected_keys(request).await.unwrap().keys[0].state(), BlockState::Unavailable);
 
     test.state().containers.clear();
     assert_eq!(test.check().await.totals.unwrap().lost_blocks, 1);
-    let unknown = test.om.start_fsck(om::StartFsck { containers: vec![container], ..Default::default() }).await;
+    let unknown = test.om.fsck.start_fsck(om::StartFsck { containers: vec![container], ..Default::default() }).await;
     assert_eq!(unknown.unwrap_err().code, ErrorCode::ContainerNotFound);
 }
 
@@ -302,12 +306,12 @@ async fn a_correction_follows_its_directory_and_applies_once() {
     let rename = Rename::unconditional(address("fixed"), name("d/e"), name("g/e"), false);
     test.state().run(Command::Rename(rename)).unwrap();
     test.state().put(address("fixed"), name("g/e/b"), false);
-    let corrections = test.om.fsck.latest(1).unwrap().findings().usage.corrections();
+    let corrections = test.om.fsck.runs.latest(1).unwrap().findings().usage.corrections();
     test.repair(&status).await;
-    let again = test.om.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await;
+    let again = test.om.fsck.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await;
     assert_eq!(again.unwrap_err().code, ErrorCode::PreconditionFailed);
     let repeated = Command::Fsck(FsckCommand::CorrectUsage { repairs: 0, corrections });
-    assert_eq!(test.om.log.propose_internal(repeated).await.unwrap_err().code, ErrorCode::PreconditionFailed);
+    assert_eq!(test.om.shared.log.propose_internal(repeated).await.unwrap_err().code, ErrorCode::PreconditionFailed);
     test.assert_clean().await;
     test.edit_usage(&["g"], |row| assert_eq!(row.bytes, 3 * BLOCK_LENGTH));
 }
@@ -348,7 +352,7 @@ async fn every_other_counter_is_recounted() {
     test.edit(open::HOLDERS, b"nobody", |row: &mut open::HolderRow| row.files = 1);
     test.edit(identity::POLICIES, b"read", |row: &mut identity::PolicyRow| row.attached = 1);
     test.edit(event::QUEUES, &event::queue_key("hook", BucketId(1)), |row: &mut event::QueueRow| row.length = 1);
-    let fixed = BucketId(bucket::get(&*test.om.log.store(), "vol", "fixed").unwrap().unwrap().id);
+    let fixed = BucketId(bucket::get(&*test.om.shared.log.store(), "vol", "fixed").unwrap().unwrap().id);
     test.edit(tables::work::STATES, &tables::work::prefix(fixed), |row: &mut tables::work::StateRow| {
         row.ready.keys = 1
     });
@@ -367,11 +371,11 @@ async fn orphans_stay_during_a_restore_hold_and_if_they_gain_a_reference() {
 
     test.write(|batch| hold::put(batch, restore::HOLD, &HoldRow::default()));
     let request = om::RepairFsck { id: status.id, orphans: true, counters: false };
-    assert!(test.om.repair_fsck(request).await.unwrap_err().message.contains("restore release"));
+    assert!(test.om.fsck.repair_fsck(request).await.unwrap_err().message.contains("restore release"));
     let before_pruning = om::StartFsck { precedes_deletion: true, ..Default::default() };
-    assert!(test.om.start_fsck(before_pruning).await.unwrap_err().message.contains("restore release"));
+    assert!(test.om.fsck.start_fsck(before_pruning).await.unwrap_err().message.contains("restore release"));
     let free = Command::Fsck(FsckCommand::FreeOrphans(Vec::new()));
-    assert_eq!(test.om.log.propose_internal(free).await.unwrap_err().code, ErrorCode::SafeMode);
+    assert_eq!(test.om.shared.log.propose_internal(free).await.unwrap_err().code, ErrorCode::SafeMode);
     test.write(|batch| hold::delete(batch, restore::HOLD));
 
     let slices = vec![key::Slice { block: container << 24 | u64::from(local), ..Default::default() }];
@@ -387,7 +391,7 @@ async fn an_unreadable_row_fails_the_check_and_prevents_a_repair() {
     let status = test.run(om::StartFsck::default()).await;
     assert!(status.phase() == FsckPhase::Failed && status.error.contains("table `version`"), "{status:?}");
     let request = om::RepairFsck { id: status.id, orphans: true, counters: true };
-    assert_eq!(test.om.repair_fsck(request).await.unwrap_err().code, ErrorCode::PreconditionFailed);
+    assert_eq!(test.om.fsck.repair_fsck(request).await.unwrap_err().code, ErrorCode::PreconditionFailed);
 }
 
 #[tokio::test]
@@ -402,7 +406,7 @@ async fn a_new_leader_lists_only_the_containers_that_are_unchecked_or_have_findi
     let interrupted = test.run(om::StartFsck::default()).await;
     assert_eq!(interrupted.phase(), FsckPhase::Failed);
 
-    let test = Test::start(test.om.log.clone(), test.cluster.clone(), test.clock.clone());
+    let test = Test::start(test.om.shared.log.clone(), test.cluster.clone(), test.clock.clone());
     test.state().requests_left = u64::MAX;
     test.state().listed.clear();
     let resumed = test.run(om::StartFsck { resume: true, ..Default::default() }).await;
@@ -410,7 +414,7 @@ async fn a_new_leader_lists_only_the_containers_that_are_unchecked_or_have_findi
     assert_eq!((resumed.totals, resumed.containers), (expected.totals, expected.containers));
     let listed = test.state().listed.clone();
     assert!(listed.contains(&first) && !listed.contains(&(first + 1)), "{listed:?}");
-    assert_eq!(tables::fsck::progress(&*test.om.log.store()).unwrap(), None);
+    assert_eq!(tables::fsck::progress(&*test.om.shared.log.store()).unwrap(), None);
 }
 
 #[tokio::test]
@@ -418,16 +422,16 @@ async fn one_check_runs_at_a_time_until_it_is_canceled() {
     let test = Test::new(1, 0);
     let (container, _) = test.add_orphan(Replication::ONE);
     let scoped = |count: usize| om::StartFsck { containers: vec![container; count], ..Default::default() };
-    assert_eq!(test.om.start_fsck(scoped(101)).await.unwrap_err().code, ErrorCode::InvalidArgument);
-    let id = test.om.start_fsck(om::StartFsck::default()).await.unwrap().id;
-    assert_eq!(test.om.start_fsck(om::StartFsck::default()).await.unwrap().id, id);
-    assert_eq!(test.om.start_fsck(scoped(1)).await.unwrap_err().code, ErrorCode::EntityInUse);
+    assert_eq!(test.om.fsck.start_fsck(scoped(101)).await.unwrap_err().code, ErrorCode::InvalidArgument);
+    let id = test.om.fsck.start_fsck(om::StartFsck::default()).await.unwrap().id;
+    assert_eq!(test.om.fsck.start_fsck(om::StartFsck::default()).await.unwrap().id, id);
+    assert_eq!(test.om.fsck.start_fsck(scoped(1)).await.unwrap_err().code, ErrorCode::EntityInUse);
     let before_pruning = om::StartFsck { precedes_deletion: true, ..Default::default() };
-    assert_eq!(test.om.start_fsck(before_pruning).await.unwrap_err().code, ErrorCode::EntityInUse);
-    test.om.cancel_fsck().await.unwrap();
+    assert_eq!(test.om.fsck.start_fsck(before_pruning).await.unwrap_err().code, ErrorCode::EntityInUse);
+    test.om.fsck.cancel_fsck().await.unwrap();
     assert_eq!(test.finish(id).await.phase(), FsckPhase::Failed);
     assert_eq!(test.run(scoped(100)).await.totals.unwrap().orphan_blocks, 1);
-    assert_eq!(test.om.get_fsck(om::GetFsck { id }).await.unwrap_err().code, ErrorCode::EntityNotFound);
+    assert_eq!(test.om.fsck.get_fsck(om::GetFsck { id }).await.unwrap_err().code, ErrorCode::EntityNotFound);
 }
 
 #[tokio::test]
@@ -436,14 +440,14 @@ async fn a_site_remembers_lost_blocks_until_a_whole_check_finds_none() {
     let block = test.state().put(address("files"), name("a"), false);
     test.lose(block);
     test.check().await;
-    test.om.store_loss().await.unwrap();
+    test.om.sites.store_loss().await.unwrap();
 
-    let test = Test::start(test.om.log.clone(), test.cluster, test.clock);
-    assert_eq!(test.om.damage().unwrap(), 1);
+    let test = Test::start(test.om.shared.log.clone(), test.cluster, test.clock);
+    assert_eq!(test.om.sites.damage().unwrap(), 1);
     test.state().write(block);
     test.run(om::StartFsck { containers: vec![block.0], ..Default::default() }).await;
-    test.om.store_loss().await.unwrap();
-    assert_eq!(test.om.damage().unwrap(), 1);
+    test.om.sites.store_loss().await.unwrap();
+    assert_eq!(test.om.sites.damage().unwrap(), 1);
     test.check().await;
-    assert_eq!(test.om.damage().unwrap(), 0);
+    assert_eq!(test.om.sites.damage().unwrap(), 0);
 }

@@ -56,7 +56,7 @@ impl<L: Log> Job<'_, L> {
     async fn free(&self, container: u64, orphans: &LocalSet) -> Result<(), Error> {
         let container = container_id(container)?;
         for (count, spans) in batches(container, orphans) {
-            self.om.admit_deletes().await?;
+            self.service.shared.admit_deletes().await?;
             self.propose(FsckCommand::FreeOrphans(spans)).await?;
             tracing::info!(%container, blocks = count, "fsck queued orphaned blocks for deletion");
             self.count(|totals| totals.freed_blocks += count);
@@ -94,8 +94,8 @@ impl<L: Log> Job<'_, L> {
     }
 
     async fn propose(&self, command: FsckCommand) -> Result<(), Error> {
-        self.om.admit_change().await?;
-        self.om.log.propose_internal(Command::Fsck(command)).await.map(drop)
+        self.service.shared.admit_change().await?;
+        self.service.shared.log.propose_internal(Command::Fsck(command)).await.map(drop)
     }
 
     fn count(&self, change: impl FnOnce(&mut FsckTotals)) {

@@ -57,11 +57,12 @@ impl<L: Log> Job<'_, L> {
         &self,
         scan: impl FnOnce(&dyn Read) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        self.om.log.read_barrier().await?;
+        self.service.shared.log.read_barrier().await?;
         let guard = StopOnDrop(Arc::default());
-        let view = self.om.log.view();
+        let view = self.service.shared.log.view();
         let is_stopped = guard.0.clone();
-        let task = self.om.tasks.spawn_blocking(move || scan(&Stoppable { view: &view, is_stopped: &is_stopped }));
+        let task =
+            self.service.shared.tasks.spawn_blocking(move || scan(&Stoppable { view: &view, is_stopped: &is_stopped }));
         Ok(task.await.map_err(|error| Error::internal(format!("a scan was interrupted: {error}")))??)
     }
 

@@ -26,7 +26,7 @@ use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::Command;
 use crate::error::store;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::Shared;
 use crate::tables::marks::{self, TIMELINE};
 use crate::tables::restore;
 
@@ -159,7 +159,7 @@ fn fenced_error(cause: String) -> Error {
     Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> Shared<L> {
     /// Rejects a change while this OM is behind. The first change after startup waits for the comparison.
     pub(crate) async fn admit_change(&self) -> Result<(), Error> {
         if self.fence.is_open.load(Ordering::Relaxed) {
@@ -347,23 +347,23 @@ impl<L: Log> Om<L> {
 }
 
 /// Logs checkpoints and compares marks until `shutdown`.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(shared: Arc<Shared<L>>, shutdown: CancellationToken) {
     gauge!("ozone_om_state_behind").increment(0.0);
-    let task = crate::background::task(&om, "comparison of high-water marks");
+    let task = crate::background::task(&shared, "comparison of high-water marks");
     let running = async {
         let mut next_idle = Duration::ZERO;
         loop {
-            let mut exchange = om.fence.exchange.lock().await;
-            let state = om.log.state();
-            let now = om.env.clock.boot();
-            let is_current = *om.fence.verdict.lock() == Verdict::Current;
+            let mut exchange = shared.fence.exchange.lock().await;
+            let state = shared.log.state();
+            let now = shared.env.clock.boot();
+            let is_current = *shared.fence.verdict.lock() == Verdict::Current;
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
             // A follower that was current stays current by replicating its leader, so it needs no further comparisons.
             let is_idle_due = state.has_leader && (state.leader || !is_current) && now >= next_idle;
             if has_changes || is_idle_due {
-                task.step(om.compare_and_recover(&mut exchange)).await;
+                task.step(shared.compare_and_recover(&mut exchange)).await;
                 next_idle = now + IDLE_INTERVAL;
-                log_if_behind(&om.fence);
+                log_if_behind(&shared.fence);
             } else if !state.leader && is_current {
                 task.stand_by();
             }

@@ -15,9 +15,9 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use crate::blocks::location_cache::Location;
 use crate::blocks::scm_client::unexpected_response;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::BlockService;
 
-impl<L: Log> Om<L> {
+impl<L: Log> BlockService<L> {
     /// Returns the locations of a key's containers, some of which the SCM has no record of. `replication` is the key's.
     pub(crate) async fn locate_unrecorded(
         &self,
@@ -43,7 +43,7 @@ impl<L: Log> Om<L> {
             recorded => return recorded?.pop().ok_or_else(|| unexpected_response("GetContainers")),
         }
         let op = scm_request::Op::GetReplicas(scm::GetReplicas { containers: vec![id.get()] });
-        let scm_response::Op::Containers(mut list) = self.scm.call(op).await? else {
+        let scm_response::Op::Containers(mut list) = self.shared.scm.call(op).await? else {
             return Err(unexpected_response("GetReplicas"));
         };
         let replicas = list.containers.pop().map(|info| info.replicas).unwrap_or_default();

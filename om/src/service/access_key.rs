@@ -5,7 +5,7 @@ use ozone_common::Error;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::secret::{check_name, check_secret};
-use super::{Context, Om, reply};
+use super::{Context, UserService, reply};
 use crate::core::command::Command;
 use crate::core::identity::declared_key::{self, DeclaredKey};
 use crate::log::Log;
@@ -25,7 +25,7 @@ pub fn check_access_key(request: &om::PutAccessKey) -> Result<(), Error> {
     check_secret(request.secret_key.clone()).map(drop)
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> UserService<L> {
     /// Proposes a command only if the stored key differs, so that every host can repeat the request at each start.
     pub(super) async fn put_access_key(
         &self,
@@ -36,17 +36,17 @@ impl<L: Log> Om<L> {
         let om::PutAccessKey { user, access_key, secret_key, is_root, dry_run } = request;
         let key = DeclaredKey { user, access_key, is_root };
         let inspected = key.clone();
-        let found = self.read_blocking(move |view| declared_key::inspect(view, &inspected)).await?;
+        let found = self.shared.read_blocking(move |view| declared_key::inspect(view, &inspected)).await?;
         let is_current = found.row.as_ref().is_some_and(|row| {
             // A secret that cannot be decrypted is replaced.
-            let stored = self.secrets.reveal_text(row.secret_key.clone(), &row.encrypted);
+            let stored = self.access.secrets.reveal_text(row.secret_key.clone(), &row.encrypted);
             row.is_root == is_root && found.previous_user.is_none() && stored.is_ok_and(|stored| stored == secret_key)
         });
         let created = found.row.is_none();
         let change = om::AccessKeyChange { created, updated: !created && !is_current, revoked: found.replaced };
         if !dry_run && change != om::AccessKeyChange::default() {
-            let secret_key = self.secrets.protect(secret_key)?;
-            self.propose_change(context, Command::PutAccessKey { key, secret_key }).await?;
+            let secret_key = self.access.secrets.protect(secret_key)?;
+            self.shared.propose_change(context, Command::PutAccessKey { key, secret_key }).await?;
         }
         Ok(reply(Op::AccessKeyChange(change)))
     }

@@ -4,24 +4,24 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{AccessService, Context, reply};
 use crate::core::NamespaceView;
 use crate::core::command::Command;
 use crate::core::identity::acl;
 use crate::log::Log;
 use crate::prepare::access;
 
-impl<L: Log> Om<L> {
+impl<L: Log> AccessService<L> {
     pub(super) async fn get_acl(&self, request: om::GetAcl) -> Result<Bytes, Error> {
         let object = access::acl_target(request.object)?;
-        self.log.read_barrier().await?;
-        Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&self.log.view()), &object)?)))
+        self.shared.log.read_barrier().await?;
+        Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&self.shared.log.view()), &object)?)))
     }
 
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {
         let object = access::acl_target(request.object)?;
         let change = access::acl_change(request.mode, &request.entries)?;
-        self.propose_change(context, Command::ChangeAcl { object, change }).await
+        self.shared.propose_change(context, Command::ChangeAcl { object, change }).await
     }
 
     /// Completes an access check. The required ACL permissions were already checked, as for every read. Only write

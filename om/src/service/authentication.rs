@@ -14,7 +14,7 @@ use ozone_iam::session::SessionKey;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_rpc::session::{PeerCredential, ReceivedProof, UserMethod, UserVerifier, VerifiedUser};
 
-use super::{Context, Om, reply};
+use super::{AccessService, Context, reply};
 use crate::core::describe_secret;
 use crate::core::identity::{delegation, key_times, user_state};
 use crate::log::Log;
@@ -45,11 +45,11 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
     }
 }
 
-impl<L: Log> UserVerifier for Om<L> {
+impl<L: Log> UserVerifier for AccessService<L> {
     fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>> {
         async move {
             // The read is linearizable, so no credential is accepted after its revocation was acknowledged.
-            self.log.read_barrier().await?;
+            self.shared.log.read_barrier().await?;
             let verified = match proof.method {
                 UserMethod::AccessKey => self.verify_access_key(&proof),
                 UserMethod::Session => self.verify_session(&proof),
@@ -61,7 +61,7 @@ impl<L: Log> UserVerifier for Om<L> {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> AccessService<L> {
     fn verify_access_key(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
         let access_key = std::str::from_utf8(&proof.id).ok().filter(|key| key.len() <= USER_LENGTH_MAX);
         let access_key = access_key.ok_or_else(|| refusal("the access key is malformed"))?;
@@ -77,7 +77,7 @@ impl<L: Log> Om<L> {
 
     /// Checks that an access key with a verified secret may be used, notes the use, and returns when the key expires.
     fn admit_key(&self, user: &str, access_key: &str, row: &SecretRow) -> Result<u64, Error> {
-        let now_ms = self.now_ms();
+        let now_ms = self.shared.now_ms();
         key_times::require_unexpired(access_key, row, now_ms)?;
         self.require_active(user)?;
         self.key_uses.note(access_key, row, now_ms);
@@ -86,17 +86,17 @@ impl<L: Log> Om<L> {
 
     /// Fails with `PermissionDenied` if the applied rows show a user as suspended.
     pub(super) fn require_active(&self, user: &str) -> Result<(), Error> {
-        Ok(user_state::require_active(&self.log.view(), user, self.now_ms())?)
+        Ok(user_state::require_active(&self.shared.log.view(), user, self.shared.now_ms())?)
     }
 
     fn verify_session(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
-        let (key, claims) = SessionKey::open(&self.keys, &proof.id)
+        let (key, claims) = SessionKey::open(&self.key_ring, &proof.id)
             .ok_or_else(|| refusal("the session token is malformed, too old, or not from this cluster"))?;
         let (access_key, secret) = key.derive_credentials(&proof.id);
         if !proof.is_made_with(secret.as_bytes()) {
             return Err(refusal(format!("the secret of session `{access_key}` is wrong")));
         }
-        if self.now_ms() >= claims.expires_ms {
+        if self.shared.now_ms() >= claims.expires_ms {
             return Err(refusal(format!("session `{access_key}` expired at {}", Utc::from_ms(claims.expires_ms))));
         }
         let (name, key_expires_ms) = if claims.federated_user.is_empty() {
@@ -120,7 +120,7 @@ impl<L: Log> Om<L> {
     }
 
     fn verify_delegation_token(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
-        let found = delegation::find(&self.log.view(), &proof.id, self.now_ms()).map_err(Error::from);
+        let found = delegation::find(&self.shared.log.view(), &proof.id, self.shared.now_ms()).map_err(Error::from);
         let (token, row) = found
             .map_err(|error| if error.code == ErrorCode::InvalidToken { refusal(error.message) } else { error })?;
         if !proof.is_made_with(&self.secrets.reveal(row.password, &row.encrypted)?) {
@@ -138,7 +138,8 @@ impl<L: Log> Om<L> {
 
     /// Returns the user, the secret and the row of an access key.
     fn find_secret(&self, access_key: &str) -> Result<Option<(String, String, SecretRow)>, Error> {
-        let row = tables::secret::get(&self.log.view(), access_key).map_err(|error| crate::error::store(&error))?;
+        let row =
+            tables::secret::get(&self.shared.log.view(), access_key).map_err(|error| crate::error::store(&error))?;
         let Some(row) = row else { return Ok(None) };
         let secret = describe_secret(access_key, row.clone(), false);
         Ok(Some((secret.user, self.secrets.reveal_text(secret.secret_key, &secret.encrypted_secret)?, row)))

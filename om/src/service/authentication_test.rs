@@ -40,7 +40,10 @@ impl ServiceFixture {
     /// Verifies a proof that was made for the connection with the binding `made_for`, on the connection with binding 1.
     pub(super) async fn verify_from(&self, credential: &UserCredential, made_for: u8) -> Result<VerifiedUser, Error> {
         let connection = ConnectionInfo { binding: Some(ChannelBinding([1; 32])), ..ConnectionInfo::default() };
-        self.om.verify(ReceivedProof::new(&credential.prove(&ChannelBinding([made_for; 32])), &connection)?).await
+        self.om
+            .access
+            .verify(ReceivedProof::new(&credential.prove(&ChannelBinding([made_for; 32])), &connection)?)
+            .await
     }
 
     pub(super) async fn assert_refused(&self, credential: &UserCredential, cause: &str) {
@@ -63,13 +66,13 @@ impl ServiceFixture {
 
     /// Returns a session of one hour, which the access key `parent` created if it is given.
     pub(super) fn new_session(&self, parent: Option<&UserCredential>, mut claims: SessionClaims) -> UserCredential {
-        let key = SessionKey::current(&self.om.keys).unwrap();
-        claims.expires_ms = self.om.now_ms() + HOUR_MS;
+        let key = SessionKey::current(&self.om.access.key_ring).unwrap();
+        claims.expires_ms = self.om.shared.now_ms() + HOUR_MS;
         if let Some(parent) = parent {
             claims.access_key = String::from_utf8(parent.id.to_vec()).unwrap();
             claims.secret_mac = key.secret_mac(&parent.secret);
         }
-        let issued = key.issue(&claims, &*self.om.env.rng);
+        let issued = key.issue(&claims, &*self.om.shared.env.rng);
         credential(UserMethod::Session, issued.token, issued.secret_key)
     }
 
@@ -85,7 +88,7 @@ impl ServiceFixture {
     }
 
     fn any_row_contains(&self, secret: &[u8]) -> bool {
-        let store = self.om.log.store();
+        let store = self.om.shared.log.store();
         TABLES.iter().any(|(table, _)| {
             let mut rows = store.scan(*table, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap();
             rows.any(|row| row.unwrap().1.windows(secret.len()).any(|window| window == secret))
@@ -307,14 +310,14 @@ async fn a_user_cannot_write_in_the_name_of_the_bucket_owner() {
 #[tokio::test]
 async fn encrypts_plaintext_rows_and_follows_a_rotation() {
     let fixture = setup(10, |_| {});
-    let (store, mut batch) = (fixture.om.log.store(), Batch::new());
+    let (store, mut batch) = (fixture.om.shared.log.store(), Batch::new());
     // The rows of release d36e603, in a number that needs several steps.
     let users: Vec<String> = (0..300).map(|number| format!("user{number}")).collect();
     for user in &users {
         let row = SecretRow { secret_key: "old-secret".into(), ..SecretRow::default() };
         batch.put(secret::TABLE, user.clone().into_bytes(), encode(&row));
     }
-    let (owner, renewer, expires_ms) = ("alice".to_owned(), "alice".to_owned(), fixture.om.now_ms() + HOUR_MS);
+    let (owner, renewer, expires_ms) = ("alice".to_owned(), "alice".to_owned(), fixture.om.shared.now_ms() + HOUR_MS);
     let identifier = Identifier { owner, renewer, issued_ms: 0, expires_max_ms: expires_ms, sequence: 1 }.encode();
     delegation::put(
         &mut batch,
@@ -336,11 +339,11 @@ async fn encrypts_plaintext_rows_and_follows_a_rotation() {
         for credential in &credentials {
             fixture.verify_from(credential, 1).await.unwrap();
         }
-        while reencrypt::step(&fixture.om, &scan).await.unwrap() == Step::Again {}
+        while reencrypt::step(&fixture.om.access, &scan).await.unwrap() == Step::Again {}
         assert!(!fixture.any_row_contains(b"old-secret"));
         assert!(users.iter().all(|user| key_id(&secret::get(&*store, user).unwrap().unwrap().encrypted) == Some(key)));
         assert_eq!(key_id(&delegation::get(&*store, &identifier).unwrap().unwrap().encrypted), Some(key));
-        fixture.om.keys.update(Purpose::StoredSecret, 1, vec![Key::new(1, [1; 32])]).unwrap();
+        fixture.om.access.key_ring.update(Purpose::StoredSecret, 1, vec![Key::new(1, [1; 32])]).unwrap();
     }
     let renewal = Op::RenewToken(om::RenewToken { identifier, password: "old-secret".into() });
     let Ok(Reply::DelegationToken(renewed)) = fixture.call(renewal).await else { panic!() };

@@ -3,27 +3,26 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::env::Env;
 use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response};
 use ozone_rpc::session::IncomingCall;
 
-use super::{Context, Om, reply};
+use super::{AccessService, Context, reply};
 use crate::config::Config;
 use crate::core::command::Policies;
 use crate::log::Log;
 use crate::prepare::authorize::Rule;
 use crate::prepare::identity::{CredentialKind, Identity, PeerKind};
 use crate::prepare::operations::{self, Action, Kind, Resource};
-use crate::prepare::os_groups::{self, OsGroups};
+use crate::prepare::os_groups;
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 use crate::prepare::principal::{Principal, PrincipalCache};
 use crate::prepare::tenancy::{Tenancy, TenancyResolver};
 
 /// Audits a change whose call is dropped, at its deadline or with its session. The log may still commit the command.
 pub(super) struct AuditGuard<'a, L: Log> {
-    pub om: &'a Om<L>,
+    pub service: &'a AccessService<L>,
     pub identity: &'a Identity,
     pub action: Action,
     /// For `Authorize`: the action that it checks. A refusal is audited as that action's, which will not be sent.
@@ -37,7 +36,7 @@ impl<L: Log> AuditGuard<'_, L> {
     pub fn finish(mut self, outcome: Outcome<'_>) {
         self.is_finished = true;
         let refused = self.wrapped.filter(|_| matches!(outcome, Outcome::Failure(_)));
-        self.om.audit(self.identity, refused.unwrap_or(self.action), self.resource, outcome);
+        self.service.audit(self.identity, refused.unwrap_or(self.action), self.resource, outcome);
     }
 }
 
@@ -46,24 +45,22 @@ impl<L: Log> Drop for AuditGuard<'_, L> {
         if !self.is_finished && self.action.changes() {
             let text = "the call timed out or its session ended; the change may have been applied";
             let error = Error::new(ErrorCode::DeadlineExceeded, text);
-            self.om.audit(self.identity, self.action, self.resource, Outcome::Failure(&error));
+            self.service.audit(self.identity, self.action, self.resource, Outcome::Failure(&error));
         }
     }
 }
 
 /// The cached inputs of authorization.
 pub(super) struct Caches {
-    pub os_groups: OsGroups,
     pub principals: PrincipalCache,
     pub tenancies: TenancyResolver,
     pub buckets: Arc<BucketRulesCache>,
 }
 
 impl Caches {
-    pub fn new(env: &Env, config: &Config) -> Self {
-        let os_groups = OsGroups::new(env.clock.clone(), os_groups::from_system);
+    pub fn new(config: &Config) -> Self {
         let tenancies = TenancyResolver::new(Arc::new(config.groups.clone()));
-        Self { os_groups, principals: PrincipalCache::default(), tenancies, buckets: Arc::default() }
+        Self { principals: PrincipalCache::default(), tenancies, buckets: Arc::default() }
     }
 }
 
@@ -82,7 +79,7 @@ impl Drop for Invalidation<'_> {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> AccessService<L> {
     /// Returns the context of a call that has passed `authorize`.
     pub(super) async fn context<'a>(
         &self,
@@ -128,14 +125,14 @@ impl<L: Log> Om<L> {
             return Ok(context);
         }
         let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
-        principal.require_admitted(|| self.now_ms())?;
+        principal.require_admitted(|| self.shared.now_ms())?;
         // A session policy cancels a superuser's privileges, as it does an admin's.
-        let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
+        let superuser = self.shared.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
         // The operations with this rule change volumes, and a tenant's user has no second name there.
         let required = if action.rule() == Rule::Unrestricted { &[][..] } else { &context.required_access };
-        let view = || Box::new(self.log.view());
+        let view = || Box::new(self.shared.log.view());
         let caller = (&principal, identity.is_admin_user);
-        let tenancy = self.authorizer.tenancies.resolve(view, caller, required, self.env.clock.boot())?;
+        let tenancy = self.authorizer.tenancies.resolve(view, caller, required, self.shared.env.clock.boot())?;
         let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
         // An S3 gateway knows only the policies of the user who signed, even if a link leads into that user's tenant.
         let has_other_policies = member.is_some() && tenancy.as_ref().is_some_and(|it| it.is_behind_link);
@@ -151,7 +148,7 @@ impl<L: Log> Om<L> {
 
     /// Returns whether ACLs, and S3's default deny, apply to a call.
     pub(super) fn enforces_acls(&self, identity: &Identity) -> bool {
-        self.config.enforces_acls() || identity.always_checks_acls()
+        self.shared.config.enforces_acls() || identity.always_checks_acls()
     }
 
     /// Returns the inputs for evaluating policies, for a call that must do so for each of many buckets.
@@ -171,25 +168,25 @@ impl<L: Log> Om<L> {
             is_delegated: identity.is_delegated(),
             address: identity.origin.address,
             is_encrypted: identity.is_encrypted,
-            now_ms: self.env.clock.now_ms(),
+            now_ms: self.shared.env.clock.now_ms(),
         }
     }
 
     pub(super) async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {
         let load = async {
             let groups = self.external_groups(user, asserted_groups).await?;
-            self.log.read_barrier().await?;
-            Principal::read(&self.log.view(), user, groups).map_err(|error| crate::error::store(&error))
+            self.shared.log.read_barrier().await?;
+            Principal::read(&self.shared.log.view(), user, groups).map_err(|error| crate::error::store(&error))
         };
-        self.authorizer.principals.get((user, asserted_groups), self.env.clock.boot(), load).await
+        self.authorizer.principals.get((user, asserted_groups), self.shared.env.clock.boot(), load).await
     }
 
     /// Returns the groups of a user that the OM does not store: those that an identity provider asserted, those in
     /// `om.groups`, and those of the operating system.
     pub(super) async fn external_groups(&self, user: &str, asserted: &[String]) -> Result<Vec<String>, Error> {
-        let mut groups = [asserted.to_vec(), self.config.groups_of(user)].concat();
-        if self.config.os_groups && os_groups::may_have_account(user) {
-            groups.extend(self.authorizer.os_groups.get(user).await?);
+        let mut groups = [asserted.to_vec(), self.shared.config.groups_of(user)].concat();
+        if self.shared.config.os_groups && os_groups::may_have_account(user) {
+            groups.extend(self.shared.os_groups.get(user).await?);
         }
         Ok(groups)
     }
@@ -209,13 +206,13 @@ impl<L: Log> Om<L> {
         let user = request.user;
         crate::prepare::convert::name(&user, "a user")?;
         let groups = self.principal(&user, &[]).await?.groups.clone();
-        let admin = self.config.is_admin(&user);
+        let admin = self.shared.config.is_admin(&user);
         Ok(reply(om_response::Op::Caller(om::CallerInfo { user, groups, admin, ..Default::default() })))
     }
 
     /// Writes the audit record of a change or a denial, and of a user's read if `om.audit_reads` is set.
     fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
-        if !(action.changes() || outcome.is_denial() || self.config.audit_reads && action.rule().is_for_user()) {
+        if !(action.changes() || outcome.is_denial() || self.shared.config.audit_reads && action.rule().is_for_user()) {
             return;
         }
         let Identity { user, real_user, origin, protocol, .. } = identity;

@@ -202,7 +202,7 @@ async fn every_operation_admits_exactly_its_callers() {
             }
         }
     }
-    assert_eq!(fixture.om.log.state().applied, 0, "a refused call reached the log");
+    assert_eq!(fixture.om.shared.log.state().applied, 0, "a refused call reached the log");
 }
 
 #[tokio::test]

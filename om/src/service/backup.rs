@@ -5,7 +5,7 @@ use ozone_common::Error;
 use ozone_proto::consensus::v1::{CheckpointCommand, checkpoint_command};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{AdminService, Context, reply};
 use crate::core::command::{Command, PinChange};
 use crate::log::Log;
 use crate::tables::hold;
@@ -23,28 +23,28 @@ fn backup_id(id: String) -> Result<String, Error> {
     Ok(id)
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> AdminService<L> {
     pub(super) async fn pin_blocks(&self, context: &Context<'_>, request: om::PinBlocks) -> Result<Bytes, Error> {
         if request.ttl_ms == 0 {
             return Err(Error::invalid("the duration of a pin must be greater than 0"));
         }
         let change = PinChange::Pin { backup: backup_id(request.backup)?, ttl_ms: request.ttl_ms };
-        self.propose_change(context, Command::ChangePins(change)).await
+        self.shared.propose_change(context, Command::ChangePins(change)).await
     }
 
     pub(super) async fn narrow_pin(&self, context: &Context<'_>, request: om::NarrowPin) -> Result<Bytes, Error> {
         let change = PinChange::Narrow { backup: backup_id(request.backup)? };
-        self.propose_change(context, Command::ChangePins(change)).await
+        self.shared.propose_change(context, Command::ChangePins(change)).await
     }
 
     pub(super) async fn unpin_blocks(&self, context: &Context<'_>, request: om::UnpinBlocks) -> Result<Bytes, Error> {
         let change = PinChange::Unpin { backup: backup_id(request.backup)? };
-        self.propose_change(context, Command::ChangePins(change)).await
+        self.shared.propose_change(context, Command::ChangePins(change)).await
     }
 
     pub(super) async fn list_delete_holds(&self) -> Result<Bytes, Error> {
-        let rows = self.read_blocking(|view| Ok(hold::all(view)?)).await?;
-        let time = self.time();
+        let rows = self.shared.read_blocking(|view| Ok(hold::all(view)?)).await?;
+        let time = self.shared.time();
         let holds = rows.into_iter().filter(|(_, row)| !row.is_expired(time.expiry_ms));
         let holds =
             holds.map(|(name, row)| om::DeleteHold { name, created_ms: row.created_ms, expires_ms: row.expires_ms });
@@ -55,8 +55,8 @@ impl<L: Log> Om<L> {
     pub(super) async fn checkpoint(&self, request: CheckpointCommand) -> Result<Bytes, Error> {
         if matches!(request.command, Some(checkpoint_command::Command::Create(_))) {
             // Backups of an OM that is behind would in time displace those of the newer state.
-            self.admit_change().await?;
+            self.shared.admit_change().await?;
         }
-        Ok(reply(Op::Checkpoint(self.log.checkpoint(request).await?)))
+        Ok(reply(Op::Checkpoint(self.shared.log.checkpoint(request).await?)))
     }
 }

@@ -29,10 +29,10 @@ fn pin(backup: &str, ttl_ms: u64) -> Op {
 /// Runs the background work after `ms`, and again when the blocks that it queues are due. Returns the number of blocks
 /// that the SCM has received so far.
 async fn freed_after(fixture: &ServiceFixture, ms: u64) -> u32 {
-    for ms in [ms, fixture.om.config.read_token_ttl.as_millis()] {
+    for ms in [ms, fixture.om.shared.config.read_token_ttl.as_millis()] {
         fixture.clock.advance(ms);
-        while key_purge::step(&fixture.om).await.unwrap() == Step::Again {}
-        while reclaim::step(&fixture.om, 1).await.unwrap() == Step::Again {}
+        while key_purge::step(&fixture.om.blocks).await.unwrap() == Step::Again {}
+        while reclaim::step(&fixture.om.shared, 1).await.unwrap() == Step::Again {}
     }
     let deletes = fixture.scm.deletes.lock();
     deletes.iter().flat_map(|batch| &batch.containers).flat_map(|blocks| &blocks.ranges).map(|range| range.count).sum()
@@ -79,9 +79,9 @@ async fn pins_hold_the_blocks_of_their_backups_until_they_expire_or_are_removed(
 async fn pins_need_the_new_layout_and_end_only_by_the_confirmed_time() {
     let fixture = setup(1000, |_| {});
     as_admin(&fixture, pin("first", HOUR_MS)).await.unwrap();
-    let (store, end_ms) = (fixture.om.log.store(), fixture.om.now_ms() + HOUR_MS);
+    let (store, end_ms) = (fixture.om.shared.log.store(), fixture.om.shared.now_ms() + HOUR_MS);
     let execute = |change, layout, expiry_ms| {
-        let mut core = Core::new(fixture.om.config.settings());
+        let mut core = Core::new(fixture.om.shared.config.settings());
         core.set_expiry_time(expiry_ms);
         let stamp = Stamp { now_ms: end_ms + 1000 * HOUR_MS, term: 1, sequence: 100, layout };
         core.execute(&*store, stamp, Command::ChangePins(change).into()).unwrap()
@@ -100,7 +100,7 @@ async fn pins_are_validated_and_limited() {
     }
     let mut rows = Batch::new();
     (1..HOLDS_MAX).for_each(|n| hold::put(&mut rows, &n.to_string(), &HoldRow::default()));
-    fixture.om.log.store().write(&rows).unwrap();
+    fixture.om.shared.log.store().write(&rows).unwrap();
     as_admin(&fixture, pin(&"a".repeat(64), 1)).await.unwrap();
     assert_eq!(as_admin(&fixture, pin("b", 1)).await.unwrap_err().code, ErrorCode::LimitExceeded);
 }

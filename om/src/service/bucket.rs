@@ -11,7 +11,7 @@ use ozone_proto::inode::DIRECTORY_MODE;
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::setting::initial_setting;
-use super::{Context, Om, reply};
+use super::{BucketService, Context, reply};
 use crate::core::command::{Address, BucketChange, Command, CreateBucket, InlinePolicy, Layout, Quota, VolumeChange};
 use crate::core::queries::{list, read};
 use crate::log::Log;
@@ -36,16 +36,16 @@ fn check_tmp_name(address: &Address, user: &str) -> Result<(), Error> {
     Err(Error::new(ErrorCode::PermissionDenied, text))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> BucketService<L> {
     /// Returns whether `address` is the filesystem gateway's root.
     fn is_root(&self, address: &Address) -> bool {
-        self.config.filesystem_root.trim_matches('/').split_once('/')
+        self.shared.config.filesystem_root.trim_matches('/').split_once('/')
             == Some((address.volume.as_str(), address.bucket.as_str()))
     }
 
     /// Returns whether `volume` contains the filesystem gateway's root, which the volume's owner would control.
     fn is_root_volume(&self, volume: &VolumeName) -> bool {
-        self.config.filesystem_root.trim_matches('/').split('/').next() == Some(volume.as_str())
+        self.shared.config.filesystem_root.trim_matches('/').split('/').next() == Some(volume.as_str())
     }
 
     /// Returns the owner of a new bucket, and the mode of its root directory if it is the filesystem's root. A gateway
@@ -61,11 +61,11 @@ impl<L: Log> Om<L> {
         match root_mode {
             Some(mode) if mode > 0o1777 => Err(Error::invalid(format!("mode {mode:o} exceeds the maximum of 1777"))),
             Some(mode) if identity.authenticated && identity.role == PeerRole::Gateway => {
-                Ok((self.config.with_admins(|admins| admins.first().cloned().unwrap_or_default()), Some(mode)))
+                Ok((self.shared.config.with_admins(|admins| admins.first().cloned().unwrap_or_default()), Some(mode)))
             }
             Some(_) => Err(Error::new(ErrorCode::PermissionDenied, "only gateways may create a filesystem's root")),
             None if !self.is_root(address) => Ok((context.owner(owner)?, None)),
-            None if identity.admin => Ok((context.owner(owner)?, Some(self.config.filesystem_root_mode))),
+            None if identity.admin => Ok((context.owner(owner)?, Some(self.shared.config.filesystem_root_mode))),
             None => Err(reserved(&format!("bucket `{address}`"))),
         }
     }
@@ -77,8 +77,8 @@ impl<L: Log> Om<L> {
         let Some(user) = context.requesting_user().filter(|_| !caller.is(owner) && !caller.admin) else {
             return Ok(());
         };
-        self.log.read_barrier().await?;
-        let volume = tables::volume::get(&self.log.view(), address.volume.as_str());
+        self.shared.log.read_barrier().await?;
+        let volume = tables::volume::get(&self.shared.log.view(), address.volume.as_str());
         if volume.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user) {
             return Ok(());
         }
@@ -90,8 +90,8 @@ impl<L: Log> Om<L> {
     /// user's identity policies, and a link that replaces a bucket would get the decisions that gateways have cached.
     async fn check_link_source(&self, context: &Context<'_>, source: &Address) -> Result<(), Error> {
         let Some(user) = context.requesting_user().filter(|_| !context.identity.admin) else { return Ok(()) };
-        self.log.read_barrier().await?;
-        let row = tables::bucket::get(&self.log.view(), source.volume.as_str(), source.bucket.as_str());
+        self.shared.log.read_barrier().await?;
+        let row = tables::bucket::get(&self.shared.log.view(), source.volume.as_str(), source.bucket.as_str());
         let caller = context.caller();
         let is_own = |owner: &str| owner == user || caller.is_member_of(source.volume.as_str()) && caller.is(owner);
         if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| is_own(&row.owner) && row.link.is_none())
@@ -109,19 +109,21 @@ impl<L: Log> Om<L> {
         }
         let quota = Quota { bytes: request.quota_bytes, names: request.quota_buckets };
         let owner = context.owner(request.owner)?;
-        self.propose_change(context, Command::CreateVolume { volume, owner, quota, tenant: request.tenant }).await
+        self.shared
+            .propose_change(context, Command::CreateVolume { volume, owner, quota, tenant: request.tenant })
+            .await
     }
 
     pub(super) async fn info_volume(&self, request: om::InfoVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
         // For a volume without a quota, the usage is summed over all of its buckets.
-        let info = self.read_blocking(move |view| read::info_volume(view, volume.as_str())).await?;
+        let info = self.shared.read_blocking(move |view| read::info_volume(view, volume.as_str())).await?;
         Ok(reply(Op::Volume(info)))
     }
 
     pub(super) async fn list_volumes(&self, context: &Context<'_>, request: om::ListVolumes) -> Result<Bytes, Error> {
-        let rights = self.caller_rights(context).await?;
-        let page = self.read_blocking(move |view| {
+        let rights = self.access.caller_rights(context).await?;
+        let page = self.shared.read_blocking(move |view| {
             list::volumes(view, &request, &|name, owner| {
                 rights.may_see(view, owner, &om_request::Op::InfoVolume(om::InfoVolume { volume: name.to_owned() }))
             })
@@ -138,13 +140,13 @@ impl<L: Log> Om<L> {
             tenant: request.tenant,
         };
         let name = volume.as_str().to_owned();
-        self.propose_change(context, Command::UpdateVolume { volume, caller: context.caller(), change }).await?;
+        self.shared.propose_change(context, Command::UpdateVolume { volume, caller: context.caller(), change }).await?;
         self.info_volume(om::InfoVolume { volume: name }).await
     }
 
     pub(super) async fn delete_volume(&self, context: &Context<'_>, request: om::DeleteVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
-        self.propose_change(context, Command::DeleteVolume { volume }).await
+        self.shared.propose_change(context, Command::DeleteVolume { volume }).await
     }
 
     pub(super) async fn create_bucket(&self, context: &Context<'_>, request: om::CreateBucket) -> Result<Bytes, Error> {
@@ -164,8 +166,8 @@ impl<L: Log> Om<L> {
         let may_create_volume = address.volume.as_str() == S3_VOLUME
             || context.identity.admin
             || request.root_mode.is_some()
-            || !self.enforces_acls(context.identity) && !self.is_root_volume(&address.volume);
-        if !context.identity.admin && request.root_mode.is_none() && self.enforces_acls(context.identity) {
+            || !self.access.enforces_acls(context.identity) && !self.is_root_volume(&address.volume);
+        if !context.identity.admin && request.root_mode.is_none() && self.access.enforces_acls(context.identity) {
             check_tmp_name(&address, &context.identity.user)?;
         }
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
@@ -175,12 +177,13 @@ impl<L: Log> Om<L> {
             self.check_link_source(context, source).await?;
         }
         let root_mode = root_mode.filter(|_| request.layout == Layout::FileSystemOptimized.name());
-        let settings = request.settings.into_iter().map(|setting| initial_setting(&self.config, &address, setting));
+        let settings =
+            request.settings.into_iter().map(|setting| initial_setting(&self.shared.config, &address, setting));
         let settings = settings.collect::<Result<_, _>>()?;
         let create = CreateBucket {
             address,
             owner,
-            replication: self.bucket_replication(&request.replication).await?,
+            replication: self.blocks.bucket_replication(&request.replication).await?,
             memory_durability,
             inline,
             layout: match &*request.layout {
@@ -195,18 +198,23 @@ impl<L: Log> Om<L> {
             quota: Quota { bytes: request.quota_bytes, names: request.quota_names },
             lock: request.lock.map(convert::bucket_lock).transpose()?,
             create_volume: request.create_volume && may_create_volume,
-            members: self.member_count(),
+            members: self.shared.member_count(),
             settings,
             tags: convert::tags(request.tags, BUCKET_TAGS_MAX)?,
             root_mode,
         };
-        self.inline_limit.apply_to_reply(self.propose_change(context, Command::CreateBucket(create)).await?)
+        self.inline_limit.apply_to_reply(self.shared.propose_change(context, Command::CreateBucket(create)).await?)
     }
 
     pub(super) async fn info_bucket(&self, request: om::InfoBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
-        self.log.read_barrier().await?;
-        let mut info = read::info_bucket(&self.log.view(), &address, self.inline_max_setting(), self.member_count())?;
+        self.shared.log.read_barrier().await?;
+        let mut info = read::info_bucket(
+            &self.shared.log.view(),
+            &address,
+            self.shared.inline_max_setting(),
+            self.shared.member_count(),
+        )?;
         self.inline_limit.apply(&mut info);
         Ok(reply(Op::Bucket(info)))
     }
@@ -216,15 +224,15 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         mut request: om::ListBuckets,
     ) -> Result<Bytes, Error> {
-        let inline_max = self.inline_max_setting();
-        let members = self.member_count();
+        let inline_max = self.shared.inline_max_setting();
+        let members = self.shared.member_count();
         VolumeName::new(request.volume.clone())?;
         // In S3, the permission `ListAllMyBuckets` alone decides which buckets are listed.
         let is_s3 = context.identity.has_passed_policies();
-        let rights = if is_s3 { None } else { Some(self.caller_rights(context).await?) };
+        let rights = if is_s3 { None } else { Some(self.access.caller_rights(context).await?) };
         let caller = context.caller();
         let wanted = std::mem::take(&mut request.owner);
-        let page = self.read_blocking(move |view| {
+        let page = self.shared.read_blocking(move |view| {
             list::buckets(view, &request, inline_max, members, &|name, owner| {
                 if !(wanted.is_empty() || owner == wanted || caller.is(&wanted) && caller.is(owner)) {
                     return Ok(false);
@@ -255,7 +263,7 @@ impl<L: Log> Om<L> {
         if let Some(owner) = &change.owner {
             self.check_new_owner(context, &address, owner).await?;
         }
-        self.propose_change(context, Command::UpdateBucket { address, caller: context.caller(), change }).await
+        self.shared.propose_change(context, Command::UpdateBucket { address, caller: context.caller(), change }).await
     }
 
     pub(super) async fn set_bucket_replication(
@@ -265,14 +273,14 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let command = Command::SetBucketReplication {
             address: convert::address(request.address)?,
-            replication: self.bucket_replication(&request.replication).await?,
-            members: self.member_count(),
+            replication: self.blocks.bucket_replication(&request.replication).await?,
+            members: self.shared.member_count(),
         };
-        self.inline_limit.apply_to_reply(self.propose_change(context, command).await?)
+        self.inline_limit.apply_to_reply(self.shared.propose_change(context, command).await?)
     }
 
     pub(super) async fn delete_bucket(&self, context: &Context<'_>, request: om::DeleteBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
-        self.propose_change(context, Command::DeleteBucket { address }).await
+        self.shared.propose_change(context, Command::DeleteBucket { address }).await
     }
 }

@@ -12,7 +12,7 @@ use ozone_s3_copy::Remote;
 use prost::Message;
 
 use super::site_probe::with_timeout;
-use super::{Context, Om};
+use super::{Context, SiteService};
 use crate::core::cluster_pair::definition::{self, Kind, Listing};
 use crate::core::cluster_pair::{self, ClusterCommand, Received, Sender, follow, roles};
 use crate::core::command::Command;
@@ -43,7 +43,7 @@ fn add_unshared(report: &mut om::ClusterReport, names: Vec<om::Unshared>) {
 
 /// One pass over all names.
 struct Pass<'a, L> {
-    om: &'a Om<L>,
+    service: &'a SiteService<L>,
     remote: Arc<Remote>,
     epoch: u64,
     /// The names that do not follow, each with the reason.
@@ -52,8 +52,11 @@ struct Pass<'a, L> {
 
 impl<L: Log> Pass<'_, L> {
     async fn call(&self, step: om::ClusterStep) -> Result<om::ClusterReply, Error> {
-        let step =
-            Some(Step::Cluster(om::ClusterStep { cluster: self.om.cluster.to_string(), epoch: self.epoch, ..step }));
+        let step = Some(Step::Cluster(om::ClusterStep {
+            cluster: self.service.shared.cluster.to_string(),
+            epoch: self.epoch,
+            ..step
+        }));
         let request = om::ApplyMirror { bucket: Some(Default::default()), step, ..Default::default() };
         let reply = with_timeout(self.remote.mirror(&request)).await?.cluster;
         Ok(*reply.ok_or_else(|| Error::new(ErrorCode::NotSupported, "the other cluster needs O3 0.3"))?)
@@ -79,7 +82,7 @@ impl<L: Log> Pass<'_, L> {
 
     /// Reads a definition with its secret. Fails if it cannot be sent, or has changed since it had `hash`.
     async fn read(&self, name: String, hash: u64) -> Result<om::Definition, Error> {
-        let read = self.om.read_blocking(move |view| {
+        let read = self.service.shared.read_blocking(move |view| {
             let key = name.strip_prefix(&Kind::Key.name("")).map(|key| secret::get(view, key)).transpose()?;
             Ok((definition::with_needs(view, name)?, key.flatten()))
         });
@@ -92,7 +95,7 @@ impl<L: Log> Pass<'_, L> {
             if !self.remote.endpoint().starts_with("https:") {
                 return Err(Error::invalid("a secret is sent only to an https endpoint"));
             }
-            found.secret = self.om.secrets.reveal_text(row.secret_key, &row.encrypted)?;
+            found.secret = self.service.access.secrets.reveal_text(row.secret_key, &row.encrypted)?;
         }
         Ok(found)
     }
@@ -134,13 +137,13 @@ impl<L: Log> Pass<'_, L> {
     /// Revokes the replica's keys that would otherwise work only because a change has not followed.
     async fn withdraw_keys(&mut self) -> Result<(), Error> {
         let unshared: Vec<_> = self.unshared.keys().cloned().collect();
-        let keys = self.om.read_blocking(move |view| follow::outdated_keys(view, &unshared)).await?;
+        let keys = self.service.shared.read_blocking(move |view| follow::outdated_keys(view, &unshared)).await?;
         self.send(keys, &BTreeMap::new()).await.map(drop)
     }
 
     /// Records the names on which both clusters now agree, which are all but the refused and the `unsent` ones.
     async fn confirm(&mut self, hashes: BTreeMap<String, u64>, unsent: BTreeSet<String>) -> Result<(), Error> {
-        let read = self.om.read_blocking(move |view| {
+        let read = self.service.shared.read_blocking(move |view| {
             let mut news = hashes;
             for (name, row) in follow::agreed(view, "", None)? {
                 match news.get(&name) {
@@ -155,9 +158,9 @@ impl<L: Log> Pass<'_, L> {
         });
         let mut news = read.await?;
         news.retain(|name, _| !self.unshared.contains_key(name) && !unsent.contains(name));
-        let om = self.om;
+        let service = self.service;
         let confirm = |(name, hash): (String, u64)| async move {
-            let outcome = om
+            let outcome = service
                 .propose_cluster(ClusterCommand::Confirm(om::DefinitionHash { name: name.clone(), hash, bucket: None }))
                 .await;
             outcome.err().map(|error| (name, error.message))
@@ -168,29 +171,33 @@ impl<L: Log> Pass<'_, L> {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     async fn propose_cluster(&self, command: ClusterCommand) -> Result<(), Error> {
-        self.admit_change().await?;
-        self.log.propose_internal(Command::Cluster(command)).await.map(drop)
+        self.shared.admit_change().await?;
+        self.shared.log.propose_internal(Command::Cluster(command)).await.map(drop)
     }
 
     /// Returns the users that each site has for itself. A key of the other site's admin would make her one here.
     fn own_users(&self) -> Vec<String> {
-        self.config.with_admins(|admins| admins.iter().cloned().chain([PAIR_USER.to_owned()]).collect())
+        self.shared.config.with_admins(|admins| admins.iter().cloned().chain([PAIR_USER.to_owned()]).collect())
     }
 
     /// Checks the other cluster, and runs a pass if one is due.
     pub(crate) async fn share_definitions(&self) -> Result<(), Error> {
-        let read = self.read_blocking(|view| {
+        let read = self.shared.read_blocking(|view| {
             let pair = cluster_pair::require(view)?;
             Ok((remotes::get(view, &pair.remote)?, pair))
         });
         let (remote, pair) = read.await?;
-        let mut pass =
-            Pass { om: self, remote: self.remote_client(remote)?, epoch: pair.role.epoch, unshared: BTreeMap::new() };
+        let mut pass = Pass {
+            service: self,
+            remote: self.remote_client(remote)?,
+            epoch: pair.role.epoch,
+            unshared: BTreeMap::new(),
+        };
         let found = pass.call(om::ClusterStep::default()).await?;
         let peer_epoch = found.role.unwrap_or_default().epoch;
-        let now_ms = self.now_ms();
+        let now_ms = self.shared.now_ms();
         if peer_epoch > pair.role.epoch {
             return self.propose_cluster(ClusterCommand::NoteEpoch(peer_epoch)).await;
         }
@@ -200,7 +207,7 @@ impl<L: Log> Om<L> {
         }
         let own_users = self.own_users();
         let partner = found.cluster.clone();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let pair = cluster_pair::require(view)?;
             if !found.accepts_any && !has_history(view, found.mark)? {
                 let text = "this cluster was restored, and the other may have newer users and revocations; promote \
@@ -255,12 +262,12 @@ impl<L: Log> Om<L> {
         }
         let secret = std::mem::take(&mut definition.secret);
         let encrypted_secret = match definition.value {
-            Some(Value::Key(_)) => self.secrets.encrypt(super::secret::check_secret(secret)?.as_bytes())?,
+            Some(Value::Key(_)) => self.access.secrets.encrypt(super::secret::check_secret(secret)?.as_bytes())?,
             _ => Bytes::new(),
         };
         // It takes one command each to set an earlier bucket aside, to create the new one and to define it.
         let commands = if matches!(definition.value, Some(Value::Bucket(_))) { 3 } else { 1 };
-        let placement = (self.bucket_replication("").await?, self.member_count());
+        let placement = (self.blocks.bucket_replication("").await?, self.shared.member_count());
         let received = Box::new(Received { definition, encrypted_secret, placement, is_admins });
         for _ in 0..commands {
             self.propose_cluster(ClusterCommand::Follow(sender.clone(), received.clone())).await?;
@@ -271,8 +278,8 @@ impl<L: Log> Om<L> {
     /// Returns a shared bucket for each KMS key that this cluster lacks. It would take no writes after a failover.
     async fn find_missing_kms_keys(&self) -> Result<Vec<om::Unshared>, Error> {
         let mut missing = Vec::new();
-        for (key, site) in self.read_blocking(|view| cluster_pair::bucket::kms_keys(view)).await? {
-            if let Err(error) = self.check_kms_key(&site.bucket.owner, &key).await {
+        for (key, site) in self.shared.read_blocking(|view| cluster_pair::bucket::kms_keys(view)).await? {
+            if let Err(error) = self.encryption.check_kms_key(&site.bucket.owner, &key).await {
                 let reason = format!("the replica cannot apply its default encryption: {}", error.message);
                 missing.push(om::Unshared { name: Kind::Bucket.name(&site.address.to_wire().path()), reason });
             }
@@ -291,13 +298,13 @@ impl<L: Log> Om<L> {
             return Err(Error::new(ErrorCode::PermissionDenied, "only the key of `ozone site pair` may send this"));
         }
         let Some(Step::Cluster(om::ClusterStep { cluster, epoch, page, definitions, report })) = step else {
-            return self.read_blocking(|view| cluster_pair::require(view).map(|_| None)).await;
+            return self.shared.read_blocking(|view| cluster_pair::require(view).map(|_| None)).await;
         };
-        let own = self.cluster.to_string();
+        let own = self.shared.cluster.to_string();
         let sender = Sender { cluster, epoch };
         let from = sender.clone();
         let has_changes = page.is_some() || !definitions.is_empty();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let reply = roles::describe(view, own, &from)?;
             if has_changes {
                 roles::admit(view, &from)?;
@@ -314,28 +321,30 @@ impl<L: Log> Om<L> {
         }
         if let Some(mut report) = report {
             let own_users = self.own_users();
-            let read = self.read_blocking(move |view| follow::unsent(view, &cluster_pair::require(view)?, &own_users));
+            let read =
+                self.shared.read_blocking(move |view| follow::unsent(view, &cluster_pair::require(view)?, &own_users));
             report.unsent = read.await?;
             report.unsent_count = report.unsent.len() as u64;
             report.unsent.truncate(UNSHARED_MAX);
             reply.refused = self.find_missing_kms_keys().await?;
             add_unshared(&mut report, reply.refused.clone());
             self.propose_cluster(ClusterCommand::Receive(sender, Box::new(report))).await?;
-            reply.own_mark = self.read_blocking(|view| Ok(TIMELINE.head(view)?)).await?.into();
+            reply.own_mark = self.shared.read_blocking(|view| Ok(TIMELINE.head(view)?)).await?.into();
         }
         Ok(Some(Box::new(reply)))
     }
 
     /// Returns the status of the pair of clusters, if there is one. It lists its keys only for the first page.
     pub(super) async fn cluster_status(&self, lists_keys: bool) -> Result<Option<om::BucketSite>, Error> {
-        let status = self.read_blocking(|view| Ok(ClusterRow::get(view)?)).await?.map(|row| self.describe_cluster(row));
+        let status =
+            self.shared.read_blocking(|view| Ok(ClusterRow::get(view)?)).await?.map(|row| self.describe_cluster(row));
         Ok(status.map(|status| if lists_keys { status } else { om::BucketSite { keys: Vec::new(), ..status } }))
     }
 
     /// Describes the pair, with what only the leader knows.
     pub(crate) fn describe_cluster(&self, row: ClusterRow) -> om::BucketSite {
         let role = row.role;
-        let mut status = roles::status(row, self.now_ms());
+        let mut status = roles::status(row, self.shared.now_ms());
         match &self.sites().last_pass {
             _ if !role.sends() => {}
             // After a restart, either cluster may have been restored. Only a check can tell.

@@ -6,13 +6,13 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::authentication::denial_as;
 use super::secret::check_name;
-use super::{Context, Om};
+use super::{Context, UserService};
 use crate::core::command::{Command, TokenChange};
 use crate::core::identity::delegation;
 use crate::log::Log;
 use crate::prepare::identity::PeerKind;
 
-impl<L: Log> Om<L> {
+impl<L: Log> UserService<L> {
     pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
         check_name(context.identity.user.clone(), "owner")?;
         let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
@@ -24,8 +24,8 @@ impl<L: Log> Om<L> {
             return Err(Error::new(ErrorCode::PermissionDenied, text));
         }
         let mut password = vec![0; 32];
-        self.env.rng.fill(&mut password);
-        let password = self.secrets.protect(Bytes::from(password))?;
+        self.shared.env.rng.fill(&mut password);
+        let password = self.access.secrets.protect(Bytes::from(password))?;
         let real_user = context.identity.real_user.clone();
         self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, real_user, password, is_login }))
             .await
@@ -36,7 +36,7 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn cancel_token(&self, context: &Context<'_>, request: om::CancelToken) -> Result<Bytes, Error> {
-        self.propose_change(context, Command::Token(TokenChange::Cancel(request))).await
+        self.shared.propose_change(context, Command::Token(TokenChange::Cancel(request))).await
     }
 
     pub(super) async fn cancel_user_tokens(
@@ -44,17 +44,19 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::CancelUserTokens,
     ) -> Result<Bytes, Error> {
-        self.propose_change(context, Command::Token(TokenChange::CancelAll(check_name(request.user, "user")?))).await
+        self.shared
+            .propose_change(context, Command::Token(TokenChange::CancelAll(check_name(request.user, "user")?)))
+            .await
     }
 
     /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.
     pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
-        self.log.read_barrier().await?;
-        let view = self.log.view();
+        self.shared.log.read_barrier().await?;
+        let view = self.shared.log.view();
         let identifier = request.identifier;
-        let (token, row) = delegation::find(&view, &identifier, self.now_ms())?;
-        self.require_active(&token.owner).map_err(|error| denial_as(ErrorCode::InvalidToken, error))?;
-        let admin = self.config.is_admin(&token.owner);
+        let (token, row) = delegation::find(&view, &identifier, self.shared.now_ms())?;
+        self.access.require_active(&token.owner).map_err(|error| denial_as(ErrorCode::InvalidToken, error))?;
+        let admin = self.shared.config.is_admin(&token.owner);
         self.reveal(Op::DelegationToken(om::DelegationToken { admin, ..delegation::describe(identifier, row) }))
     }
 }

@@ -4,12 +4,10 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
-use super::prefetch::dry_run_stamp;
-use super::read_placement::run_blocking;
 use super::{Context, Om, reply};
-use crate::core::command::{Command, CommandRequest};
+use crate::core::command::Command;
+use crate::core::empty_response;
 use crate::core::queries::read::{self, KeySelector};
-use crate::core::{NamespaceView, check_commit, empty_response};
 use crate::log::Log;
 use crate::prepare::authorize::authorize;
 use crate::prepare::{convert, operations};
@@ -22,14 +20,14 @@ impl<L: Log> Om<L> {
         let (action, resource) = operations::classify(&op);
         authorize(outer.identity, action, &resource)?;
         operations::check_bounds(&op)?;
-        let context = &self.context(outer.call, outer.identity, action, &op).await?;
-        self.log.read_barrier().await?;
+        let context = &self.access.context(outer.call, outer.identity, action, &op).await?;
+        self.shared.log.read_barrier().await?;
         match op {
             Op::CommitKey(commit) => {
                 let om::CommitKey { bucket, bucket_id, key, length, meta, append, extends_inline, attributes, .. } =
                     commit;
                 // An inline value may use less quota than blocks would, and reaches no datanode.
-                let length = if length <= self.inline_max_setting().into() { 0 } else { length };
+                let length = if length <= self.shared.inline_max_setting().into() { 0 } else { length };
                 let meta = meta.map(|meta| om::ObjectMeta { encryption: None, ..meta });
                 let commit = om::CommitKey {
                     bucket,
@@ -42,15 +40,15 @@ impl<L: Log> Om<L> {
                     attributes,
                     ..Default::default()
                 };
-                self.check_commit(context, Command::CommitKey(self.key_commit(context, commit)?)).await?;
+                self.shared.check_commit(context, Command::CommitKey(self.keys.key_commit(context, commit)?)).await?;
             }
             Op::CommitPart(om::CommitPart { bucket, key, upload, part, length, .. }) => {
                 let commit = om::CommitPart { bucket, key, upload, part, length, ..Default::default() };
-                self.check_commit(context, self.part_commit(context, commit)?).await?;
+                self.shared.check_commit(context, self.keys.part_commit(context, commit)?).await?;
             }
             Op::SyncFile(om::SyncFile { bucket, lease, offset, length, epoch, .. }) => {
                 let sync = om::SyncFile { bucket, lease, offset, length, epoch, ..Default::default() };
-                let checked = self.check_commit(context, self.sync_command(context, sync)?).await;
+                let checked = self.shared.check_commit(context, self.files.sync_command(context, sync)?).await;
                 checked.map_err(|error| match error.code {
                     // The caller would take this for an OM that lacks the check.
                     ErrorCode::NotSupported => Error::new(ErrorCode::PermissionDenied, error.message),
@@ -61,21 +59,12 @@ impl<L: Log> Om<L> {
                 let address = convert::address(bucket)?;
                 let key = convert::key(key)?;
                 let selector = KeySelector { content, version: convert::version(&version)?, include_markers: false };
-                self.read_checked(context, move |view, _| read::find_key(view, &address, &key, selector).map(drop))
+                self.access
+                    .read_checked(context, move |view, _| read::find_key(view, &address, &key, selector).map(drop))
                     .await?;
             }
-            _ => self.read_checked(context, |_, _| Ok(())).await?,
+            _ => self.access.read_checked(context, |_, _| Ok(())).await?,
         }
         Ok(reply(empty_response()))
-    }
-
-    /// Executes a commit against the applied rows, and discards its effects.
-    pub(super) async fn check_commit(&self, context: &Context<'_>, command: Command) -> Result<(), Error> {
-        let request = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
-        let view = self.log.view();
-        let settings = self.config.settings();
-        let stamp = dry_run_stamp(self.now_ms());
-        let run = move || check_commit(&settings, &NamespaceView::uncached(&view), stamp, request);
-        Ok(run_blocking(run).await??)
     }
 }

@@ -26,9 +26,9 @@ async fn run(fixture: &ServiceFixture, user: &str, op: Op) -> Result<Reply, Erro
 }
 
 async fn authorize(fixture: &ServiceFixture, user: &str, op: Option<Wrapped>) -> Option<ErrorCode> {
-    let applied = fixture.om.log.state().applied;
+    let applied = fixture.om.shared.log.state().applied;
     let outcome = run(fixture, user, Op::Authorize(om::Authorize { op })).await;
-    assert_eq!(fixture.om.log.state().applied, applied, "`Authorize` reached the log");
+    assert_eq!(fixture.om.shared.log.state().applied, applied, "`Authorize` reached the log");
     outcome.err()
 }
 

@@ -5,7 +5,6 @@
 //! if it names another object's wrapped key. Keys are derived outside the core, so they never enter the log.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::checksum::crc32c;
@@ -18,7 +17,7 @@ use ozone_kms::{DEFAULT_KEY, Kms, KmsError};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
-use super::{Context, Om, decode_reply, reply};
+use super::{Context, EncryptionService, decode_reply, reply};
 use crate::core::command::Address;
 use crate::core::encryption::{self, SEGMENTS_MAX};
 use crate::core::files::file;
@@ -47,12 +46,7 @@ fn chooses_salts(context: &Context<'_>) -> bool {
     context.identity.authenticated && context.identity.role == PeerRole::Gateway
 }
 
-impl<L: Log> Om<L> {
-    /// Sets the source of the master keys of SSE-KMS.
-    pub fn with_kms(self, kms: Option<Arc<dyn Kms>>) -> Self {
-        Self { kms, ..self }
-    }
-
+impl<L: Log> EncryptionService<L> {
     fn kms(&self) -> Result<&dyn Kms, Error> {
         let text = "SSE-KMS is not available: the OM's settings lack `s3.kms`";
         self.kms.as_deref().ok_or_else(|| Error::new(ErrorCode::NotSupported, text))
@@ -61,7 +55,7 @@ impl<L: Log> Om<L> {
     async fn unwrap_data_key(&self, user: &str, encryption: &om::Encryption) -> Result<DataKey, Error> {
         let unsupported = |text: &str| Err(Error::new(ErrorCode::NotSupported, text));
         match encryption.kind {
-            SSE_S3 => cluster_key::unwrap(&self.keys, encryption),
+            SSE_S3 => cluster_key::unwrap(&self.access.key_ring, encryption),
             SSE_KMS => self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error),
             SSE_C => unsupported("the key is encrypted with SSE-C: it can be read only over S3, with its customer key"),
             _ => unsupported("the key has a kind of encryption that this OM does not know"),
@@ -74,7 +68,7 @@ impl<L: Log> Om<L> {
         let om::DefaultEncryption { algorithm, key, bucket_key, .. } =
             om::DefaultEncryption::decode(default).map_err(|_| invalid())?;
         match algorithm.as_str() {
-            "AES256" => cluster_key::generate(&self.keys, &*self.env.rng),
+            "AES256" => cluster_key::generate(&self.access.key_ring, &*self.shared.env.rng),
             "aws:kms" => {
                 let key = if key.is_empty() { DEFAULT_KEY.to_owned() } else { key };
                 let (data_key, wrapped) = self.kms()?.generate_key(user, &key).await.map_err(kms_error)?;
@@ -99,9 +93,9 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         address: &Address,
     ) -> Result<Option<om::Encryption>, Error> {
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         let default = {
-            let view = self.log.view();
+            let view = self.shared.log.view();
             match find_bucket(&view, address) {
                 // The command reports a missing bucket, after it has checked the caller's permissions.
                 Err(CoreError::Rejected(_)) => None,
@@ -110,7 +104,7 @@ impl<L: Log> Om<L> {
         };
         let Some(default) = default else { return Ok(None) };
         // Only a writer may use the KMS. The command refuses other users, unless an earlier attempt succeeded.
-        match self.read_checked(context, |_, _| Ok(())).await {
+        match self.access.read_checked(context, |_, _| Ok(())).await {
             Err(error) if error.code == ErrorCode::PermissionDenied => return Ok(None),
             checked => checked?,
         }
@@ -130,8 +124,9 @@ impl<L: Log> Om<L> {
         }
         let key = match (lease, encryption) {
             (0, None) => {
-                let read =
-                    self.read_blocking(move |view| encryption::bucket_default(view, &find_bucket(view, &address)?));
+                let read = self
+                    .shared
+                    .read_blocking(move |view| encryption::bucket_default(view, &find_bucket(view, &address)?));
                 match read.await? {
                     Some(default) => Some(self.generate_data_key(user, default).await?),
                     None => None,
@@ -141,18 +136,18 @@ impl<L: Log> Om<L> {
                 convert::check_encryption(&encryption)?;
                 Some((self.unwrap_data_key(user, &encryption).await?, encryption))
             }
-            _ => match self.read_blocking(move |view| file::encryption_of_lease(view, &address, lease)).await? {
+            _ => match self.shared.read_blocking(move |view| file::encryption_of_lease(view, &address, lease)).await? {
                 Some(encryption) => Some((self.unwrap_data_key(user, &encryption).await?, encryption)),
                 None => None,
             },
         };
         let Some((data_key, encryption)) = key else { return Ok(reply(Op::SegmentKeys(om::SegmentKeys::default()))) };
         let issue = |_| {
-            let salt = generate_salt(&*self.env.rng);
+            let salt = generate_salt(&*self.shared.env.rng);
             let key = FrameKey::derive(&data_key, &salt, &encryption.context);
             Ok(om::Segment {
                 length: 0,
-                receipt: cluster_key::receipt(&self.keys, &salt)?,
+                receipt: cluster_key::receipt(&self.access.key_ring, &salt)?,
                 salt,
                 key,
                 ..Default::default()
@@ -215,7 +210,7 @@ impl<L: Log> Om<L> {
             return Err(Error::invalid(format!("the encrypted segments do not match the stored length of {length}")));
         }
         let check = |om::Segment { length, salt, receipt, .. }| {
-            if !cluster_key::is_receipt(&self.keys, &salt, &receipt) {
+            if !cluster_key::is_receipt(&self.access.key_ring, &salt, &receipt) {
                 let text = "the data is encrypted with a salt that the OM did not issue";
                 return Err(Error::new(ErrorCode::PermissionDenied, text));
             }

@@ -139,7 +139,7 @@ async fn bucket_with_default_encryption_refuses_unencrypted_data_from_everyone()
     let (caller, kind) = (Caller { admin: true, ..Caller::default() }, om::SettingKind::Encryption);
     let bucket = convert::address(address()).unwrap();
     let put = Command::PutSetting { address: bucket, caller, kind, document: Some("\x0a".into()) };
-    fixture.om.log.propose_internal(put).await.unwrap();
+    fixture.om.shared.log.propose_internal(put).await.unwrap();
     let refused = fixture.call(Op::CommitKey(plain_commit("new", "text".into()))).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::BucketChanged, "a malformed setting must fail closed");
     set_default(&fixture, "").await;
@@ -154,7 +154,7 @@ async fn keys_follow_the_master_key_and_are_never_stored() {
     set_default(&fixture, "AES256").await;
     for (id, key) in [(0, "before"), (7, "after")] {
         if id != 0 {
-            fixture.om.keys.update(Purpose::ObjectEncryption, id, vec![Key::new(id, [9; 32])]).unwrap();
+            fixture.om.access.key_ring.update(Purpose::ObjectEncryption, id, vec![Key::new(id, [9; 32])]).unwrap();
         }
         fixture.call(Op::CommitKey(encrypted_commit(&fixture, key, "salaries").await)).await.unwrap();
     }
@@ -165,7 +165,7 @@ async fn keys_follow_the_master_key_and_are_never_stored() {
         assert_eq!((encryption.kind, encryption.master_key_id, decrypt(&found)), (SSE_S3, id, "salaries".into()));
         assert_eq!(format!("{:?}", found.segments[0]), "Segment { .. }");
         // An S3 gateway derives the same key by itself.
-        let data_key = cluster_key::unwrap(&fixture.om.keys, &encryption).unwrap();
+        let data_key = cluster_key::unwrap(&fixture.om.access.key_ring, &encryption).unwrap();
         assert_eq!(FrameKey::derive(&data_key, &encryption.salt, ""), found.segments[0].key);
         secrets.push(found.segments[0].key.clone());
     }
@@ -173,8 +173,8 @@ async fn keys_follow_the_master_key_and_are_never_stored() {
     let (address, path) = (convert::address(address()).unwrap(), convert::key("after".into()).unwrap());
     let (holder, mode, metadata) = ("writer".into(), OpenMode::Append, ObjectMetadata::default());
     let open = OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 };
-    let mut stored = vec![fixture.om.log.propose_internal(Command::OpenFile(open)).await.unwrap()];
-    let store = fixture.om.log.store();
+    let mut stored = vec![fixture.om.shared.log.propose_internal(Command::OpenFile(open)).await.unwrap()];
+    let store = fixture.om.shared.log.store();
     for (table, _) in TABLES {
         let rows = store.scan(*table, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap();
         stored.extend(rows.map(|row| row.unwrap().1));

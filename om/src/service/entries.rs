@@ -12,7 +12,7 @@ use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::read_check::CallerRights;
 use super::read_placement::run_blocking;
-use super::{Context, Om, reply};
+use super::{Context, FileService, reply};
 use crate::blocks::location_cache::Location;
 use crate::core::directories::entries::{self, Entries};
 use crate::core::{CoreError, NamespaceView};
@@ -57,20 +57,20 @@ fn add_locations(Entries { mut list, blocks }: Entries, locations: &Locations) -
     list
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> FileService<L> {
     pub(super) async fn list_entries(&self, context: &Context<'_>, request: om::ListEntries) -> Result<Bytes, Error> {
         let om::ListEntries { bucket, path, start_after, limit, with_blocks } = request;
         let address = convert::address(bucket.clone())?;
         let path = convert::path(path)?;
         // Encoding a page takes too long for the task that serves all calls of the session.
         if !with_blocks {
-            let page = self.read_blocking_checked(context, move |view, _| {
+            let page = self.access.read_blocking_checked(context, move |view, _| {
                 Ok(reply(Op::Entries(entries::list(view, &address, path.as_ref(), (&start_after, limit), None)?.list)))
             });
             return page.await;
         }
-        let rights = self.caller_rights(context).await?;
-        let page = self.read_blocking_checked(context, move |view, _| {
+        let rights = self.access.caller_rights(context).await?;
+        let page = self.access.read_blocking_checked(context, move |view, _| {
             let may_read = |key: &KeyName| may_look_up(view, &rights, bucket.as_ref(), key);
             entries::list(view, &address, path.as_ref(), (&start_after, limit), Some(&may_read))
         });
@@ -85,11 +85,11 @@ impl<L: Log> Om<L> {
         let mut containers: Vec<ContainerId> = blocks.iter().map(|id| id.container()).collect();
         containers.sort_unstable();
         containers.dedup();
-        match tokio::time::timeout(LOCATE_TIMEOUT, self.locations.get(&containers, false)).await {
+        match tokio::time::timeout(LOCATE_TIMEOUT, self.blocks.locations.get(&containers, false)).await {
             Ok(Ok(locations)) => return containers.into_iter().zip(locations).collect(),
             Ok(Err(error)) => tracing::debug!(%error, "failed to locate all containers of a listing"),
             Err(_) => tracing::debug!("timed out locating the containers of a listing"),
         }
-        containers.into_iter().filter_map(|id| Some((id, self.locations.peek(id, false)?))).collect()
+        containers.into_iter().filter_map(|id| Some((id, self.blocks.locations.peek(id, false)?))).collect()
     }
 }

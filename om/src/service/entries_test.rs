@@ -170,7 +170,7 @@ async fn blocks_need_permission_to_read_the_file() {
 #[tokio::test]
 async fn page_ends_before_it_exceeds_the_block_limit() {
     let fixture = filesystem().await;
-    let store = fixture.om.log.store();
+    let store = fixture.om.shared.log.store();
     let resize = |name: u8, count: usize| {
         let mut rows = store.scan_prefix(key::TABLE, &[], std::ops::Bound::Unbounded).unwrap().map(Result::unwrap);
         let (row_key, value) = rows.find(|(row_key, _)| row_key.ends_with(&[name])).unwrap();

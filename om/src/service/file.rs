@@ -8,7 +8,7 @@ use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::convert::{block_id, required};
 use ozone_proto::om::v1::{self as om, om_response::Op, set_storage::Change};
 
-use super::{Context, Om, reply};
+use super::{Context, FileService, reply};
 use crate::blocks::tokens::TokenRange;
 use crate::core::command::{
     Command, ConcatFiles, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile,
@@ -34,7 +34,7 @@ fn erasure_coding(text: &str) -> Result<Option<Replication>, Error> {
     Ok((!text.is_empty()).then_some(coding))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> FileService<L> {
     pub(super) async fn open_file(&self, context: &Context<'_>, request: om::OpenFile) -> Result<Bytes, Error> {
         let mode = match om::OpenMode::try_from(request.mode) {
             Ok(om::OpenMode::Create) => OpenMode::Create,
@@ -49,7 +49,7 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let mut meta = request.meta.unwrap_or_default();
         if mode != OpenMode::Append {
-            meta.encryption = Box::pin(self.new_file_encryption(context, &address)).await?;
+            meta.encryption = Box::pin(self.encryption.new_file_encryption(context, &address)).await?;
         }
         let ObjectMetadata { content_type, meta, replication, .. } = convert::object_metadata(Some(meta))?;
         let mut attributes = convert::new_attributes(request.attributes)?;
@@ -73,8 +73,8 @@ impl<L: Log> Om<L> {
             Box::pin(self.prepare_lease_end(context, (&open.address, &open.path), command)).await?;
         }
         let hide_lease = mode == OpenMode::Create && !request.report_lease;
-        match self.propose_change(context, Command::OpenFile(open)).await {
-            Ok(opened) if mode == OpenMode::Append => Box::pin(self.decrypt_opened(context, opened)).await,
+        match self.shared.propose_change(context, Command::OpenFile(open)).await {
+            Ok(opened) if mode == OpenMode::Append => Box::pin(self.encryption.decrypt_opened(context, opened)).await,
             Err(error) if error.code == ErrorCode::LeaseHeld && hide_lease => {
                 Err(Error::new(ErrorCode::KeyAlreadyExists, error.message))
             }
@@ -83,12 +83,12 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
-        self.pool.record(&request.blocks);
-        self.propose_change(context, self.sync_command(context, request)?).await
+        self.blocks.pool.record(&request.blocks);
+        self.shared.propose_change(context, self.sync_command(context, request)?).await
     }
 
     pub(super) fn sync_command(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Command, Error> {
-        let segments = request.segment.map(|segment| self.checked_segments(vec![segment], request.length));
+        let segments = request.segment.map(|segment| self.encryption.checked_segments(vec![segment], request.length));
         let sync = SyncFile {
             segment: segments.transpose()?.and_then(|mut segments| segments.pop()),
             holder: context.identity.client,
@@ -110,7 +110,7 @@ impl<L: Log> Om<L> {
             concat_id: request.concat,
             sets_time: request.sets_time,
             crc_format: request.crc_format.filter(|format| *format != om::CrcFormat::default()),
-            members: self.member_count(),
+            members: self.shared.member_count(),
         };
         Ok(Command::SyncFile(sync))
     }
@@ -120,8 +120,8 @@ impl<L: Log> Om<L> {
         convert::name(&holder, "a writer")?;
         let holder = context.lease_holder(holder);
         let resume = Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch };
-        let opened = self.propose_change(context, resume).await?;
-        Box::pin(self.decrypt_opened(context, opened)).await
+        let opened = self.shared.propose_change(context, resume).await?;
+        Box::pin(self.encryption.decrypt_opened(context, opened)).await
     }
 
     pub(super) async fn set_write_stream(
@@ -140,18 +140,18 @@ impl<L: Log> Om<L> {
         let stream = StreamRow { gateway, writer, block, offset, epoch, ..StreamRow::default() };
         let holder = context.identity.client;
         let grant = GrantId(grant);
-        self.streams().note_writer(holder, self.env.clock.boot());
-        self.propose_change(context, Command::SetWriteStream { address, lease, stream, holder, grant }).await
+        self.streams().note_writer(holder, self.shared.env.clock.boot());
+        self.shared.propose_change(context, Command::SetWriteStream { address, lease, stream, holder, grant }).await
     }
 
     pub(super) async fn get_write_stream(&self, request: om::GetWriteStream) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let lease = request.lease;
-        let mut found = self.read_blocking(move |view| stream::get(view, &address, lease)).await?;
+        let mut found = self.shared.read_blocking(move |view| stream::get(view, &address, lease)).await?;
         if let Some(stream) = found.stream.as_ref().filter(|stream| stream.block != 0 && stream.offset == found.length)
         {
             let id = block_id(stream.block)?;
-            let location = self.locations.get(&[id.container()], true).await?.pop();
+            let location = self.blocks.locations.get(&[id.container()], true).await?.pop();
             found.block = location.map(|location| {
                 let epoch = location.epoch;
                 let range = TokenRange { container: id.container(), first_local: id.local(), count: 1, epoch };
@@ -161,7 +161,9 @@ impl<L: Log> Om<L> {
                     replicas: location.addresses(),
                     scheme: location.replication.scheme().map(|scheme| scheme.to_string()).unwrap_or_default(),
                     token: Some(
-                        self.tokens.seal(range, self.now_ms().saturating_add(self.config.grant_ttl.as_millis())),
+                        self.blocks
+                            .tokens
+                            .seal(range, self.shared.now_ms().saturating_add(self.shared.config.grant_ttl.as_millis())),
                     ),
                     ..LocatedBlock::default()
                 }
@@ -179,7 +181,7 @@ impl<L: Log> Om<L> {
         };
         let address = convert::address(request.bucket)?;
         let path = convert::path(request.path)?;
-        self.propose_change(context, Command::SetStorage(SetStorage { address, path, change })).await
+        self.shared.propose_change(context, Command::SetStorage(SetStorage { address, path, change })).await
     }
 
     pub(super) async fn concat_files(&self, context: &Context<'_>, request: om::ConcatFiles) -> Result<Bytes, Error> {
@@ -190,7 +192,7 @@ impl<L: Log> Om<L> {
             sources: sources.collect::<Result<_, Error>>()?,
             id: request.id,
         };
-        self.propose_change(context, Command::ConcatFiles(concat)).await
+        self.shared.propose_change(context, Command::ConcatFiles(concat)).await
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {
@@ -201,12 +203,12 @@ impl<L: Log> Om<L> {
         if !context.identity.is_fs_gateway() {
             self.prepare_lease_end(context, (&address, &path), command()).await?;
         }
-        self.propose_change(context, command()).await
+        self.shared.propose_change(context, command()).await
     }
 
     pub(super) async fn renew_lease(&self, context: &Context<'_>, request: om::RenewLease) -> Result<Bytes, Error> {
         convert::name(&request.holder, "a writer")?;
-        self.propose_change(context, Command::RenewLease { holder: context.lease_holder(request.holder) }).await
+        self.shared.propose_change(context, Command::RenewLease { holder: context.lease_holder(request.holder) }).await
     }
 
     pub(super) async fn list_open_files(
@@ -214,11 +216,11 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::ListOpenFiles,
     ) -> Result<Bytes, Error> {
-        if request.bucket.is_none() && self.enforces_acls(context.identity) && !context.identity.admin {
+        if request.bucket.is_none() && self.access.enforces_acls(context.identity) && !context.identity.admin {
             return Err(Error::new(ErrorCode::PermissionDenied, "only admins may list the open files of all buckets"));
         }
         let address = request.bucket.clone().map(|address| convert::address(Some(address))).transpose()?;
-        let page = self.read_blocking(move |view| file::list(view, address.as_ref(), &request)).await?;
+        let page = self.shared.read_blocking(move |view| file::list(view, address.as_ref(), &request)).await?;
         Ok(reply(Op::OpenFiles(page)))
     }
 }

@@ -14,7 +14,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use parking_lot::Mutex;
 
-use super::{Context, Om, decode_reply, reply};
+use super::{BlockService, Context, decode_reply, reply};
 use crate::blocks::grant_pool::BlockRequest;
 use crate::blocks::location_cache::Location;
 use crate::blocks::scm_client::unexpected_response;
@@ -50,7 +50,7 @@ impl FailureReports {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> BlockService<L> {
     pub(super) async fn acquire_grant(&self, context: &Context<'_>, request: om::AcquireGrant) -> Result<Bytes, Error> {
         if request.blocks == 0 || request.blocks > BLOCKS_MAX {
             return Err(Error::invalid(format!(
@@ -81,20 +81,22 @@ impl<L: Log> Om<L> {
             avoid: request.avoid,
             host: request.host,
         };
-        self.admit_allocation().await?;
+        self.shared.admit_allocation().await?;
         let taken = self.pool.take(&demand).await?;
-        self.record_allocation().await?;
+        self.shared.record_allocation().await?;
         let acquire = AcquireGrant {
             holder: context.identity.client,
             replication: demand.replication,
             max_block_length: demand.max_block_length,
             ranges: taken.ranges.clone(),
-            ttl_ms: self.config.grant_ttl.as_millis(),
+            ttl_ms: self.shared.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
         };
-        let mut outcome = self.propose_change(context, Command::AcquireGrant(acquire.clone())).await;
-        if outcome.as_ref().is_err_and(|it| it.code == ErrorCode::DiskFull) && self.is_working(acquire.holder).await {
-            outcome = self.propose_change(context, Command::Work(WorkCommand::AcquireGrant(acquire))).await;
+        let mut outcome = self.shared.propose_change(context, Command::AcquireGrant(acquire.clone())).await;
+        if outcome.as_ref().is_err_and(|it| it.code == ErrorCode::DiskFull)
+            && self.workers.is_working(acquire.holder).await
+        {
+            outcome = self.shared.propose_change(context, Command::Work(WorkCommand::AcquireGrant(acquire))).await;
         }
         // These errors mean that the command had no effect. A writer at its limit retries, which must use up no blocks.
         let refusals = [ErrorCode::Overloaded, ErrorCode::LimitExceeded, ErrorCode::DiskFull];
@@ -114,7 +116,7 @@ impl<L: Log> Om<L> {
         }
         if self.pool.is_low(&demand) {
             let pool = self.pool.clone();
-            self.tasks.spawn(async move {
+            self.shared.tasks.spawn(async move {
                 if let Err(error) = pool.refill(&demand).await {
                     tracing::warn!(%error, "failed to prefetch block IDs from the SCM; the next grant retries");
                 }
@@ -127,16 +129,16 @@ impl<L: Log> Om<L> {
         let command = Command::RenewGrant {
             holder: context.identity.client,
             grant: GrantId(request.grant),
-            ttl_ms: self.config.grant_ttl.as_millis(),
+            ttl_ms: self.shared.config.grant_ttl.as_millis(),
         };
-        let bytes = self.propose_change(context, command).await?;
+        let bytes = self.shared.propose_change(context, command).await?;
         let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected_response("RenewGrant")) };
         self.add_tokens_and_addresses(granted).await
     }
 
     pub(super) async fn release_grant(&self, context: &Context<'_>, request: om::ReleaseGrant) -> Result<Bytes, Error> {
         let command = Command::ReleaseGrant { holder: context.identity.client, grant: GrantId(request.grant) };
-        self.propose_change(context, command).await
+        self.shared.propose_change(context, command).await
     }
 
     /// Adds write tokens and datanode addresses to a grant, and encodes the response.
@@ -152,7 +154,7 @@ impl<L: Log> Om<L> {
             range.token = Some(self.tokens.write(span, granted.expires_ms, granted.max_block_length));
             range.replicas = location.addresses();
         }
-        self.metrics.tokens.increment(granted.ranges.len() as u64);
+        self.shared.metrics.tokens.increment(granted.ranges.len() as u64);
         Ok(reply(Op::Grant(granted)))
     }
 
@@ -172,7 +174,7 @@ impl<L: Log> Om<L> {
         // Only a writer with a grant in this container may report a failure.
         self.get_caller_grant(context, id, container).await?;
         if let Some(user) = context.direct_user() {
-            self.failure_reports.admit(user, (container, request.epoch), self.env.clock.boot())?;
+            self.failure_reports.admit(user, (container, request.epoch), self.shared.env.clock.boot())?;
         }
         let op = scm_request::Op::ReportFailedReplicas(scm::ReportFailedReplicas {
             container: container.get(),
@@ -182,14 +184,14 @@ impl<L: Log> Om<L> {
             marks: None,
             untrusted: context.direct_user().is_some(),
         });
-        let scm_response::Op::Container(info) = self.scm.call(op).await? else {
+        let scm_response::Op::Container(info) = self.shared.scm.call(op).await? else {
             return Err(unexpected_response("ReportFailedReplicas"));
         };
         // The container has lost a replica and will be closed, so do not grant its blocks to new writers.
         self.pool.discard_container(container);
         let holder = context.identity.client;
         let record = Command::RecordEpoch { holder, grant: id, container, epoch: info.epoch };
-        let bytes = self.propose_change(context, record).await?;
+        let bytes = self.shared.propose_change(context, record).await?;
         let Op::FailedWrite(mut response) = decode_reply(bytes)? else {
             return Err(unexpected_response("ReportFailedWrite"));
         };
@@ -202,7 +204,7 @@ impl<L: Log> Om<L> {
         response.seal_token = Some(self.tokens.seal(span, row.expires_ms));
         response.members = location.addresses();
         self.locations.insert(container, location);
-        self.metrics.tokens.increment(1);
+        self.shared.metrics.tokens.increment(1);
         Ok(reply(Op::FailedWrite(response)))
     }
 
@@ -213,8 +215,8 @@ impl<L: Log> Om<L> {
         id: GrantId,
         container: ContainerId,
     ) -> Result<GrantRow, Error> {
-        self.log.read_barrier().await?;
-        let row = grant::get(&self.log.view(), id).map_err(|error| crate::error::store(&error))?;
+        self.shared.log.read_barrier().await?;
+        let row = grant::get(&self.shared.log.view(), id).map_err(|error| crate::error::store(&error))?;
         let holder = context.identity.client.as_bytes().as_slice();
         let Some(row) = row.filter(|row| row.holder == holder) else {
             let message = format!("grant {id} has expired, was released, or belongs to another writer");

@@ -8,7 +8,7 @@ use ozone_iam::{Policy, is_federated_name};
 use ozone_proto::om::v1::{self as om, TenantRole, TenantUserChange, om_response::Op};
 
 use super::secret::{check_name, check_secret};
-use super::{Context, Om, reply};
+use super::{Context, UserService, reply};
 use crate::core::command::{Command, IdentityChange, IdentityKind, TenantChange};
 use crate::core::identity::{policy, tenant};
 use crate::log::Log;
@@ -48,15 +48,15 @@ pub fn check_external_name(name: String, kind: &str) -> Result<String, Error> {
     Ok(name)
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> UserService<L> {
     pub(super) async fn put_policy(&self, context: &Context<'_>, request: om::PutPolicy) -> Result<Bytes, Error> {
         let om::PutPolicy { name, document } = request;
         document.as_deref().map_or(Ok(()), check_policy)?;
-        self.propose_change(context, Command::PutPolicy { name: check_name(name, "policy")?, document }).await
+        self.shared.propose_change(context, Command::PutPolicy { name: check_name(name, "policy")?, document }).await
     }
 
     pub(super) async fn list_policies(&self, request: om::ListPolicies) -> Result<Bytes, Error> {
-        Ok(reply(Op::Policies(self.read_blocking(move |view| policy::list_policies(view, &request)).await?)))
+        Ok(reply(Op::Policies(self.shared.read_blocking(move |view| policy::list_policies(view, &request)).await?)))
     }
 
     pub(super) async fn change_identity(
@@ -80,7 +80,7 @@ impl<L: Log> Om<L> {
             (Ok(om::IdentityChange::RemoveUser), IdentityKind::Group) => IdentityChange::RemoveUser(target),
             _ => return Err(Error::invalid(format!("identity change {} is not valid for a {kind:?}", request.change))),
         };
-        self.propose_change(context, Command::ChangeIdentity { kind, name, change }).await
+        self.shared.propose_change(context, Command::ChangeIdentity { kind, name, change }).await
     }
 
     pub(super) async fn list_identities(
@@ -89,7 +89,7 @@ impl<L: Log> Om<L> {
         request: om::ListIdentities,
     ) -> Result<Bytes, Error> {
         let caller = context.caller();
-        let page = self.read_blocking(move |view| {
+        let page = self.shared.read_blocking(move |view| {
             let tenant = request.prefix.split_once('$').map(|(tenant, _)| tenant).filter(|_| !request.groups);
             let is_allowed =
                 caller.admin || tenant.map_or(Ok(false), |tenant| tenant::is_admin(view, &caller, tenant))?;
@@ -121,7 +121,7 @@ impl<L: Log> Om<L> {
             Ok(TenantUserChange::RevokeUser) => TenantChange::Revoke,
             Ok(TenantUserChange::GetTenantSecret) => TenantChange::Secret,
             Ok(TenantUserChange::SetTenantSecret) => {
-                TenantChange::SetSecret(self.secrets.protect(check_secret(secret_key)?)?)
+                TenantChange::SetSecret(self.access.secrets.protect(check_secret(secret_key)?)?)
             }
             Ok(TenantUserChange::AssignAdmin) => TenantChange::Role(TenantRole::TenantAdmin as u32),
             Ok(TenantUserChange::AssignDelegatedAdmin) => TenantChange::Role(TenantRole::TenantDelegatedAdmin as u32),

@@ -59,7 +59,7 @@ mod tests {
 
     /// Measures the inline values, and returns the bucket's inline limit, on which all operations must agree.
     async fn reported_limit(fixture: &ServiceFixture) -> u32 {
-        inline_size::step(&fixture.om).await.unwrap();
+        inline_size::step(&fixture.om.buckets).await.unwrap();
         let lookup = Request::LookupBucket(om::LookupBucket { address: address(), known_settings: 0 });
         let lookup = OmRequest { op: Some(lookup), ..Default::default() };
         let Ok(Op::BucketFound(found)) = fixture.call_as(gateway(), 0, "", lookup).await else { panic!() };
@@ -85,7 +85,7 @@ mod tests {
     #[tokio::test]
     async fn auto_buckets_report_no_inline_limit_while_the_total_is_reached() {
         let fixture = setup(1000, |config| config.inline_total_max = ByteSize(4000));
-        fixture.om.log.members.store(3, Ordering::SeqCst);
+        fixture.om.shared.log.members.store(3, Ordering::SeqCst);
         assert_eq!(fixture.create_bucket().await.inline_max, 4096);
         // Each commit replaces the only value. The third is that of a writer that has cached the earlier limit.
         for (length, expected) in [(3900, 4096), (4000, 0), (3700, 0), (3500, 4096), (4000, 0)] {

@@ -13,7 +13,7 @@ use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
 
 use super::read_check::CallerRights;
-use super::{Context, Om, reply};
+use super::{AccessService, Context, reply};
 use crate::core::buckets::job::{self, Job, Rules};
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, RequiredAccess};
@@ -97,7 +97,7 @@ fn check_log_target(view: &NamespaceView<'_>, Job { address, rules, .. }: &Job) 
     Err(Error::invalid(format!("cannot write the access log of `{address}`: {reason}")).into())
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> AccessService<L> {
     /// Returns an author's current permissions, within the limits of the session in which she set the rules.
     async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
         let Author { user, session_policy, .. } = author;
@@ -105,16 +105,16 @@ impl<L: Log> Om<L> {
             return Err(denied(format!("user `{user}` was deleted")));
         }
         let principal = self.principal(user, &author.groups).await?;
-        principal.require_admitted(|| self.now_ms())?;
+        principal.require_admitted(|| self.shared.now_ms())?;
         let session =
             (!session_policy.is_empty()).then(|| self.authorizer.principals.session_policy(user, session_policy));
-        let is_admin = self.config.is_admin(user);
+        let is_admin = self.shared.config.is_admin(user);
         let caller = Caller {
             user: user.clone(),
             groups: principal.groups.clone(),
             admin: is_admin && session.is_none(),
             is_admin_user: is_admin,
-            superuser: self.config.is_superuser_group(&principal.groups) && session.is_none(),
+            superuser: self.shared.config.is_superuser_group(&principal.groups) && session.is_none(),
             ..Caller::default()
         };
         let subject = Subject {
@@ -127,11 +127,11 @@ impl<L: Log> Om<L> {
             address: author.address.parse().ok(),
             // The work uses no connection of the user's.
             is_encrypted: true,
-            now_ms: self.env.clock.now_ms(),
+            now_ms: self.shared.env.clock.now_ms(),
         };
         let buckets = self.authorizer.buckets.clone();
         let tenancies = self.authorizer.tenancies.detached();
-        Ok(CallerRights { settings: self.config.settings(), caller, subject, buckets, tenancies })
+        Ok(CallerRights { settings: self.shared.config.settings(), caller, subject, buckets, tenancies })
     }
 
     /// Returns whether no user's permissions limit a job. A wrong presumption would stop working rules at an upgrade, so
@@ -139,7 +139,8 @@ impl<L: Log> Om<L> {
     pub(super) fn is_unlimited(&self, Job { author, .. }: &Job) -> Result<bool, Error> {
         Ok(author.is_admin
             || author.is_presumed
-                && (self.config.is_admin(&author.user) || StrictLevel::read(&self.log.view())? < StrictLevel::Two))
+                && (self.shared.config.is_admin(&author.user)
+                    || StrictLevel::read(&self.shared.log.view())? < StrictLevel::Two))
     }
 
     async fn check_author(&self, job: Job) -> Result<(), Error> {
@@ -150,7 +151,9 @@ impl<L: Log> Om<L> {
         let check = async {
             let rights = self.author_rights(&job.author).await?;
             let requests = needs::job(&job)?;
-            self.read_blocking(move |view| requests.into_iter().try_for_each(|it| check_work(view, &rights, it))).await
+            self.shared
+                .read_blocking(move |view| requests.into_iter().try_for_each(|it| check_work(view, &rights, it)))
+                .await
         };
         check.await.map_err(|error| error.context(failure))
     }
@@ -179,14 +182,14 @@ impl<L: Log> Om<L> {
         let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
         let rules = Rules::Logging(required(destination, "destination")?);
         let author = required(author, "author")?;
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         self.check_author(Job { address, rules, author }).await?;
         Ok(reply(empty_response()))
     }
 
     /// Returns why the job in a bucket's setting must not run now, if it must not.
     pub(crate) async fn job_refusal(&self, id: BucketId, kind: SettingKind) -> Result<Option<Error>, Error> {
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             Job::get(view, id, kind)?.map(|job| check_log_target(view, &job).map(|()| job)).transpose()
         });
         let Some(job) = read.await? else { return Ok(None) };
@@ -198,7 +201,7 @@ impl<L: Log> Om<L> {
 
     /// Returns the users other than the caller whose permissions limit the jobs of a bucket, by the kind of setting.
     pub(super) async fn other_authors(&self, caller: &Caller, address: Address) -> Result<HashMap<i32, String>, Error> {
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let id = BucketId(find_bucket(view, &address)?.id);
             job::KINDS.into_iter().map(|kind| Ok((kind, Job::get(view, id, kind)?))).collect::<Result<Vec<_>, _>>()
         });
@@ -220,9 +223,9 @@ impl<L: Log> Om<L> {
         read: &Op,
     ) -> Result<(), Error> {
         let address = convert::address(bucket.clone())?;
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         let job = {
-            let rows = self.log.view();
+            let rows = self.shared.log.view();
             Job::get(
                 &NamespaceView::uncached(&rows),
                 BucketId(find_bucket(&rows, &address)?.id),
@@ -235,7 +238,7 @@ impl<L: Log> Om<L> {
         }
         let rights = self.author_rights(&job.author).await?;
         let read = read.clone();
-        let check = self.read_blocking(move |view| {
+        let check = self.shared.read_blocking(move |view| {
             rights.check_for(view, &read)?.run(view)?;
             if let Op::LookupKey(lookup) = &read { check_sent_tags(view, &rights, lookup) } else { Ok(()) }
         });

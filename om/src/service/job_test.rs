@@ -48,21 +48,21 @@ impl Lake {
     pub(super) async fn pass_days(&self, days: u64) {
         self.0.clock.advance(days * DAY_MS);
         let mut progress = background::lifecycle::Progress::default();
-        while background::lifecycle::step(&self.0.om, &mut progress).await.unwrap() != Step::Idle {}
+        while background::lifecycle::step(&self.0.om.access, &mut progress).await.unwrap() != Step::Idle {}
         self.0.check_invariants();
     }
 
     pub(super) fn set_level(&self, level: StrictLevel) {
         let mut batch = Batch::new();
         meta::put(&mut batch, meta::GlobalCounter::StrictAccess, level as u64);
-        self.0.om.log.store().write(&batch).unwrap();
+        self.0.om.shared.log.store().write(&batch).unwrap();
     }
 
     /// Leaves the rules as an earlier release has stored them.
     fn forget_authors(&self) {
         let mut batch = Batch::new();
         batch.delete_range(tables::setting::AUTHORS, vec![0], vec![0xff; 10]);
-        self.0.om.log.store().write(&batch).unwrap();
+        self.0.om.shared.log.store().write(&batch).unwrap();
     }
 
     pub(super) async fn change_user(&self, user: &str, change: om::UserChange) {
@@ -72,7 +72,7 @@ impl Lake {
     /// Returns the causes that the status reports after its next scan of the buckets.
     async fn stop_causes(&self) -> Vec<String> {
         self.0.clock.advance(100);
-        self.0.om.work_summary().await.unwrap().stopped_jobs
+        self.0.om.work.work_summary().await.unwrap().stopped_jobs
     }
 
     async fn deny(&self, user: &str, action: &str, resource: &str) {
@@ -157,13 +157,13 @@ async fn the_status_drops_a_stopped_job_as_soon_as_its_cause_is_removed() {
         let causes = lake.stop_causes().await;
         assert_eq!(causes.len(), 1);
         // The clock stands still from here on, so the OM reuses that scan.
-        assert_eq!(lake.0.om.work_summary().await.unwrap().stopped_jobs, causes);
+        assert_eq!(lake.0.om.work.work_summary().await.unwrap().stopped_jobs, causes);
         match remedy {
             "resume" => lake.change_user("alice", om::UserChange::ResumeUser).await,
             "replace" => lake.expect("root", [(logging("logs/"), true)]).await,
             _ => lake.expect("root", [(unset(SettingKind::Logging), true)]).await,
         }
-        assert_eq!(lake.0.om.work_summary().await.unwrap().stopped_jobs, [""; 0], "{remedy}");
+        assert_eq!(lake.0.om.work.work_summary().await.unwrap().stopped_jobs, [""; 0], "{remedy}");
     }
 }
 
@@ -197,8 +197,9 @@ async fn a_session_policy_limits_the_rules_that_it_sets() {
 #[tokio::test]
 async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
     let receiver = Receiver::bind().await;
-    let mut lake = Lake::of_objects(None).await;
-    lake.0.om.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+    let lake = Lake(Lake::of_objects(None).await.0.rebuild(|shared| {
+        shared.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+    }));
     let events = vec!["s3:ObjectCreated:*".into()];
     let rules = vec![om::notification::Rule { target: "arn:aws:sqs:::hook".into(), events, ..Default::default() }];
     lake.run("alice", setting(SettingKind::Notification, om::Notification { rules }.encode_to_vec())).await.unwrap();
@@ -206,11 +207,11 @@ async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
     lake.run("root", put("secret name")).await.unwrap();
     let om = &lake.0.om;
     let mut dispatcher = Dispatcher::default();
-    dispatcher.step(om).await.unwrap();
-    assert_eq!(dispatcher.step(om).await.unwrap().0, ["hook"]);
+    dispatcher.step(&om.access).await.unwrap();
+    assert_eq!(dispatcher.step(&om.access).await.unwrap().0, ["hook"]);
     // The receiver accepts nothing, so only dropping the event empties the queue.
-    Worker::new(&om.config, "hook").step(om).await.unwrap();
-    assert_eq!(dispatcher.step(om).await.unwrap().0, [""; 0]);
+    Worker::new(&om.shared.config, "hook").step(&om.access).await.unwrap();
+    assert_eq!(dispatcher.step(&om.access).await.unwrap().0, [""; 0]);
     assert_eq!(lake.stop_causes().await.len(), 1);
 }
 
@@ -228,6 +229,7 @@ async fn replication_reads_as_its_author() {
             let remote = om::Remote { name: "west".into(), allowed, ..Default::default() };
             lake.0
                 .om
+                .sites
                 .propose_site(SiteCommand::PutRemote(Box::new(RemoteRow { remote, ..Default::default() })))
                 .await
                 .unwrap();
@@ -239,7 +241,7 @@ async fn replication_reads_as_its_author() {
         let caller = Caller { user: author.into(), admin: is_admin, ..Caller::default() };
         let gateway = || certified(CertificateRole::S3Gateway, "gateway");
         let call = Call { client: gateway().client, sequence: lake.0.sequence(), lowest_unanswered: 0 };
-        lake.0.om.log.propose(call, CommandRequest { caller, acl_checks: Vec::new(), command }).await.unwrap();
+        lake.0.om.shared.log.propose(call, CommandRequest { caller, acl_checks: Vec::new(), command }).await.unwrap();
         if !is_stored {
             lake.forget_authors();
         }
@@ -308,8 +310,9 @@ async fn only_the_owner_has_jobs_where_modes_can_protect_files() {
     for op in [lifecycle(expire_after("", 1)), notification, logging("logs/")] {
         // Modes below the root hold whether or not the root has one.
         for root_mode in [None, Some(0o1777)] {
-            let mut lake = Lake::new(true).await;
-            lake.0.om.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+            let lake = Lake(Lake::new(true).await.0.rebuild(|shared| {
+                shared.config.webhooks.insert("hook".into(), receiver.url().as_str().into());
+            }));
             lake.bucket_policy(all.to_vec()).await;
             lake.expect("bob", [(op.clone(), true)]).await;
             lake.enforce_modes(root_mode).await;

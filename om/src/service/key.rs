@@ -11,9 +11,10 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{Context, KeyService, reply};
 use crate::core::command::{
-    Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, NewObject, RewriteKey, SetMeta,
+    Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, NewObject, RewriteKey, RewriteWork, SetMeta,
+    WorkCommand,
 };
 use crate::core::permissions::{Permissions, hide_attributes};
 use crate::core::queries::list;
@@ -72,10 +73,10 @@ impl Lookup {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> KeyService<L> {
     pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
-        self.pool.record(&request.blocks);
-        self.propose_change(context, Command::CommitKey(self.key_commit(context, request)?)).await
+        self.blocks.pool.record(&request.blocks);
+        self.shared.propose_change(context, Command::CommitKey(self.key_commit(context, request)?)).await
     }
 
     /// Validates a `CommitKey`, and returns its command's arguments.
@@ -92,7 +93,7 @@ impl<L: Log> Om<L> {
             data: convert::data(blocks, grants, inline, is_inline, inline_crc32c)?,
             intent,
             conditions: convert::conditions(conditions.map(|wire| om::Conditions { replica: None, ..wire }))?,
-            members: self.member_count(),
+            members: self.shared.member_count(),
         })
     }
 
@@ -103,14 +104,14 @@ impl<L: Log> Om<L> {
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), length)?;
         let mut metadata = convert::object_metadata(meta.cloned())?;
         metadata.attributes = convert::new_attributes(attributes.cloned())?;
-        self.apply_segments(context, &mut metadata.meta, segments.to_vec(), length, is_plaintext)?;
+        self.encryption.apply_segments(context, &mut metadata.meta, segments.to_vec(), length, is_plaintext)?;
         let is_bucket_owners = meta.is_some_and(|meta| meta.is_bucket_owners);
         let owner = if is_bucket_owners { String::new() } else { context.owner(String::new())? };
         Ok(NewObject { owner, metadata, event: convert::origin(origin)? })
     }
 
     pub(super) async fn rewrite_key(&self, context: &Context<'_>, mut request: om::RewriteKey) -> Result<Bytes, Error> {
-        self.pool.record(&request.blocks);
+        self.blocks.pool.record(&request.blocks);
         if let Some(id) = request.work.take() {
             return Box::pin(self.rewrite_work(context, id, request)).await;
         }
@@ -123,7 +124,7 @@ impl<L: Log> Om<L> {
             blocks: request.blocks,
             grants: convert::grants(request.grants),
         };
-        self.propose_change(context, Command::RewriteKey(rewrite)).await
+        self.shared.propose_change(context, Command::RewriteKey(rewrite)).await
     }
 
     pub(super) async fn lookup_key(&self, context: &Context<'_>, mut request: om::LookupKey) -> Result<Bytes, Error> {
@@ -133,7 +134,7 @@ impl<L: Log> Om<L> {
         let selector = read::KeySelector { content: request.content, version, include_markers: request.markers };
         let wants_keys = request.want_data && !request.omit_keys;
         let refresh = request.refresh;
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         let is_for_s3 = context.identity.has_passed_policies();
         let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3 }).await?;
         self.locate_key(context, found, wants_keys, refresh).await
@@ -151,7 +152,7 @@ impl<L: Log> Om<L> {
         let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
         let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
         if wants_keys && is_encrypted {
-            Box::pin(self.add_segment_keys(context, &mut response, range)).await;
+            Box::pin(self.encryption.add_segment_keys(context, &mut response, range)).await;
         }
         if let Some(bytes) = inline {
             response.inline = bytes;
@@ -159,23 +160,23 @@ impl<L: Log> Om<L> {
         }
         if !blocks.is_empty() {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
-            let locations = match self.locations.get(&containers, refresh).await {
+            let locations = match self.blocks.locations.get(&containers, refresh).await {
                 Err(error) if error.code == ErrorCode::ContainerNotFound => {
                     let replication = response.info.as_ref().map_or("", |info| &info.replication).parse()?;
-                    Box::pin(self.locate_unrecorded(&containers, replication)).await?
+                    Box::pin(self.blocks.locate_unrecorded(&containers, replication)).await?
                 }
                 result => result?,
             };
-            let now_ms = self.now_ms();
-            self.metrics.tokens.increment(blocks.len() as u64);
+            let now_ms = self.shared.now_ms();
+            self.shared.metrics.tokens.increment(blocks.len() as u64);
             response.blocks = blocks
                 .into_iter()
                 .zip(locations)
                 .map(|((stored, block, offset), location)| {
                     let (id, located) = location.locate(stored);
                     LocatedBlock {
-                        lease_token: (id != stored).then(|| self.tokens.read(stored, block.epoch, now_ms)),
-                        token: Some(self.tokens.read(id, block.epoch, now_ms)),
+                        lease_token: (id != stored).then(|| self.blocks.tokens.read(stored, block.epoch, now_ms)),
+                        token: Some(self.blocks.tokens.read(id, block.epoch, now_ms)),
                         block: Some(Block { id: id.get(), ..block }),
                         offset,
                         ..located
@@ -191,43 +192,49 @@ impl<L: Log> Om<L> {
     async fn read_key(&self, context: &Context<'_>, lookup: Lookup) -> Result<KeyDetails, Error> {
         let lookup = Arc::new(lookup);
         let short = lookup.clone();
-        let first =
-            self.read_checked(context, move |view, permissions| short.run(view, permissions, NONBLOCKING_PARTS_MAX));
+        let first = self
+            .access
+            .read_checked(context, move |view, permissions| short.run(view, permissions, NONBLOCKING_PARTS_MAX));
         if let Some(details) = first.await? {
             return Ok(details);
         }
-        let second =
-            self.read_blocking_checked(context, move |view, permissions| lookup.run(view, permissions, usize::MAX));
+        let second = self
+            .access
+            .read_blocking_checked(context, move |view, permissions| lookup.run(view, permissions, usize::MAX));
         second.await?.ok_or_else(|| Error::internal("a lookup without a limit reached its limit"))
     }
 
     pub(super) async fn stat_keys(&self, context: &Context<'_>, request: om::StatKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
-        let stats = self.read_blocking_checked(context, move |view, _| read::stat_keys(view, &address, &keys)).await?;
+        let stats =
+            self.access.read_blocking_checked(context, move |view, _| read::stat_keys(view, &address, &keys)).await?;
         Ok(reply(Op::KeyStats(stats)))
     }
 
     pub(super) async fn list_keys(&self, context: &Context<'_>, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
-        self.read_blocking_checked(context, move |view, permissions| {
-            let page = list_permitted(view, permissions, &request.prefix, |view| list::keys(view, &address, &request))?;
-            Ok(reply(Op::Keys(page)))
-        })
-        .await
+        self.access
+            .read_blocking_checked(context, move |view, permissions| {
+                let page =
+                    list_permitted(view, permissions, &request.prefix, |view| list::keys(view, &address, &request))?;
+                Ok(reply(Op::Keys(page)))
+            })
+            .await
     }
 
     pub(super) async fn list_versions(&self, context: &Context<'_>, request: om::ListVersions) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         let is_for_site = context.identity.is_other_site || context.identity.is_site_worker;
-        self.read_blocking_checked(context, move |view, permissions| {
-            let page = list_permitted(view, permissions, &request.prefix, |view| {
-                version::list(view, &address, &request, is_for_site)
-            })?;
-            Ok(reply(Op::Versions(page)))
-        })
-        .await
+        self.access
+            .read_blocking_checked(context, move |view, permissions| {
+                let page = list_permitted(view, permissions, &request.prefix, |view| {
+                    version::list(view, &address, &request, is_for_site)
+                })?;
+                Ok(reply(Op::Versions(page)))
+            })
+            .await
     }
 
     pub(super) async fn set_tags(&self, context: &Context<'_>, request: om::SetTags) -> Result<Bytes, Error> {
@@ -238,7 +245,7 @@ impl<L: Log> Om<L> {
             if_generation: 0,
             change: MetaChange::Tags(convert::tags(request.tags, OBJECT_TAGS_MAX)?),
         };
-        self.propose_change(context, Command::SetMeta(set)).await
+        self.shared.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn set_s3_acl(&self, context: &Context<'_>, request: om::SetS3Acl) -> Result<Bytes, Error> {
@@ -250,7 +257,7 @@ impl<L: Log> Om<L> {
             if_generation: request.if_generation,
             change: MetaChange::S3Acl(request.acl.unwrap_or_default()),
         };
-        self.propose_change(context, Command::SetMeta(set)).await
+        self.shared.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn set_lock(&self, context: &Context<'_>, request: om::SetLock) -> Result<Bytes, Error> {
@@ -263,7 +270,7 @@ impl<L: Log> Om<L> {
             if_generation: 0,
             change: MetaChange::Lock(LockChange { retention, legal_hold: held, bypass: request.bypass_governance }),
         };
-        self.propose_change(context, Command::SetMeta(set)).await
+        self.shared.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn delete_key(&self, context: &Context<'_>, request: om::DeleteKey) -> Result<Bytes, Error> {
@@ -275,7 +282,7 @@ impl<L: Log> Om<L> {
             must_exist: request.must_exist,
             bypass: request.bypass_governance,
         };
-        self.propose_change(context, Command::DeleteKey(delete)).await
+        self.shared.propose_change(context, Command::DeleteKey(delete)).await
     }
 
     pub(super) async fn delete_keys(&self, context: &Context<'_>, request: om::DeleteKeys) -> Result<Bytes, Error> {
@@ -291,6 +298,27 @@ impl<L: Log> Om<L> {
         let mut versions = versions.iter().map(|version| convert::version(version));
         let with_version = |key| Ok((convert::key(key)?, versions.next().transpose()?.flatten()));
         let keys = keys.into_iter().map(with_version).collect();
-        self.propose_change(context, Command::DeleteKeys { address, keys, bypass }).await
+        self.shared.propose_change(context, Command::DeleteKeys { address, keys, bypass }).await
+    }
+
+    async fn rewrite_work(
+        &self,
+        context: &Context<'_>,
+        id: om::WorkId,
+        request: om::RewriteKey,
+    ) -> Result<Bytes, Error> {
+        let length = request.blocks.iter().fold(0u64, |sum, block| sum.saturating_add(block.length));
+        let rewrite = RewriteWork {
+            holder: context.identity.client,
+            id,
+            generation: request.generation,
+            replication: Replication::parse_requested(&request.replication)?,
+            blocks: request.blocks,
+            grants: convert::grants(request.grants),
+        };
+        let committed = self.shared.propose_change(context, Command::Work(WorkCommand::Rewrite(rewrite))).await?;
+        self.shared.metrics.work_copies.increment(1);
+        self.shared.metrics.work_copied_bytes.increment(length);
+        Ok(committed)
     }
 }

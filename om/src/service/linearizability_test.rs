@@ -159,7 +159,7 @@ struct Client<'a> {
 
 impl<'a> Client<'a> {
     fn new(om: &'a Om<PausingLog>, runtime: &'a Handle, user: &'static str) -> Self {
-        let client = ClientId::fresh(om.env.clock.now_ms(), &*om.env.rng);
+        let client = ClientId::fresh(om.shared.env.clock.now_ms(), &*om.shared.env.rng);
         Self { om, runtime, peer: Arc::new(Peer { client, ..gateway() }), user, sequence: Cell::new(0) }
     }
 
@@ -271,7 +271,7 @@ impl<'a> Writer<'a> {
                     0 => Command::ReclaimParts { limit: 64 },
                     _ => Command::ReclaimSnapshot { limit: 64 },
                 };
-                self.client.runtime.block_on(self.client.om.log.propose_internal(reclaim)).unwrap();
+                self.client.runtime.block_on(self.client.om.shared.log.propose_internal(reclaim)).unwrap();
                 return Some("reclaim");
             }
             _ => return Some(self.advance_upload(step, key)),
@@ -404,7 +404,7 @@ fn run_round(mut writer: Writer<'_>, succeeded: &mut BTreeSet<&'static str>) -> 
             progress.requested.fetch_add(1, SeqCst);
             succeeded.extend(writer.change(step));
             progress.acknowledged.fetch_add(1, SeqCst);
-            om.log.pauses.changed.notify_all();
+            om.shared.log.pauses.changed.notify_all();
             progress.queries.write().clone_from(&writer.queries);
             states.push(answers(&writer));
         }
@@ -424,7 +424,11 @@ fn run(rounds: u32, lacks_snapshots: bool) -> Result<BTreeSet<&'static str>, Str
     let member = runtime.block_on(open).unwrap();
     let pauses = Pauses { rng: SeededRng::new(2), changed: Condvar::new(), lock: Mutex::new(()), lacks_snapshots };
     let log = PausingLog { group: member.group.clone(), pauses: Arc::new(pauses) };
-    let om = Om::new(log, config, secret.cluster, secret.keys().clone(), env, Arc::new(FakeScm::new(1 << 20)));
+    let om = Om::new(
+        super::Shared::new(log, config, secret.cluster, env, Arc::new(FakeScm::new(1 << 20))),
+        secret.keys().clone(),
+        None,
+    );
     let (rng, mut succeeded) = (SeededRng::new(1), BTreeSet::new());
     let result = (0..rounds).try_for_each(|round| {
         run_round(Writer::new(Client::new(&om, runtime.handle(), "alice"), &rng, round), &mut succeeded)

@@ -9,7 +9,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::om::v1::{self as om, apply_mirror::Step as Request, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{Context, SiteService, reply};
 use crate::core::command::{Address, InitiateUpload, SiteCommand};
 use crate::core::directories::tree::require_fso_layout;
 use crate::core::site::placement::{self, Content, Step, Wanted};
@@ -27,7 +27,7 @@ const STEPS_MAX: usize = 4;
 
 /// One attempt at a round.
 struct Attempt<'a, L> {
-    om: &'a Om<L>,
+    service: &'a SiteService<L>,
     id: BucketId,
     attempt: u64,
 }
@@ -35,7 +35,7 @@ struct Attempt<'a, L> {
 impl<L: Log> Attempt<'_, L> {
     /// Validates an entry, and drops what this cluster's layout version cannot store.
     fn wanted(&self, mut entry: om::MirrorEntry) -> Result<Wanted, Error> {
-        if !Feature::OwnTimes.is_in(self.om.log.layout()?) {
+        if !Feature::OwnTimes.is_in(self.service.shared.log.layout()?) {
             entry.backdated_from_ms = 0;
         }
         wanted(entry)
@@ -43,11 +43,11 @@ impl<L: Log> Attempt<'_, L> {
 
     /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
     async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Content>) -> Result<Vec<u32>, Error> {
-        let &Self { om, id, attempt } = self;
+        let &Self { service, id, attempt } = self;
         let has_data = data.is_some();
         let mut missing = Vec::new();
         for _ in 0..=STEPS_MAX {
-            let read = om.read_blocking(move |view| {
+            let read = service.shared.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
                 let mut unfinished = Vec::new();
                 for (number, entry) in entries {
@@ -63,7 +63,8 @@ impl<L: Log> Attempt<'_, L> {
             if entries.is_empty() {
                 return Ok(missing);
             }
-            let step = |(_, entry)| om.propose_site(SiteCommand::Place(id, attempt, Box::new(entry), data.clone()));
+            let step =
+                |(_, entry)| service.propose_site(SiteCommand::Place(id, attempt, Box::new(entry), data.clone()));
             stream::iter(entries.clone()).map(Ok).try_for_each_concurrent(COMMANDS_MAX, step).await?;
         }
         Err(Error::invalid("the entries of the round contradict each other"))
@@ -83,11 +84,16 @@ impl<L: Log> Attempt<'_, L> {
                 key: key.clone(),
                 owner: site.bucket.owner.clone(),
                 metadata: convert::upload_metadata(Some(meta))?,
-                random: self.om.env.rng.next_u64(),
+                random: self.service.shared.env.rng.next_u64(),
             };
-            self.om.propose_site(SiteCommand::Upload(self.id, self.attempt, Box::new(upload))).await?;
+            self.service.propose_site(SiteCommand::Upload(self.id, self.attempt, Box::new(upload))).await?;
         }
-        Ok(self.om.read_blocking(move |view| uploads::describe(view, &site, &key, true)).await?.map(Box::new))
+        Ok(self
+            .service
+            .shared
+            .read_blocking(move |view| uploads::describe(view, &site, &key, true))
+            .await?
+            .map(Box::new))
     }
 
     /// Adds `data` to the upload of a file. Without it, describes the upload.
@@ -102,15 +108,16 @@ impl<L: Log> Attempt<'_, L> {
         let bucket = Some(site.address.to_wire());
         let Some(data) = data else {
             return Ok(self
-                .om
+                .service
+                .shared
                 .read_blocking(move |view| uploads::describe(view, &site, &key, false))
                 .await?
                 .map(Box::new));
         };
-        self.om.pool.record(&data.blocks);
+        self.service.blocks.pool.record(&data.blocks);
         let part = om::CommitPart { bucket, key: key.as_bytes().to_vec().into(), ..data };
-        let part = Box::new(self.om.checked_part(context, part)?);
-        self.om.propose_site(SiteCommand::Part(self.id, self.attempt, part)).await?;
+        let part = Box::new(self.service.keys.checked_part(context, part)?);
+        self.service.propose_site(SiteCommand::Part(self.id, self.attempt, part)).await?;
         Ok(None)
     }
 
@@ -136,7 +143,7 @@ impl<L: Log> Attempt<'_, L> {
         let page = Arc::new(page);
         loop {
             let page = page.clone();
-            let read = self.om.read_blocking(move |view| {
+            let read = self.service.shared.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
                 let IncomingRow { round, is_complete, .. } = rounds::incoming(&site, attempt)?;
                 if round.is_full && !is_complete { placement::surplus(view, &site, &page) } else { Ok(Vec::new()) }
@@ -149,7 +156,7 @@ impl<L: Log> Attempt<'_, L> {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     /// Returns the bucket of a step, if the caller may send that step.
     async fn admit_step(
         &self,
@@ -159,7 +166,7 @@ impl<L: Log> Om<L> {
     ) -> Result<Site, Error> {
         let named = address.clone();
         let caller = context.caller();
-        let found = self.read_blocking(move |view| Site::find(view, &named)).await;
+        let found = self.shared.read_blocking(move |view| Site::find(view, &named)).await;
         let moves_copy = matches!(step, Some(Request::Read(_) | Request::Hash(_) | Request::Restore(_)));
         let is_workers = moves_copy || matches!(step, Some(Request::Lost(_) | Request::ListAccess(_)));
         let is_writers = moves_copy || matches!(step, Some(Request::ListAccess(_) | Request::Access(_)));
@@ -172,7 +179,8 @@ impl<L: Log> Om<L> {
         volumes.dedup();
         for volume in volumes {
             let read = om::om_request::Op::InfoVolume(om::InfoVolume { volume });
-            self.check_read_acls(&self.context(context.call, context.identity, Action::InfoVolume, &read).await?)
+            self.access
+                .check_read_acls(&self.access.context(context.call, context.identity, Action::InfoVolume, &read).await?)
                 .await?;
         }
         match found {
@@ -197,7 +205,7 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn apply_mirror(&self, context: &Context<'_>, request: om::ApplyMirror) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
             let cluster = self.take_cluster_step(context, request.step).await?;
             return Ok(reply(Op::MirrorReply(om::MirrorReply { cluster, ..Default::default() })));
@@ -214,7 +222,7 @@ impl<L: Log> Om<L> {
         if site.state.mirror.incoming.as_ref().is_some_and(is_undoing) {
             return Err(Error::new(ErrorCode::InvalidBucketState, "the mirror is being promoted"));
         }
-        let attempt = Attempt { om: self, id, attempt: request.attempt };
+        let attempt = Attempt { service: self, id, attempt: request.attempt };
         match step {
             Request::Describe(om::DescribePair { seen }) => {
                 response.pair = self.describe_pair(id, address.to_wire(), seen).await?
@@ -225,7 +233,8 @@ impl<L: Log> Om<L> {
                 response.pair = self.describe_pair(id, address.to_wire(), None).await?;
             }
             Request::Digests(read) => {
-                let page = self.read_blocking(move |view| digests::read(view, &Site::get(view, id)?, &read, None));
+                let page =
+                    self.shared.read_blocking(move |view| digests::read(view, &Site::get(view, id)?, &read, None));
                 response.digests = match page.await {
                     // The mirror is at another round.
                     Err(error) if error.code == ErrorCode::SnapshotNotFound => None,
@@ -236,8 +245,8 @@ impl<L: Log> Om<L> {
             Request::Page(page) => response.missing = attempt.apply(page).await?,
             Request::File(entry) => {
                 let data = request.data.unwrap_or_default();
-                self.pool.record(&data.blocks);
-                let content = Content::Whole(Box::new(self.key_commit(context, data)?));
+                self.blocks.pool.record(&data.blocks);
+                let content = Content::Whole(Box::new(self.keys.key_commit(context, data)?));
                 attempt.place(vec![(0, attempt.wanted(entry)?)], Some(content)).await?;
             }
             Request::Upload(file) => {
@@ -251,7 +260,7 @@ impl<L: Log> Om<L> {
             Request::Cluster(_) => return Err(Error::invalid("a step of the pair of clusters names no bucket")),
             Request::ListAccess(list) => {
                 response.access =
-                    Some(Box::new(self.read_blocking(move |view| access::list(view, &site, &list)).await?))
+                    Some(Box::new(self.shared.read_blocking(move |view| access::list(view, &site, &list)).await?))
             }
             Request::Access(page) => self.set_access(site, page).await?,
             Request::Lost(list) => response.lost = Some(self.list_lost(site, list).await?),
@@ -277,11 +286,11 @@ impl<L: Log> Om<L> {
         address: om::BucketAddress,
         seen: Option<LogMark>,
     ) -> Result<Option<Box<om::PairState>>, Error> {
-        if !Feature::SitePairs.is_in(self.log.layout()?) {
+        if !Feature::SitePairs.is_in(self.shared.log.layout()?) {
             return Ok(None);
         }
-        let cluster = self.cluster;
-        let read = self.read_blocking(move |view| {
+        let cluster = self.shared.cluster;
+        let read = self.shared.read_blocking(move |view| {
             let site = Site::get(view, id)?;
             pair::describe(view, &site, om::SitePartner { bucket: Some(address), ..site.as_partner(cluster) }, seen)
         });
@@ -297,7 +306,7 @@ impl<L: Log> Om<L> {
         // The first command may only create the snapshot of the previous round.
         for _ in 0..2 {
             self.propose_site(SiteCommand::Begin(id, round.clone())).await?;
-            let mirror = self.read_blocking(move |view| Site::get(view, id)).await?.state.mirror;
+            let mirror = self.shared.read_blocking(move |view| Site::get(view, id)).await?.state.mirror;
             if mirror.base == round.snapshot {
                 return Ok((0, false));
             } else if let Some(incoming) = mirror.incoming.filter(|it| it.round.snapshot == round.snapshot) {
@@ -315,7 +324,7 @@ impl<L: Log> Om<L> {
             let name = key.clone();
             let asked = wanted.clone();
             let id = site.id;
-            if self.read_blocking(move |view| access::differing(view, &site, &name, &asked)).await?.is_some() {
+            if self.shared.read_blocking(move |view| access::differing(view, &site, &name, &asked)).await?.is_some() {
                 self.propose_site(SiteCommand::SetAccess(id, key.clone(), Box::new(wanted))).await?;
             }
         }
@@ -326,7 +335,7 @@ impl<L: Log> Om<L> {
     async fn finish_round(&self, id: BucketId, attempt: u64) -> Result<(), Error> {
         self.propose_site(SiteCommand::Finish(id, attempt)).await?;
         let is_unfinished = |site: Site| site.state.mirror.incoming.is_some_and(|it| it.attempt == attempt);
-        while is_unfinished(self.read_blocking(move |view| Site::get(view, id)).await?) {
+        while is_unfinished(self.shared.read_blocking(move |view| Site::get(view, id)).await?) {
             self.propose_site(SiteCommand::Advance(id)).await?;
         }
         Ok(())
@@ -341,11 +350,12 @@ impl<L: Log> Om<L> {
         let mut next = (!round.snapshot.is_empty()).then(Bytes::new);
         while let Some(cursor) = next {
             let round = round.clone();
-            let read =
-                self.read_blocking(move |view| pages::read(view, &Site::get(view, id)?, &round, Some(attempt), cursor));
+            let read = self
+                .shared
+                .read_blocking(move |view| pages::read(view, &Site::get(view, id)?, &round, Some(attempt), cursor));
             let page = read.await?;
             next = Some(page.next.clone()).filter(|next| !next.is_empty());
-            if !(Attempt { om: self, id, attempt }).apply(page).await?.is_empty() {
+            if !(Attempt { service: self, id, attempt }).apply(page).await?.is_empty() {
                 return Err(Error::internal("cannot undo the round, because it has lost a file"));
             }
         }

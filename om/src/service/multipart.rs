@@ -4,13 +4,13 @@ use bytes::Bytes;
 use ozone_common::Error;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{Context, KeyService, reply};
 use crate::core::command::{Command, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::queries::list;
 use crate::log::Log;
 use crate::prepare::convert;
 
-impl<L: Log> Om<L> {
+impl<L: Log> KeyService<L> {
     pub(super) async fn initiate_upload(
         &self,
         context: &Context<'_>,
@@ -22,14 +22,14 @@ impl<L: Log> Om<L> {
             key: convert::key(request.key)?,
             owner: context.owner(String::new())?,
             metadata: convert::upload_metadata(request.meta)?,
-            random: self.env.rng.next_u64(),
+            random: self.shared.env.rng.next_u64(),
         };
-        self.propose_change(context, Command::InitiateUpload(initiate)).await
+        self.shared.propose_change(context, Command::InitiateUpload(initiate)).await
     }
 
     pub(super) async fn commit_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Bytes, Error> {
-        self.pool.record(&request.blocks);
-        self.propose_change(context, self.part_commit(context, request)?).await
+        self.blocks.pool.record(&request.blocks);
+        self.shared.propose_change(context, self.part_commit(context, request)?).await
     }
 
     /// Validates a `CommitPart`, and returns its command.
@@ -38,7 +38,7 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) fn checked_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<CommitPart, Error> {
-        self.check_part_segment(context, &request)?;
+        self.encryption.check_part_segment(context, &request)?;
         Ok(CommitPart {
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
@@ -61,13 +61,15 @@ impl<L: Log> Om<L> {
         let upload = convert::upload(&request.upload)?;
         let after = request.after_part;
         let limit = request.limit;
-        let page = self.read_blocking(move |view| list::parts(view, &address, &key, upload, after, limit)).await?;
+        let page =
+            self.shared.read_blocking(move |view| list::parts(view, &address, &key, upload, after, limit)).await?;
         Ok(reply(Op::Parts(page)))
     }
 
     pub(super) async fn list_uploads(&self, context: &Context<'_>, request: om::ListUploads) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         let page = self
+            .access
             .read_blocking_checked(context, move |view, permissions| {
                 list::uploads(view, &address, &request, permissions)
             })
@@ -89,7 +91,7 @@ impl<L: Log> Om<L> {
             expected_length: request.expected_length,
             conditions: convert::conditions(request.conditions)?,
         };
-        self.propose_change(context, Command::CompleteUpload(complete)).await
+        self.shared.propose_change(context, Command::CompleteUpload(complete)).await
     }
 
     pub(super) async fn abort_upload(&self, context: &Context<'_>, request: om::AbortUpload) -> Result<Bytes, Error> {
@@ -98,6 +100,6 @@ impl<L: Log> Om<L> {
             key: convert::key(request.key)?,
             upload: convert::upload(&request.upload)?,
         };
-        self.propose_change(context, command).await
+        self.shared.propose_change(context, command).await
     }
 }

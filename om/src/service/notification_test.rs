@@ -40,7 +40,7 @@ fn put(key: &'static str) -> Op {
 async fn dispatch(fixture: &ServiceFixture) -> Vec<String> {
     let mut dispatcher = Dispatcher::default();
     loop {
-        if let (targets, Step::Idle) = dispatcher.step(&fixture.om).await.unwrap() {
+        if let (targets, Step::Idle) = dispatcher.step(&fixture.om.access).await.unwrap() {
             fixture.check_invariants();
             return targets;
         }
@@ -48,7 +48,7 @@ async fn dispatch(fixture: &ServiceFixture) -> Vec<String> {
 }
 
 fn queued(fixture: &ServiceFixture) -> usize {
-    fixture.om.log.store().scan_prefix(event::DELIVERIES, b"", Bound::Unbounded).unwrap().count()
+    fixture.om.shared.log.store().scan_prefix(event::DELIVERIES, b"", Bound::Unbounded).unwrap().count()
 }
 
 #[tokio::test]
@@ -96,15 +96,15 @@ async fn a_failing_target_is_retried_and_affects_no_other() {
         fixture.call(request).await.unwrap();
     }
     assert_eq!(dispatch(&fixture).await, ["flaky", "healthy"]);
-    let mut workers = ["flaky", "healthy"].map(|target| Worker::new(&fixture.om.config, target));
-    let (_, rejected) = tokio::join!(workers[0].step(&fixture.om), flaky.respond(500));
-    assert_eq!(workers[0].step(&fixture.om).await.unwrap(), Step::After(1000));
+    let mut workers = ["flaky", "healthy"].map(|target| Worker::new(&fixture.om.shared.config, target));
+    let (_, rejected) = tokio::join!(workers[0].step(&fixture.om.access), flaky.respond(500));
+    assert_eq!(workers[0].step(&fixture.om.access).await.unwrap(), Step::After(1000));
     for (worker, receiver) in workers.iter_mut().zip([&flaky, &healthy]).rev() {
         let receive = async { [receiver.respond(200).await.message, receiver.respond(200).await.message] };
-        let (_, [created, removed]) = tokio::join!(worker.step(&fixture.om), receive);
+        let (_, [created, removed]) = tokio::join!(worker.step(&fixture.om.access), receive);
         assert_eq!(created, rejected.message);
         assert_eq!([&created["EventName"], &removed["EventName"]], ["s3:ObjectCreated:Put", "s3:ObjectRemoved:Delete"]);
-        assert_eq!(worker.step(&fixture.om).await.unwrap(), Step::Idle);
+        assert_eq!(worker.step(&fixture.om.access).await.unwrap(), Step::Idle);
         fixture.clock.advance(1000);
     }
     assert_eq!(dispatch(&fixture).await, Vec::<String>::new());
@@ -113,17 +113,19 @@ async fn a_failing_target_is_retried_and_affects_no_other() {
 #[tokio::test]
 async fn keeps_the_events_of_a_removed_target_and_drops_those_of_an_excluded_volume() {
     let receiver = Receiver::bind().await;
-    let mut fixture = setup(1000, |config| drop(config.webhooks.insert("hook".into(), receiver.url().as_str().into())));
+    let fixture = setup(1000, |config| drop(config.webhooks.insert("hook".into(), receiver.url().as_str().into())));
     for request in [create_bucket(address(), vec![rule("hook")]), put("a.jpg")] {
         fixture.call(request).await.unwrap();
     }
-    let webhook = fixture.om.config.webhooks.remove("hook").unwrap();
+    let webhook = fixture.om.shared.config.webhooks["hook"].clone();
+    let fixture = fixture.rebuild(|shared| shared.config.webhooks.clear());
     assert_eq!(dispatch(&fixture).await, ["hook"]);
-    Worker::new(&fixture.om.config, "hook").step(&fixture.om).await.unwrap();
+    Worker::new(&fixture.om.shared.config, "hook").step(&fixture.om.access).await.unwrap();
     assert_eq!(queued(&fixture), 1);
     // The receiver never responds, so the event disappears only if it is dropped.
-    fixture.om.config.webhooks.insert("hook".into(), Webhook { volumes: Some(vec!["acme".into()]), ..webhook });
-    Worker::new(&fixture.om.config, "hook").step(&fixture.om).await.unwrap();
+    let webhook = Webhook { volumes: Some(vec!["acme".into()]), ..webhook };
+    let fixture = fixture.rebuild(|shared| drop(shared.config.webhooks.insert("hook".into(), webhook)));
+    Worker::new(&fixture.om.shared.config, "hook").step(&fixture.om.access).await.unwrap();
     assert_eq!(queued(&fixture), 0);
 }
 
@@ -132,7 +134,7 @@ async fn only_a_gateway_can_name_the_source_address() {
     let receiver = Receiver::bind().await;
     let fixture = setup(1000, |config| drop(config.webhooks.insert("hook".into(), receiver.url().as_str().into())));
     fixture.call(create_bucket(address(), vec![rule("hook")])).await.unwrap();
-    let mut worker = Worker::new(&fixture.om.config, "hook");
+    let mut worker = Worker::new(&fixture.om.shared.config, "hook");
     for (peer, expected) in [(gateway(), ["192.0.2.1", "ID", "G"]), (client(1, "alice"), ["127.0.0.1", "ID", ""])] {
         let origin = ozone_proto::om::v1::CallOrigin {
             address: "::ffff:192.0.2.1".into(),
@@ -152,7 +154,7 @@ async fn only_a_gateway_can_name_the_source_address() {
         };
         fixture.om.serve(call).await.unwrap();
         dispatch(&fixture).await;
-        let message = tokio::join!(worker.step(&fixture.om), receiver.respond(200)).1.message;
+        let message = tokio::join!(worker.step(&fixture.om.access), receiver.respond(200)).1.message;
         let (request, response) =
             (&message["Records"][0]["requestParameters"], &message["Records"][0]["responseElements"]);
         assert_eq!([&request["sourceIPAddress"], &response["x-amz-request-id"], &response["x-amz-id-2"]], expected);

@@ -634,13 +634,14 @@ async fn conditions_see_the_preconditions_and_the_retention_of_a_write() {
 
 #[tokio::test]
 async fn a_deny_applies_to_the_groups_of_every_source() {
-    let mut lake = Lake::new(false).await;
-    lake.0.om.config.os_groups = true;
-    lake.0.om.authorizer.os_groups = OsGroups::new(lake.0.clock.clone(), |user| match user {
-        "dave" => Ok(vec!["system".into()]),
-        "erin" => Err(std::io::Error::other("the directory is down")),
-        _ => Ok(Vec::new()),
-    });
+    let lake = Lake(Lake::new(false).await.0.rebuild(|shared| {
+        shared.config.os_groups = true;
+        shared.os_groups = OsGroups::new(shared.env.clock.clone(), |user| match user {
+            "dave" => Ok(vec!["system".into()]),
+            "erin" => Err(std::io::Error::other("the directory is down")),
+            _ => Ok(Vec::new()),
+        });
+    }));
     lake.change_identity("stored", true, om::IdentityChange::AddUser, "carol").await;
     let key = |name| verified(name, UserMethod::AccessKey, &[], "");
     for (group, peer) in [

@@ -15,7 +15,7 @@ use ozone_common::id::ClientId;
 use ozone_common::name::KeyName;
 use ozone_consensus::executor::Stamp;
 
-use super::Om;
+use super::Shared;
 use super::read_placement::{ShortReads, run_timed};
 use super::session_order::SessionOrder;
 use crate::core::command::{Address, Command, CommandRequest};
@@ -81,7 +81,7 @@ fn keys_of(command: &Command) -> Option<(&Address, &KeyName, usize)> {
     Some((address, key, 1))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> Shared<L> {
     /// Prefetches the rows of a command if commands miss the cache, and waits for the earlier commands of its session.
     ///
     /// ORDER: the caller must then propose the command without yielding. One task polls all calls of a session, so the

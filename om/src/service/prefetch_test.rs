@@ -113,7 +113,7 @@ async fn run_all(fixture: &ServiceFixture, ops: impl IntoIterator<Item = Op>) {
 
 /// Returns an OM with [`KEYS`] keys, none of which is cached.
 async fn cold_om() -> (ServiceFixture, Arc<Disk>) {
-    let mut fixture = setup(1000, |config| config.os_groups = false);
+    let fixture = setup(1000, |config| config.os_groups = false);
     fixture.create_bucket().await;
     run_all(&fixture, (0..KEYS).map(put)).await;
     let disk = Arc::new(Disk {
@@ -124,8 +124,10 @@ async fn cold_om() -> (ServiceFixture, Arc<Disk>) {
         prefetch_reads: AtomicUsize::new(0),
         gate: Mutex::default(),
     });
-    fixture.om.log.store = Arc::new(OnDisk(fixture.om.log.store.clone(), disk.clone()));
-    fixture.om.prefetcher.disk_bytes_read = || Some(DISK_BYTES.get());
+    let fixture = fixture.rebuild(|shared| {
+        shared.log.store = Arc::new(OnDisk(shared.log.store.clone(), disk.clone()));
+        shared.prefetcher.disk_bytes_read = || Some(DISK_BYTES.get());
+    });
     (fixture, disk)
 }
 
@@ -165,8 +167,8 @@ async fn prefetch_runs_only_while_commands_miss_the_cache() {
 async fn slow_reads_start_the_prefetch_unless_they_are_known_to_come_from_the_page_cache() {
     let counters: [(fn() -> Option<u64>, bool); 2] = [(|| Some(0), false), (|| None, true)];
     for (disk_bytes_read, expected) in counters {
-        let (mut fixture, disk) = cold_om().await;
-        fixture.om.prefetcher.disk_bytes_read = disk_bytes_read;
+        let (fixture, disk) = cold_om().await;
+        let fixture = fixture.rebuild(|shared| shared.prefetcher.disk_bytes_read = disk_bytes_read);
         run_all(&fixture, (0..KEYS).map(put)).await;
         assert_eq!(disk.prefetch_reads.load(Ordering::SeqCst) > 0, expected);
     }

@@ -5,11 +5,11 @@ use ozone_common::Error;
 use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
 
-use super::Om;
+use super::AccessService;
 use crate::prepare::identity::Identity;
 use crate::prepare::operations::{Action, Kind, Resource};
 
-impl<L> Om<L> {
+impl<L> AccessService<L> {
     /// Counts a call against the limits of its user and bucket.
     ///
     /// # Errors

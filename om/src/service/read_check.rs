@@ -6,7 +6,7 @@ use std::time::Duration;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_request;
 
-use super::{Context, Om};
+use super::{AccessService, Context};
 use crate::core::command::{Caller, Policies, RequiredAccess};
 use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
@@ -81,18 +81,18 @@ impl CallerRights {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> AccessService<L> {
     /// Returns the rights of a caller whose policies no S3 gateway has evaluated.
     pub(super) async fn caller_rights(&self, context: &Context<'_>) -> Result<CallerRights, Error> {
         let (subject, buckets) = self.policy_inputs(context.identity).await?;
-        let settings = self.config.settings();
+        let settings = self.shared.config.settings();
         let tenancies = self.authorizer.tenancies.detached();
         Ok(CallerRights { settings, caller: context.caller(), subject, buckets, tenancies })
     }
 
     pub(super) fn read_check(&self, context: &Context<'_>) -> ReadCheck {
         ReadCheck {
-            settings: self.config.settings(),
+            settings: self.shared.config.settings(),
             caller: context.caller(),
             required: context.required_access.clone(),
         }
@@ -103,7 +103,7 @@ impl<L: Log> Om<L> {
         if context.policies.is_empty() && (context.required_access.is_empty() || context.identity.admin) {
             return Ok(());
         }
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         self.read_checked(context, |_, _| Ok(())).await
     }
 
@@ -114,29 +114,30 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        let rows = self.log.view();
-        let directories = self.directories.clone();
+        let rows = self.shared.log.view();
+        let directories = self.shared.directories.clone();
         let mut check = self.read_check(context);
         let checked_read = move || {
             let view = NamespaceView::cached(&rows, &directories);
             let permissions = check.run(&view)?;
             read(&view, permissions.as_ref())
         };
-        Ok(self.short_reads.run(&*self.env.clock, checked_read).await??)
+        Ok(self.short_reads.run(&*self.shared.env.clock, checked_read).await??)
     }
 
-    /// Like [`Om::read_blocking`], but first checks the call against the same snapshot.
+    /// Like [`super::Shared::read_blocking`], but first checks the call against the same snapshot.
     pub(super) async fn read_blocking_checked<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         let mut check = self.read_check(context);
-        self.read_blocking(move |view| {
-            let permissions = check.run(view)?;
-            read(view, permissions.as_ref())
-        })
-        .await
+        self.shared
+            .read_blocking(move |view| {
+                let permissions = check.run(view)?;
+                read(view, permissions.as_ref())
+            })
+            .await
     }
 
     /// Checks all directories that a change affects, because its command examines only a limited number of them.

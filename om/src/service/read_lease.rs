@@ -7,7 +7,7 @@ use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::convert::{block_id, required};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{BlockService, Context, reply};
 use crate::background::Step;
 use crate::background::key_purge::Plan;
 use crate::core::command::Command;
@@ -18,7 +18,7 @@ const RENEWED_MAX: usize = 2048;
 /// LIMIT: maximum number of blocks whose deletion one command postpones.
 const DEFERRED_MAX: usize = 50_000;
 
-impl<L: Log> Om<L> {
+impl<L: Log> BlockService<L> {
     pub(super) async fn renew_read(&self, context: &Context<'_>, request: om::RenewRead) -> Result<Bytes, Error> {
         if request.blocks.len() > RENEWED_MAX {
             let count = request.blocks.len();
@@ -27,13 +27,17 @@ impl<L: Log> Om<L> {
             )));
         }
         // Only the leader purges, so only its leases count.
-        self.log.read_barrier().await?;
-        let now_ms = self.now_ms();
+        self.shared.log.read_barrier().await?;
+        let now_ms = self.shared.now_ms();
         let checked = request.blocks.into_iter().map(|leased| self.check_lease_token(leased, now_ms));
         // Without `locate`, one request serves many readers, and one expired lease must not fail the others.
         let blocks: Vec<_> =
             if request.locate { checked.collect::<Result<_, _>>()? } else { checked.flatten().collect() };
-        self.read_leases.renew(blocks.iter().map(|(id, ..)| id.get()), context.direct_user(), self.env.clock.boot())?;
+        self.read_leases.renew(
+            blocks.iter().map(|(id, ..)| id.get()),
+            context.direct_user(),
+            self.shared.env.clock.boot(),
+        )?;
         let mut renewed = om::ReadRenewed { life_ms: self.read_leases.ttl().as_millis() as u64, blocks: Vec::new() };
         if request.locate {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
@@ -56,16 +60,20 @@ impl<L: Log> Om<L> {
         let block = required(leased.block, "block")?;
         let token = required(leased.token, "token")?;
         let id = block_id(block.id)?;
-        let checked =
-            self.tokens.check_renewable(&token, (id, block.epoch), now_ms, self.config.read_lease_max.as_millis());
+        let checked = self.tokens.check_renewable(
+            &token,
+            (id, block.epoch),
+            now_ms,
+            self.shared.config.read_lease_max.as_millis(),
+        );
         checked.map_err(|error| error.context("cannot renew a read lease (its limit is om.read_lease_max)"))?;
         Ok((id, block, leased.offset))
     }
 
     /// Keeps the purge from freeing leased blocks. Returns the purge's next step, or `None` if `plan` may be executed.
     pub(crate) async fn defer_leased_blocks(&self, plan: &Plan) -> Result<Option<Step>, Error> {
-        let now = self.env.clock.boot();
-        let unknown_for = self.read_leases.remaining_grace_period(self.log.state().term, now);
+        let now = self.shared.env.clock.boot();
+        let unknown_for = self.read_leases.remaining_grace_period(self.shared.log.state().term, now);
         if plan.through == 0 {
             return Ok(None);
         }
@@ -81,7 +89,10 @@ impl<L: Log> Om<L> {
             return Ok(None);
         }
         // ORDER: the rows change before the SCM sees them, so a batch that is sent again never contains more blocks.
-        self.log.propose_internal(Command::DeferDeletes { from: plan.from, through: plan.through, blocks }).await?;
+        self.shared
+            .log
+            .propose_internal(Command::DeferDeletes { from: plan.from, through: plan.through, blocks })
+            .await?;
         Ok(Some(Step::Again))
     }
 }

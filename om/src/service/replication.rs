@@ -7,14 +7,14 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
 use super::work::free_beyond_reserve;
-use super::{Om, reply};
+use super::{BlockService, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::log::Log;
 
-impl<L: Log> Om<L> {
+impl<L: Log> BlockService<L> {
     /// Returns what the cluster lacks for a replication to users, who cannot query the SCM themselves.
     pub(super) async fn check_replication(&self, request: om::CheckReplication) -> Result<Bytes, Error> {
-        let found = self.write_tolerance(self.config.bucket_replication(&request.replication)?).await?;
+        let found = self.write_tolerance(self.shared.config.bucket_replication(&request.replication)?).await?;
         let available_bytes = free_beyond_reserve(&found);
         let obstacle = match (found.too_few_datanodes, found.fallback) {
             (true, _) => found.warnings.join("; "),
@@ -29,7 +29,7 @@ impl<L: Log> Om<L> {
 
     /// Returns the replication that a bucket gets if `requested` is asked for, unless the SCM cannot store it yet.
     pub(super) async fn bucket_replication(&self, requested: &str) -> Result<Replication, Error> {
-        let replication = self.config.bucket_replication(requested)?;
+        let replication = self.shared.config.bucket_replication(requested)?;
         if replication.redundancy == Redundancy::TWO {
             self.write_tolerance(replication).await.map_err(|error| match error.code {
                 ErrorCode::NotSupported => error.context(format_args!("cannot use {replication} during an upgrade")),
@@ -41,7 +41,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn write_tolerance(&self, replication: Replication) -> Result<scm::WriteTolerance, Error> {
         let request = scm::CheckReplication { replication: replication.to_string() };
-        match self.scm.call(scm_request::Op::CheckReplication(request)).await? {
+        match self.shared.scm.call(scm_request::Op::CheckReplication(request)).await? {
             scm_response::Op::WriteTolerance(tolerance) => Ok(tolerance),
             _ => Err(unexpected_response("CheckReplication")),
         }

@@ -44,26 +44,34 @@ async fn every_operation_refuses_revoked_callers() {
     let secret = om::SetSecret { user: "alice".into(), secret_key: "chosen-by-alice".into() };
     fixture.call(Op::SetSecret(secret)).await.unwrap();
     let (manager, now_ms) = (Arc::new(fixture.om), SystemClock.now_ms());
-    let authority = Authority::generate(manager.cluster, now_ms - DAY_MS, 10 * DAY_MS).unwrap();
+    let authority = Authority::generate(manager.shared.cluster, now_ms - DAY_MS, 10 * DAY_MS).unwrap();
     let roots = || vec![authority.certificate.clone()];
     let node = |role, id: &str| {
-        let subject = Subject::new(manager.cluster, role, id).unwrap();
+        let subject = Subject::new(manager.shared.cluster, role, id).unwrap();
         let (certificate, key) = authority.issue_with_key(&subject, now_ms, DAY_MS).unwrap();
         Tls::new(roots(), vec![certificate], &key).unwrap()
     };
-    let credentials = |tls| Credentials::with_certificate(tls, manager.keys.clone()).unwrap();
+    let credentials = |tls| Credentials::with_certificate(tls, manager.access.key_ring.clone()).unwrap();
 
     let (tls, shutdown) = (node(CertificateRole::Om, "om1"), CancellationToken::new());
     let mut sessions =
         SessionConfig::new(SERVICE, PeerRole::Om, credentials(tls.clone()), Env::system(), shutdown.clone());
     sessions.allow_clients = false;
-    sessions.users = Some(manager.clone());
+    sessions.users = Some(manager.access.clone());
     let throttle = Arc::new(LoginThrottle::new("test", Arc::new(ManualClock::at(0))));
     sessions.throttle = throttle.clone();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let routes = grpc::Routes::new(service(sessions, manager.clone()));
-    spawn_grpc_server("OM", &manager.tasks, listener, channel::server(), routes, Some(tls.clone()), shutdown.clone());
+    spawn_grpc_server(
+        "OM",
+        &manager.shared.tasks,
+        listener,
+        channel::server(),
+        routes,
+        Some(tls.clone()),
+        shutdown.clone(),
+    );
 
     let key = UserCredential { method: UserMethod::AccessKey, id: "alice".into(), secret: "chosen-by-alice".into() };
     let callers = [
@@ -92,11 +100,11 @@ async fn every_operation_refuses_revoked_callers() {
     let revoke = Op::RevokeSecret(om::RevokeSecret { user: "alice".into(), ..Default::default() });
     assert_eq!(send(&address, &callers[0], vec![revoke]).await, [None]);
     tls.set_revoked(["ops", "s3", "fs", "scm"].map(String::from).into());
-    let applied = manager.log.state().applied;
+    let applied = manager.shared.log.state().applied;
     for (index, caller) in callers.iter().enumerate() {
         let codes = send(&address, caller, all_operations()).await;
         assert_eq!(codes, vec![Some(ErrorCode::Unauthenticated); all_operations().len()], "caller {index}");
     }
-    assert_eq!(manager.log.state().applied, applied, "a refused call reached the log");
+    assert_eq!(manager.shared.log.state().applied, applied, "a refused call reached the log");
     shutdown.cancel();
 }

@@ -25,7 +25,7 @@ async fn om_with_history() -> (ServiceFixture, om::Grant) {
 async fn rolled_back_om() -> ServiceFixture {
     let ((newer, grant), (older, _)) = (om_with_history().await, om_with_history().await);
     newer.put("second", &grant, 1).await.unwrap();
-    newer.om.admit_deletes().await.unwrap();
+    newer.om.shared.admit_deletes().await.unwrap();
     older.scm.marks.lock().clone_from(&newer.scm.marks.lock());
     older.restart()
 }
@@ -49,9 +49,9 @@ async fn create_volume(fixture: &ServiceFixture) -> Result<(), Error> {
 /// Expires the grant and tries to free its unused blocks.
 async fn purge(fixture: &ServiceFixture) -> Result<Step, Error> {
     fixture.clock.advance(3_600_000);
-    grant_expiry::step(&fixture.om).await.unwrap();
+    grant_expiry::step(&fixture.om.shared).await.unwrap();
     fixture.clock.advance(3_600_000);
-    key_purge::step(&fixture.om).await
+    key_purge::step(&fixture.om.blocks).await
 }
 
 #[tokio::test]
@@ -59,17 +59,17 @@ async fn rolled_back_om_serves_reads_but_rejects_writes_and_deletes() {
     let fixture = rolled_back_om().await;
     assert_behind(&create_volume(&fixture).await.unwrap_err(), "OM");
     assert_behind(&acquire(&fixture).await.unwrap_err(), "OM");
-    let applied = fixture.om.log.state().applied;
+    let applied = fixture.om.shared.log.state().applied;
     assert_eq!(purge(&fixture).await.unwrap(), Step::Idle);
-    assert_eq!(fixture.om.log.state().applied, applied, "a fenced OM must not expire grants");
-    assert_behind(&fixture.om.admit_deletes().await.unwrap_err(), "OM");
+    assert_eq!(fixture.om.shared.log.state().applied, applied, "a fenced OM must not expire grants");
+    assert_behind(&fixture.om.shared.admit_deletes().await.unwrap_err(), "OM");
     fixture.get("first", false).await.unwrap();
 }
 
 #[tokio::test]
 async fn rolled_back_om_refuses_a_check_that_precedes_a_deletion() {
     let request = om::StartFsck { precedes_deletion: true, ..Default::default() };
-    assert_behind(&rolled_back_om().await.om.start_fsck(request).await.unwrap_err(), "OM");
+    assert_behind(&rolled_back_om().await.om.fsck.start_fsck(request).await.unwrap_err(), "OM");
 }
 
 #[tokio::test]
@@ -78,8 +78,8 @@ async fn rolled_back_om_stays_fenced_after_passing_the_mark() {
     fixture.scm.down.store(true, Ordering::SeqCst);
     create_volume(&fixture).await.expect("changes without blocks must succeed while the SCM is down");
     for _ in 0..20 {
-        fixture.om.admit_deletes().await.unwrap_err();
-        fixture.om.log.propose_internal(crate::core::command::Command::AddShard).await.unwrap();
+        fixture.om.shared.admit_deletes().await.unwrap_err();
+        fixture.om.shared.log.propose_internal(crate::core::command::Command::AddShard).await.unwrap();
     }
     fixture.scm.down.store(false, Ordering::SeqCst);
     assert_behind(&purge(&fixture).await.unwrap_err(), "OM");
@@ -99,11 +99,11 @@ async fn mark_held_only_by_datanode_fences_om() {
 #[tokio::test]
 async fn accepted_rollback_skips_lost_ids_and_queue_positions() {
     let (current, _) = om_with_history().await;
-    assert_eq!(current.om.accept_rollback().await.unwrap_err().code, ErrorCode::InvalidArgument);
+    assert_eq!(current.om.shared.accept_rollback().await.unwrap_err().code, ErrorCode::InvalidArgument);
 
     let fixture = rolled_back_om().await;
     fixture.scm.marks.lock().as_mut().unwrap().om_delete_sequence = 1000;
-    fixture.om.accept_rollback().await.unwrap();
+    fixture.om.shared.accept_rollback().await.unwrap();
     assert!(fixture.acquire_grant(1).await.id > 1000);
     purge(&fixture).await.unwrap();
     assert!(fixture.scm.deletes.lock().iter().map(|deletes| deletes.om_sequence).min() > Some(1000));
@@ -123,7 +123,7 @@ async fn frees_no_blocks_until_datanode_confirms_marks() {
 #[tokio::test]
 async fn stores_allocation_mark_before_grant_and_sends_it_after_restart() {
     let (fixture, _) = om_with_history().await;
-    let stored = marks::scm(&*fixture.om.log.store()).unwrap();
+    let stored = marks::scm(&*fixture.om.shared.log.store()).unwrap();
     assert_eq!(stored.container, 1);
     let fixture = fixture.restart();
     fixture.scm.calls.lock().clear();

@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::is_federated_name;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, decode_reply, reply};
+use super::{Context, UserService, decode_reply, reply};
 use crate::core::command::{Command, IdentityKind, NewSecret};
 use crate::core::identity::{key_times, policy, tenant, user_state};
 use crate::core::{StrictLevel, describe_secret};
@@ -18,27 +18,27 @@ use crate::tables;
 /// Allowed length of a secret key that a user chooses.
 const SECRET_LENGTH: std::ops::RangeInclusive<usize> = 8..=128;
 
-impl<L: Log> Om<L> {
+impl<L: Log> UserService<L> {
     /// Generates a random secret key of 64 hexadecimal digits.
     pub(super) fn generate_secret(&self) -> Result<NewSecret, Error> {
         let mut random = [0; 32];
-        self.env.rng.fill(&mut random);
-        self.secrets.protect(random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        self.shared.env.rng.fill(&mut random);
+        self.access.secrets.protect(random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 
     /// Proposes a command whose reply can contain a secret or a token's password, and decrypts the reply.
     pub(super) async fn propose_with_secret(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
-        self.reveal(decode_reply(self.propose_change(context, command).await?)?)
+        self.reveal(decode_reply(self.shared.propose_change(context, command).await?)?)
     }
 
     /// Encodes a response, after decrypting its secret or password.
     pub(super) fn reveal(&self, mut response: Op) -> Result<Bytes, Error> {
         match &mut response {
             Op::Secret(om::Secret { secret_key, encrypted_secret, .. }) => {
-                *secret_key = self.secrets.reveal_text(take(secret_key), &take(encrypted_secret))?;
+                *secret_key = self.access.secrets.reveal_text(take(secret_key), &take(encrypted_secret))?;
             }
             Op::DelegationToken(om::DelegationToken { password, encrypted_password, .. }) => {
-                *password = self.secrets.reveal(take(password), &take(encrypted_password))?;
+                *password = self.access.secrets.reveal(take(password), &take(encrypted_password))?;
             }
             _ => {}
         }
@@ -49,10 +49,10 @@ impl<L: Log> Om<L> {
         let user = check_name(request.user, "user")?;
         if !request.another {
             let new_secret = self.generate_secret()?;
-            if let Err(fence_error) = self.admit_change().await {
+            if let Err(fence_error) = self.shared.admit_change().await {
                 // An existing secret can still be read.
                 let existing =
-                    self.propose_unfenced(context, Command::GetSecret { user, create: false, new_secret }).await;
+                    self.shared.propose_unfenced(context, Command::GetSecret { user, create: false, new_secret }).await;
                 let existing = existing.map_err(|error| if request.create { fence_error } else { error })?;
                 return self.reveal(decode_reply(existing)?);
             }
@@ -78,7 +78,7 @@ impl<L: Log> Om<L> {
         // Access keys have 20 characters, as in AWS, because some clients check the length.
         const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let mut random = [0; 18];
-        self.env.rng.fill(&mut random);
+        self.shared.env.rng.fill(&mut random);
         let digits = random.iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)]));
         let access_key = ['O', 'Z'].into_iter().chain(digits).collect();
         let new_secret = self.generate_secret()?;
@@ -93,27 +93,30 @@ impl<L: Log> Om<L> {
         let user = check_name(request.user, "user")?;
         let access_key = check_name(request.access_key, "access key")?;
         let expires_ms = request.expires_ms;
-        self.propose_change(context, Command::SetKeyExpiry { user, access_key, expires_ms }).await
+        self.shared.propose_change(context, Command::SetKeyExpiry { user, access_key, expires_ms }).await
     }
 
     pub(super) async fn set_secret(&self, context: &Context<'_>, request: om::SetSecret) -> Result<Bytes, Error> {
         let user = check_name(request.user, "user")?;
         let secret_key = check_secret(request.secret_key)?;
-        self.propose_with_secret(context, Command::SetSecret { user, secret_key: self.secrets.protect(secret_key)? })
-            .await
+        self.propose_with_secret(
+            context,
+            Command::SetSecret { user, secret_key: self.access.secrets.protect(secret_key)? },
+        )
+        .await
     }
 
     pub(super) async fn revoke_secret(&self, context: &Context<'_>, request: om::RevokeSecret) -> Result<Bytes, Error> {
         let om::RevokeSecret { user, access_key } = request;
-        self.propose_change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
+        self.shared.propose_change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
     }
 
     /// Returns the secret of an access key, with its user's policies and tenant role. A federated user has no secret,
     /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
-        self.log.read_barrier().await?;
-        let view = self.log.view();
-        let now_ms = self.now_ms();
+        self.shared.log.read_barrier().await?;
+        let view = self.shared.log.view();
+        let now_ms = self.shared.now_ms();
         let store_error = |error| crate::error::store(&error);
         let mut key = None;
         let mut secret = match request.federated {
@@ -127,7 +130,7 @@ impl<L: Log> Om<L> {
                 key_times::require_unexpired(&request.access_key, &row, now_ms)?;
                 let secret = describe_secret(&request.access_key, row.clone(), false);
                 key = Some(row);
-                om::Secret { admin: self.config.is_admin(&secret.user), ..secret }
+                om::Secret { admin: self.shared.config.is_admin(&secret.user), ..secret }
             }
         };
         let row = tables::identity::get(&view, IdentityKind::User, &secret.user).map_err(store_error)?;
@@ -137,15 +140,15 @@ impl<L: Log> Om<L> {
         }
         match key {
             Some(key) if request.is_unverified => {
-                secret.is_use_due = self.key_uses.is_due(&request.access_key, &key, now_ms);
+                secret.is_use_due = self.access.key_uses.is_due(&request.access_key, &key, now_ms);
             }
-            Some(key) => self.key_uses.note(&request.access_key, &key, now_ms),
+            Some(key) => self.access.key_uses.note(&request.access_key, &key, now_ms),
             None => {}
         }
         let level = StrictLevel::read(&view)?;
         secret.strict_access = level >= StrictLevel::One;
         secret.lists_all_buckets = secret.admin && level >= StrictLevel::Two;
-        let groups = self.external_groups(&secret.user, &request.groups).await?;
+        let groups = self.access.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
         if is_federated_name(&secret.user) {
             // Such a user is always restricted, and a gateway lets her log in if she has any policy.

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Om;
+use super::Shared;
 use super::test_support::{FakeScm, LocalLog, env, node};
 use crate::background::{Step, Wakers, grant_expiry, key_purge, reclaim};
 use crate::config::Config;
@@ -43,16 +44,30 @@ pub(super) fn setup(blocks_per_container: u32, configure: impl FnOnce(&mut Confi
     let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
     let scm = Arc::new(FakeScm::new(blocks_per_container));
     let log = LocalLog::new(clock.clone(), config.settings(), Arc::new(Wakers::default()));
-    let om = Om::new(log, config, secret.cluster, secret.keys().clone(), env(&clock), scm.clone());
+    let om = Om::new(Shared::new(log, config, secret.cluster, env(&clock), scm.clone()), secret.keys().clone(), None);
     ServiceFixture { om, scm, clock, secret, next_sequence: AtomicU64::new(1) }
+}
+
+fn into_shared(om: Om<LocalLog>) -> Shared<LocalLog> {
+    let shared = om.shared.clone();
+    drop(om);
+    Arc::into_inner(shared).unwrap()
 }
 
 impl ServiceFixture {
     /// Simulates a restart: creates a new service on the same rows, in the next term.
     pub(super) fn restart(self) -> Self {
-        let Om { log, config, cluster, env, .. } = self.om;
+        let Shared { log, config, cluster, env, .. } = into_shared(self.om);
         log.term.fetch_add(1, Ordering::SeqCst);
-        Self { om: Om::new(log, config, cluster, self.secret.keys().clone(), env, self.scm.clone()), ..self }
+        let shared = Shared::new(log, config, cluster, env, self.scm.clone());
+        Self { om: Om::new(shared, self.secret.keys().clone(), None), ..self }
+    }
+
+    /// Changes the state that the parts share, and creates them again.
+    pub(super) fn rebuild(self, change: impl FnOnce(&mut Shared<LocalLog>)) -> Self {
+        let mut shared = into_shared(self.om);
+        change(&mut shared);
+        Self { om: Om::new(shared, self.secret.keys().clone(), None), ..self }
     }
 
     pub(super) async fn call_as(
@@ -125,7 +140,7 @@ impl ServiceFixture {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(invariants::check(&*self.om.log.store()).unwrap(), Vec::<String>::new());
+        assert_eq!(invariants::check(&*self.om.shared.log.store()).unwrap(), Vec::<String>::new());
     }
 }
 
@@ -222,11 +237,11 @@ async fn puts_gets_and_deletes_key_with_valid_tokens() {
     fixture.check_invariants();
 
     // No blocks go to the SCM while a reader may hold a token. Afterwards, they are sent once, in one batch.
-    let Step::After(ms) = key_purge::step(&fixture.om).await.unwrap() else { panic!() };
+    let Step::After(ms) = key_purge::step(&fixture.om.blocks).await.unwrap() else { panic!() };
     assert_eq!(ms, 60_000);
     fixture.clock.advance(ms);
-    assert_eq!(key_purge::step(&fixture.om).await.unwrap(), Step::Again);
-    assert_eq!(key_purge::step(&fixture.om).await.unwrap(), Step::Idle);
+    assert_eq!(key_purge::step(&fixture.om.blocks).await.unwrap(), Step::Again);
+    assert_eq!(key_purge::step(&fixture.om.blocks).await.unwrap(), Step::Idle);
     let deletes = fixture.scm.deletes.lock().clone();
     assert_eq!(deletes.len(), 1);
     assert_eq!(deletes[0].containers[0].ranges[0].first, range.first_local);
@@ -249,7 +264,7 @@ async fn read_lease_keeps_only_its_blocks_until_its_limit() {
         other => panic!("{other:?}"),
     };
     let freed = async || {
-        while key_purge::step(&fixture.om).await.unwrap() == Step::Again {}
+        while key_purge::step(&fixture.om.blocks).await.unwrap() == Step::Again {}
         fixture.check_invariants();
         let deletes = fixture.scm.deletes.lock();
         let ranges = deletes.iter().flat_map(|batch| &batch.containers).flat_map(|container| &container.ranges);
@@ -288,7 +303,7 @@ async fn purge_waits_when_next_delete_is_not_yet_due() {
         fixture.put("key", &grant, block).await.unwrap();
     }
     fixture.clock.advance(59_999);
-    assert_eq!(key_purge::step(&fixture.om).await.unwrap(), Step::After(1));
+    assert_eq!(key_purge::step(&fixture.om.blocks).await.unwrap(), Step::After(1));
     assert_eq!(fixture.scm.deletes.lock().len(), 1);
 }
 
@@ -306,7 +321,7 @@ async fn purge_batches_slow_stream_of_deletes() {
     fixture.clock.advance(59_000);
     let (wakers, shutdown) = (Arc::new(Wakers::default()), CancellationToken::new());
     let started = std::time::Instant::now();
-    let purge = tokio::spawn(key_purge::run_loop(Arc::new(fixture.om), wakers.clone(), shutdown.clone()));
+    let purge = tokio::spawn(key_purge::run_loop(fixture.om.blocks.clone(), wakers.clone(), shutdown.clone()));
     let freed = || -> u32 {
         fixture.scm.deletes.lock().iter().flat_map(|d| &d.containers).flat_map(|c| &c.ranges).map(|r| r.count).sum()
     };
@@ -405,15 +420,15 @@ async fn unrenewed_grant_expires_and_frees_its_ids() {
     };
     assert_eq!(renewed.expires_ms, kept.expires_ms + 300_000);
     assert!(renewed.ranges[0].token.as_ref().unwrap().expires_ms > kept.ranges[0].token.as_ref().unwrap().expires_ms);
-    assert!(matches!(grant_expiry::step(&fixture.om).await.unwrap(), Step::After(_)));
+    assert!(matches!(grant_expiry::step(&fixture.om.shared).await.unwrap(), Step::After(_)));
     fixture.clock.advance(300_000);
-    assert_eq!(grant_expiry::step(&fixture.om).await.unwrap(), Step::Again);
-    assert!(matches!(grant_expiry::step(&fixture.om).await.unwrap(), Step::After(_)));
+    assert_eq!(grant_expiry::step(&fixture.om.shared).await.unwrap(), Step::Again);
+    assert!(matches!(grant_expiry::step(&fixture.om.shared).await.unwrap(), Step::After(_)));
     assert_eq!(error_code(fixture.put("b", &abandoned, 4).await), ErrorCode::GrantExpired);
     fixture.put("b", &kept, 4).await.unwrap();
     fixture.check_invariants();
     fixture.clock.advance(60_000);
-    while key_purge::step(&fixture.om).await.unwrap() == Step::Again {}
+    while key_purge::step(&fixture.om.blocks).await.unwrap() == Step::Again {}
     let freed: u32 =
         fixture.scm.deletes.lock().iter().flat_map(|d| &d.containers).flat_map(|c| &c.ranges).map(|r| r.count).sum();
     assert_eq!(freed, 9, "all ten IDs are freed except the committed one");
@@ -425,9 +440,9 @@ async fn pool_batches_allocations_and_avoids_excluded_datanodes() {
     for _ in 0..4 {
         fixture.acquire_grant(20).await;
     }
-    fixture.om.tasks.close();
-    fixture.om.tasks.wait().await;
-    fixture.om.tasks.reopen();
+    fixture.om.shared.tasks.close();
+    fixture.om.shared.tasks.wait().await;
+    fixture.om.shared.tasks.reopen();
     assert!(fixture.scm.count(|op| matches!(op, scm_request::Op::AllocateBlocks(_))) <= 2);
     let acquire = om::AcquireGrant {
         blocks: 5,
@@ -549,8 +564,8 @@ async fn one_scan_expires_all_overdue_grants() {
         fixture.acquire_grant(1).await;
     }
     fixture.clock.advance(Config::default().grant_ttl.as_millis());
-    assert_eq!(grant_expiry::step(&fixture.om).await.unwrap(), Step::Again);
-    assert_eq!(grant_expiry::step(&fixture.om).await.unwrap(), Step::Idle);
+    assert_eq!(grant_expiry::step(&fixture.om.shared).await.unwrap(), Step::Again);
+    assert_eq!(grant_expiry::step(&fixture.om.shared).await.unwrap(), Step::Idle);
     fixture.check_invariants();
 }
 
@@ -558,7 +573,7 @@ async fn one_scan_expires_all_overdue_grants() {
 async fn inline_values_are_verified_on_commit_and_returned_with_their_checksum() {
     let fixture = setup(1000, |_| {});
     fixture.create_bucket().await;
-    fixture.om.log.members.store(3, Ordering::SeqCst);
+    fixture.om.shared.log.members.store(3, Ordering::SeqCst);
     let crc = ozone_common::checksum::crc32c(b"hello");
     let commit = |inline: &'static str| {
         let (bucket, inline, inline_crc32c) = (address(), inline.into(), Some(crc));
@@ -589,7 +604,7 @@ async fn inline_values_require_enough_group_members() {
         }))
     };
     assert_eq!(error_code(commit().await), ErrorCode::TooLarge);
-    fixture.om.log.members.store(3, Ordering::SeqCst);
+    fixture.om.shared.log.members.store(3, Ordering::SeqCst);
     commit().await.unwrap();
     let found = fixture.get("k", false).await.unwrap();
     assert!(found.is_inline && found.inline == "hello" && found.blocks.is_empty());
@@ -671,8 +686,8 @@ async fn completes_upload_and_frees_parts_on_delete() {
     let delete = om::DeleteKeys { bucket: address(), keys: vec!["big".into(), "absent".into()], ..Default::default() };
     fixture.call(Op::DeleteKeys(delete)).await.unwrap();
     fixture.check_invariants();
-    assert_eq!(reclaim::step(&fixture.om, 1).await.unwrap(), Step::Again);
-    assert_eq!(reclaim::step(&fixture.om, 1).await.unwrap(), Step::Idle);
+    assert_eq!(reclaim::step(&fixture.om.shared, 1).await.unwrap(), Step::Again);
+    assert_eq!(reclaim::step(&fixture.om.shared, 1).await.unwrap(), Step::Idle);
     fixture.check_invariants();
     fixture.call(Op::DeleteBucket(om::DeleteBucket { address: address() })).await.unwrap();
     fixture.check_invariants();

@@ -8,7 +8,7 @@ use ozone_proto::lifecycle::TRANSITION_CLASSES;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
 
-use super::{Context, Om, reply};
+use super::{BucketService, Context, reply};
 use crate::background::notify;
 use crate::config::Config;
 use crate::core::buckets::job::Job;
@@ -144,41 +144,42 @@ pub(super) fn initial_setting(
     Ok((kind, document))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> BucketService<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         let kind = parse_kind(request.kind)?;
         if kind == SettingKind::SiteRules {
-            return Box::pin(self.set_site_rules(context, address, request.document)).await;
+            return Box::pin(self.sites.set_site_rules(context, address, request.document)).await;
         }
         if let Some(document) = &request.document {
             // A policy names the source of a link. It must pass here, so that the error says to update that bucket.
-            let source = match link::follow(&self.log.view(), &address) {
+            let source = match link::follow(&self.shared.log.view(), &address) {
                 Ok((source, _)) => source.filter(|_| kind == SettingKind::Policy),
                 Err(CoreError::Rejected(_)) => None,
                 Err(error) => return Err(error.into()),
             };
-            check_document(&self.config, source.as_ref().unwrap_or(&address), kind, document)?;
-            Box::pin(self.check_new_job(context, &address, kind, document)).await?;
+            check_document(&self.shared.config, source.as_ref().unwrap_or(&address), kind, document)?;
+            Box::pin(self.access.check_new_job(context, &address, kind, document)).await?;
         }
         let put = Command::PutSetting { address, caller: context.caller(), kind, document: request.document };
-        self.propose_change(context, put).await
+        self.shared.propose_change(context, put).await
     }
 
     pub(super) async fn get_setting(&self, request: om::GetSetting) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         let kind = parse_kind(request.kind)?;
-        self.log.read_barrier().await?;
-        Ok(reply(Op::Setting(setting::get(&self.log.view(), &address, kind)?)))
+        self.shared.log.read_barrier().await?;
+        Ok(reply(Op::Setting(setting::get(&self.shared.log.view(), &address, kind)?)))
     }
 
     pub(super) async fn lookup_bucket(&self, request: om::LookupBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
-        self.log.read_barrier().await?;
-        let rows = self.log.view();
+        self.shared.log.read_barrier().await?;
+        let rows = self.shared.log.view();
         let view = NamespaceView::uncached(&rows);
         // Read from a snapshot, so that the settings match the revision in the bucket's row.
-        let mut info = read::info_bucket(&view, &address, self.inline_max_setting(), self.member_count())?;
+        let mut info =
+            read::info_bucket(&view, &address, self.shared.inline_max_setting(), self.shared.member_count())?;
         self.inline_limit.apply(&mut info);
         // Policies name the bucket at the end of a chain of links.
         let (source, row) = match link::follow(&view, &address) {
@@ -200,11 +201,11 @@ impl<L: Log> Om<L> {
         };
         let logging = if info.settings == 0 { None } else { Job::get(&view, BucketId(info.id), SettingKind::Logging)? };
         let log_author = match logging {
-            Some(job) => Some(om::Author { is_admin: self.is_unlimited(&job)?, ..job.author }),
+            Some(job) => Some(om::Author { is_admin: self.access.is_unlimited(&job)?, ..job.author }),
             None => None,
         };
         let owner = setting::owner(&view, &address)?;
-        let has_lists = self.config.enforces_acls() || is_shared;
+        let has_lists = self.shared.config.enforces_acls() || is_shared;
         let site_writer = match info.site {
             Some(_) => {
                 crate::tables::site::get(&view, BucketId(info.id)).map_err(crate::core::CoreError::from)?.mirror.writer
@@ -222,7 +223,7 @@ impl<L: Log> Om<L> {
             site_writer,
             has_level_two: view.is_strict(StrictLevel::Two)?,
             trash_links: row.map(|row| row.trash_links).unwrap_or_default(),
-            takes_replicas: Feature::Work.is_in(self.log.layout()?),
+            takes_replicas: Feature::Work.is_in(self.shared.log.layout()?),
         })))
     }
 }
@@ -389,7 +390,7 @@ mod tests {
             }
             let mut progress = Progress::default();
             for _ in 0..10 {
-                step(&setup.om, &mut progress).await.unwrap();
+                step(&setup.om.access, &mut progress).await.unwrap();
             }
             // Each key expires at the third midnight after its creation.
             assert_eq!(setup.get("old", false).await.is_ok(), day < 3, "day {day}");
@@ -414,8 +415,8 @@ mod tests {
         setup.clock.advance(3 * DAY_MS);
         let mut remaining = Vec::new();
         // Each step starts with empty progress, like a new leader that has only the rows.
-        while step(&setup.om, &mut Progress::default()).await.unwrap() != Step::Idle {
-            let store = setup.om.log.store();
+        while step(&setup.om.access, &mut Progress::default()).await.unwrap() != Step::Idle {
+            let store = setup.om.shared.log.store();
             remaining.push(store.scan_prefix(key::TABLE, &[], std::ops::Bound::Unbounded).unwrap().count());
             setup.check_invariants();
         }

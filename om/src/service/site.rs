@@ -12,7 +12,7 @@ use ozone_s3_copy::Remote;
 use prost::Message;
 
 use super::site_probe::Probe;
-use super::{Context, Om, check_identity_name, reply};
+use super::{Context, SiteService, check_identity_name, reply};
 use crate::core::CoreError;
 use crate::core::cluster_pair::ClusterCommand;
 use crate::core::command::{Address, Command, SiteCommand};
@@ -23,9 +23,9 @@ use crate::prepare::convert;
 use crate::prepare::site::{check_cluster_pair, check_remote, check_site_rules};
 use crate::tables::site::RemoteRow;
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     pub(super) fn with_secret(&self, row: RemoteRow) -> Result<om::Remote, Error> {
-        Ok(om::Remote { secret_key: self.secrets.reveal_text(String::new(), &row.encrypted)?, ..row.remote })
+        Ok(om::Remote { secret_key: self.access.secrets.reveal_text(String::new(), &row.encrypted)?, ..row.remote })
     }
 
     pub(super) async fn put_remote(&self, context: &Context<'_>, request: om::PutRemote) -> Result<Bytes, Error> {
@@ -33,23 +33,25 @@ impl<L: Log> Om<L> {
         let name = remote.name.escape_debug().to_string();
         let invalid = |reason: String| Error::invalid(format!("invalid remote `{name}`: {reason}"));
         check_remote(&remote).map_err(|error| invalid(error.message))?;
-        let parsed =
-            Remote::new(&remote, Duration::ZERO, self.env.clone()).map_err(|error| invalid(error.to_string()))?;
+        let parsed = Remote::new(&remote, Duration::ZERO, self.shared.env.clone())
+            .map_err(|error| invalid(error.to_string()))?;
         parsed.endpoint().clone_into(&mut remote.endpoint);
-        let old = self.read_blocking(|view| remotes::all(view)).await?.into_iter().find(|old| old.remote.name == name);
+        let old =
+            self.shared.read_blocking(|view| remotes::all(view)).await?.into_iter().find(|old| old.remote.name == name);
         let is_new = old.is_none();
         // A secret that can no longer be decrypted is replaced.
         let is_changed = !old.is_some_and(|old| self.with_secret(old).is_ok_and(|old| old == remote));
         if is_changed && !request.dry_run {
-            let encrypted = self.secrets.encrypt(std::mem::take(&mut remote.secret_key).as_bytes())?;
+            let encrypted = self.access.secrets.encrypt(std::mem::take(&mut remote.secret_key).as_bytes())?;
             let row = Box::new(RemoteRow { remote, encrypted, revision: 0 });
-            self.propose_change(context, Command::Site(SiteCommand::PutRemote(row))).await?;
+            self.shared.propose_change(context, Command::Site(SiteCommand::PutRemote(row))).await?;
         }
         Ok(reply(Op::RemoteChange(om::RemoteChange { is_new, is_changed })))
     }
 
     pub(super) async fn list_remotes(&self) -> Result<Bytes, Error> {
-        let remotes = self.read_blocking(|view| remotes::all(view)).await?.into_iter().map(|row| row.remote).collect();
+        let remotes =
+            self.shared.read_blocking(|view| remotes::all(view)).await?.into_iter().map(|row| row.remote).collect();
         Ok(reply(Op::Remotes(om::RemoteList { remotes })))
     }
 
@@ -67,19 +69,21 @@ impl<L: Log> Om<L> {
         };
         let Some(new) = &rules else { return self.remove_site_rules(context, address).await };
         check_site_rules(new)?;
-        self.log.require_leader().await?;
-        self.log.read_barrier().await?;
+        self.shared.log.require_leader().await?;
+        self.shared.log.read_barrier().await?;
         // ORDER: only a caller who may set these rules makes the OM use the remote's key.
-        self.check_commit(context, command(Some(Destination { peer: Default::default(), partner: None }))).await?;
-        self.check_new_job(context, &address, om::SettingKind::SiteRules, &new.encode_to_vec().into()).await?;
+        self.shared
+            .check_commit(context, command(Some(Destination { peer: Default::default(), partner: None })))
+            .await?;
+        self.access.check_new_job(context, &address, om::SettingKind::SiteRules, &new.encode_to_vec().into()).await?;
         let bucket = address.clone();
         let name = new.remote().to_owned();
-        let read = self.read_blocking(move |view| Ok((Site::find(view, &bucket)?, remotes::get(view, &name)?)));
+        let read = self.shared.read_blocking(move |view| Ok((Site::find(view, &bucket)?, remotes::get(view, &name)?)));
         let (site, remote) = read.await?;
         let Probe { peer, found, obstacle, .. } = self.probe(&site, new, remote, true).await;
         let refuse = |reason: &str| Err(Error::invalid(format!("`{}` {reason}", new.destination)));
         let is_replica = peer.and_then(|peer| peer.role).is_some_and(|role| role.is_replica);
-        let taken = found.as_ref().and_then(|found| pair::taken(&site.as_partner(self.cluster), found));
+        let taken = found.as_ref().and_then(|found| pair::taken(&site.as_partner(self.shared.cluster), found));
         // As in S3, an ordinary bucket can have several sources. Only the first is its partner.
         let partner = found.and_then(|found| found.own).filter(|_| taken.is_none());
         if let Some(reason) = obstacle {
@@ -92,21 +96,22 @@ impl<L: Log> Om<L> {
         } else if new.sends_deletes() && peer.is_some() && partner.is_none() {
             refuse("cannot be paired, which replicating deletes to O3 needs")
         } else {
-            self.propose_change(context, command(peer.map(|peer| Destination { peer, partner }))).await
+            self.shared.propose_change(context, command(peer.map(|peer| Destination { peer, partner }))).await
         }
     }
 
     /// Removes a bucket's rules, and releases its destination if that can be reached.
     async fn remove_site_rules(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
         let bucket = address.clone();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let site = Site::find(view, &bucket)?;
             let is_paired = site.role.sends() && site.is_paired_source();
             Ok(is_paired.then(|| site.remote(view)).transpose()?.map(|(remote, _)| (site, remote)))
         });
         // ORDER: the command's error comes first, because it has checked the caller.
         let paired = read.await;
-        let response = self.propose_change(context, Command::Site(SiteCommand::SetRules(address, None, None))).await?;
+        let response =
+            self.shared.propose_change(context, Command::Site(SiteCommand::SetRules(address, None, None))).await?;
         if let Err(error) = async { self.release_destination(paired?).await }.await {
             tracing::warn!(%error, "failed to release a destination; run `ozone site stop` there");
         }
@@ -128,14 +133,14 @@ impl<L: Log> Om<L> {
             _ => {}
         }
         if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
-            return self.propose_change(context, Command::Cluster(ClusterCommand::Change(change))).await;
+            return self.shared.propose_change(context, Command::Cluster(ClusterCommand::Change(change))).await;
         }
         let change = SiteCommand::Change(convert::address(request.bucket)?, change);
-        self.propose_change(context, Command::Site(change)).await
+        self.shared.propose_change(context, Command::Site(change)).await
     }
 
     pub(super) async fn get_site_status(&self, request: om::GetSiteStatus) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         if request.bucket.as_ref().is_some_and(om::BucketAddress::is_cluster) {
             let status = self.cluster_status(request.keys_after.is_some_and(|after| after.is_empty())).await?;
             let status = status.ok_or_else(|| Error::invalid("the cluster is not paired; see `ozone site pair`"))?;
@@ -145,7 +150,7 @@ impl<L: Log> Om<L> {
         let cluster = if request.bucket.is_none() { self.cluster_status(false).await? } else { None };
         let address = request.bucket.map(|bucket| convert::address(Some(bucket))).transpose()?;
         let describe = self.site_describer();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let Some(address) = address else { return Site::all(view)?.iter().map(|it| describe(view, it)).collect() };
             let site = Site::find(view, &address)?;
             let keys = request.keys_after.map(|after| status::unsent_keys(view, &site, &after)).transpose()?;
@@ -157,9 +162,9 @@ impl<L: Log> Om<L> {
     /// Returns a function that describes a bucket, with the obstacles that only the leader knows.
     pub(crate) fn site_describer(&self) -> impl Fn(&dyn Read, &Site) -> Result<om::BucketSite, CoreError> + use<L> {
         let damage = self.damage();
-        let now_ms = self.now_ms();
+        let now_ms = self.shared.now_ms();
         let sites = self.sites().clone();
-        let now = self.env.clock.boot();
+        let now = self.shared.env.clock.boot();
         move |view, site| {
             let found = om::BucketSite { has_lost_data: damage.clone()? != 0, ..status::describe(view, site, now_ms)? };
             Ok(sites.complete(site, found, now))

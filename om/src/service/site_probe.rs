@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, apply_mirror::Step};
 use ozone_s3_copy::Remote;
 
-use super::Om;
+use super::SiteService;
 use crate::core::command::SiteCommand;
 use crate::core::site::pair::{self, Confirmation};
 use crate::core::site::{Site, queue};
@@ -96,7 +96,7 @@ async fn find(
     Ok((outcome?, None))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     /// Returns the client of a remote, whose connections all of its buckets share.
     pub(super) fn remote_client(&self, row: RemoteRow) -> Result<Arc<Remote>, Error> {
         let name = row.remote.name.clone();
@@ -104,7 +104,7 @@ impl<L: Log> Om<L> {
         if let Some((_, client)) = self.sites().clients.get(&name).filter(|(known, _)| *known == revision) {
             return Ok(client.clone());
         }
-        let client = Remote::new(&self.with_secret(row)?, Duration::ZERO, self.env.clone());
+        let client = Remote::new(&self.with_secret(row)?, Duration::ZERO, self.shared.env.clone());
         let client = Arc::new(client.map_err(|error| Error::invalid(error.to_string()))?);
         self.sites().clients.insert(name, (revision, client.clone()));
         Ok(client)
@@ -114,7 +114,7 @@ impl<L: Log> Om<L> {
     pub(crate) async fn probe(&self, site: &Site, rules: &om::SiteRules, remote: RemoteRow, is_new: bool) -> Probe {
         let mut has_wrong_secret = false;
         let check = async {
-            let knows_pairs = Feature::SitePairs.is_in(self.log.layout()?);
+            let knows_pairs = Feature::SitePairs.is_in(self.shared.log.layout()?);
             let remote = self.remote_client(remote)?;
             let search = async {
                 let found = find(&remote, site, rules, (knows_pairs, is_new)).await;
@@ -125,7 +125,7 @@ impl<L: Log> Om<L> {
         };
         let (peer, found, reason) = match Box::pin(check).await {
             Ok((peer, found)) => {
-                let obstacle = pair::obstacle(site, self.cluster, peer, found.as_ref());
+                let obstacle = pair::obstacle(site, self.shared.cluster, peer, found.as_ref());
                 (peer, found, obstacle.map(str::to_owned))
             }
             Err(error) => (None, None, Some(error.message)),
@@ -146,7 +146,7 @@ impl<L: Log> Om<L> {
         probe: &Probe,
     ) -> Result<Option<String>, Error> {
         let id = site.id;
-        let own = site.as_partner(self.cluster);
+        let own = site.as_partner(self.shared.cluster);
         let remote = self.remote_client(remote)?;
         let is_replica = probe.peer.and_then(|peer| peer.role).is_some_and(|role| role.is_replica);
         let can_pair = |found: &om::PairState| {
@@ -159,14 +159,14 @@ impl<L: Log> Om<L> {
             {
                 return Err(refusal(Error::new(ErrorCode::InvalidBucketState, reason)));
             }
-            let read = self.read_blocking(move |view| pair::require_unrestored(view, &Site::get(view, id)?));
+            let read = self.shared.read_blocking(move |view| pair::require_unrestored(view, &Site::get(view, id)?));
             read.await.map_err(refusal)?;
             let is_in_volume = probe.found.is_some() || site.is_mirror();
             return if is_in_volume { Ok(None) } else { self.find_gap(site, rules, &remote).await };
         };
         let address = found.own.as_ref().and_then(|it| it.bucket.clone());
-        let now_ms = self.now_ms();
-        let read = self.read_blocking(move |view| {
+        let now_ms = self.shared.now_ms();
+        let read = self.shared.read_blocking(move |view| {
             pair::plan(view, &Site::at_revision(view, id, revision)?, own, (&found, is_replica), now_ms)
         });
         let plan = read.await.map_err(refusal)?;
@@ -200,7 +200,7 @@ impl<L: Log> Om<L> {
     /// Notices a destination without a pair that was emptied or created again, by one of its keys.
     async fn find_gap(&self, site: &Site, rules: &om::SiteRules, remote: &Remote) -> Result<Option<String>, Error> {
         let id = site.id;
-        let sample = || self.read_blocking(move |view| queue::sample(view, &Site::get(view, id)?));
+        let sample = || self.shared.read_blocking(move |view| queue::sample(view, &Site::get(view, id)?));
         let Some((key, generation)) = sample().await? else { return Ok(None) };
         let is_missing = with_timeout(remote.has_lost(&rules.destination, &key)).await;
         if !is_missing.map_err(|error| Error::new(error.code, cannot_replicate(rules, &error.message)))? {
@@ -236,7 +236,7 @@ impl<L: Log> Om<L> {
     /// Lets the destination of a removed rule forget its source.
     pub(super) async fn release_destination(&self, paired: Option<(Site, RemoteRow)>) -> Result<(), Error> {
         let Some((site, remote)) = paired else { return Ok(()) };
-        let update = om::UpdatePair { source: Some(site.as_partner(self.cluster)), ..Default::default() };
+        let update = om::UpdatePair { source: Some(site.as_partner(self.shared.cluster)), ..Default::default() };
         let update = request(site.state.pair.and_then(|pair| pair.partner.bucket), Step::Update(update));
         let remote = self.remote_client(remote)?;
         let outcome = tokio::time::timeout(RELEASE_TIMEOUT, with_timeout(remote.mirror(&update))).await;

@@ -9,7 +9,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, BlockState, FsckPhase, om_request, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
-use super::{Context, Om, decode_reply};
+use super::{Context, SiteService, decode_reply};
 use crate::core::command::{RewriteKey, SiteCommand};
 use crate::core::queries::read::KeyDetails;
 use crate::core::site::{Site, repair};
@@ -37,10 +37,10 @@ fn is_lost(run: &Run) -> impl Fn(BlockId) -> bool + use<> {
     move |block| matches!(findings.state(block), Some(BlockState::Lost | BlockState::Suspect))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     /// Asks the SCM for the lost containers if that is due.
     pub(crate) async fn watch_lost_containers(&self) {
-        let now = self.env.clock.boot();
+        let now = self.shared.env.clock.boot();
         if now >= self.sites().lost.next_report {
             self.sites().lost.next_report = now + REPORT_INTERVAL;
             self.count_lost_containers().await;
@@ -49,12 +49,12 @@ impl<L: Log> Om<L> {
 
     /// Without an answer, the last one stays.
     async fn count_lost_containers(&self) {
-        let request = self.scm.call(scm_request::Op::ReplicationStatus(scm::ReplicationStatus {}));
+        let request = self.shared.scm.call(scm_request::Op::ReplicationStatus(scm::ReplicationStatus {}));
         let Ok(Ok(scm_response::Op::Replication(report))) = tokio::time::timeout(REPORT_TIMEOUT, request).await else {
             return tracing::debug!("the SCM has not reported the health of its containers");
         };
         let count = report.missing + report.unhealthy;
-        let now_ms = self.now_ms();
+        let now_ms = self.shared.now_ms();
         let mut sites = self.sites();
         if count > std::mem::replace(&mut sites.lost.count, count) {
             sites.lost.rose_ms = now_ms;
@@ -62,11 +62,11 @@ impl<L: Log> Om<L> {
     }
 
     fn latest_check(&self) -> Option<Arc<Run>> {
-        self.fsck.latest(self.log.state().term)
+        self.fsck.runs.latest(self.shared.log.state().term)
     }
 
     fn stored_loss(&self) -> Result<u64, Error> {
-        fsck::lost_blocks(&self.log.view()).map_err(|error| crate::error::store(&error))
+        fsck::lost_blocks(&self.shared.log.view()).map_err(|error| crate::error::store(&error))
     }
 
     /// Returns the number of blocks that fsck has found lost. Only a finished check of everything lowers it.
@@ -80,7 +80,7 @@ impl<L: Log> Om<L> {
     /// Stores that number, which would otherwise end with this leader or with the next check.
     pub(crate) async fn store_loss(&self) -> Result<(), Error> {
         let blocks = self.lost_blocks()?;
-        let can_store = Feature::SitePairs.is_in(self.log.layout()?);
+        let can_store = Feature::SitePairs.is_in(self.shared.log.layout()?);
         if can_store && blocks != self.stored_loss()? {
             self.propose_site(SiteCommand::NoteLoss(blocks)).await?;
         }
@@ -107,10 +107,13 @@ impl<L: Log> Om<L> {
             status.phase() != FsckPhase::Failed && status.scope.is_empty() && status.started_ms >= rose_ms
         };
         match self.latest_check().filter(|run| covers(run.status())) {
-            None => drop(self.start_fsck(om::StartFsck::default()).await?),
+            None => drop(self.fsck.start_fsck(om::StartFsck::default()).await?),
             Some(run) if run.phase() == FsckPhase::Done => {
                 let is_lost = is_lost(&run);
-                return self.read_blocking(move |view| repair::page(view, &site, &request.cursor, &is_lost)).await;
+                return self
+                    .shared
+                    .read_blocking(move |view| repair::page(view, &site, &request.cursor, &is_lost))
+                    .await;
             }
             Some(_) => {}
         }
@@ -118,7 +121,7 @@ impl<L: Log> Om<L> {
     }
 
     async fn located(&self, context: &Context<'_>, details: KeyDetails) -> Result<Box<om::KeyFound>, Error> {
-        match decode_reply(self.locate_key(context, details, true, false).await?)? {
+        match decode_reply(self.keys.locate_key(context, details, true, false).await?)? {
             Op::KeyFound(found) => Ok(Box::new(found)),
             _ => Err(Error::internal("a lookup has returned no key")),
         }
@@ -136,9 +139,9 @@ impl<L: Log> Om<L> {
             let key = repair::copy_key(&site, &lost.copy);
             let lookup =
                 om::LookupKey { bucket: bucket.clone(), key, version: lost.version.clone(), ..Default::default() };
-            self.check_replicated_read(&bucket, &om_request::Op::LookupKey(lookup)).await?;
+            self.access.check_replicated_read(&bucket, &om_request::Op::LookupKey(lookup)).await?;
         }
-        self.located(context, self.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?).await
+        self.located(context, self.shared.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?).await
     }
 
     /// Gives a lost object the blocks of `restored`. Without those, describes the object if it is still lost.
@@ -152,7 +155,7 @@ impl<L: Log> Om<L> {
         let address = site.address.clone();
         let key = lost.key.clone();
         let version = convert::version(&lost.version)?;
-        let details = self.read_blocking(move |view| repair::find(view, &site, lost.key, &lost.version)).await?;
+        let details = self.shared.read_blocking(move |view| repair::find(view, &site, lost.key, &lost.version)).await?;
         let run = self.latest_check().filter(|run| run.phase() == FsckPhase::Done);
         let run = run.ok_or_else(|| Error::new(ErrorCode::PreconditionFailed, "fsck no longer has its findings"))?;
         // A CRC32C can be forged, so only this keeps the other site from changing intact data.
@@ -165,7 +168,7 @@ impl<L: Log> Om<L> {
         let Some(restored) = restored else {
             return self.located(context, KeyDetails { blocks: Vec::new(), ..details }).await.map(Some);
         };
-        self.pool.record(&restored.blocks);
+        self.blocks.pool.record(&restored.blocks);
         let rewrite = RewriteKey {
             holder: context.identity.client,
             address,

@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_s3_copy::Gap;
 
 use super::site_probe::with_timeout;
-use super::{Context, Om, reply};
+use super::{Context, SiteService, reply};
 use crate::core::command::Address;
 use crate::core::site::digests::{self, Comparison, Difference};
 use crate::core::site::{Site, status};
@@ -44,14 +44,14 @@ fn read_own(view: &NamespaceView<'_>, site: &Site, request: &om::ReadDigests) ->
     Ok(Own { page, pending })
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     pub(super) async fn verify_site(&self, context: &Context<'_>, request: om::VerifySite) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         if let Some(range) = request.range {
             return self.hash_copy(convert::address(request.bucket)?, range).await;
         } else if let Some(own) = request.own {
             let address = convert::address(request.bucket)?;
-            let site = self.read_blocking(move |view| Site::find(view, &address)).await?;
+            let site = self.shared.read_blocking(move |view| Site::find(view, &address)).await?;
             if !site.is_paired_source() {
                 return Err(Error::new(ErrorCode::InvalidBucketState, "the bucket is not the source of a pair"));
             }
@@ -69,7 +69,7 @@ impl<L: Log> Om<L> {
     }
 
     async fn hash_copy(&self, address: Address, range: om::ObjectRange) -> Result<Bytes, Error> {
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let site = Site::find(view, &address)?;
             Ok((site.remote(view)?.0, site.state.pair.unwrap_or_default().partner.bucket))
         });
@@ -93,7 +93,8 @@ impl<L: Log> Om<L> {
             let site = site.clone();
             let sent = rules.clone();
             let name = key.clone();
-            let originals = self.read_blocking(move |view| digests::originals(view, &site, &sent, &name)).await?;
+            let originals =
+                self.shared.read_blocking(move |view| digests::originals(view, &site, &sent, &name)).await?;
             Ok::<_, Error>((with_timeout(remote.find_gap(&rules.destination, &key, originals)).await?, key))
         };
         let mut checks = stream::iter(std::mem::take(&mut own.equal)).map(check).buffered(UNPAIRED_KEYS_MAX).boxed();
@@ -111,8 +112,8 @@ impl<L: Log> Om<L> {
     async fn verify_page(&self, request: om::VerifySite) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let after = request.after;
-        let now_ms = self.now_ms();
-        let read = self.read_blocking(move |view| {
+        let now_ms = self.shared.now_ms();
+        let read = self.shared.read_blocking(move |view| {
             let site = Site::find(view, &address)?;
             let snapshot = site.state.mirror.base.clone();
             let reason = if !site.role.sends() {
@@ -143,7 +144,7 @@ impl<L: Log> Om<L> {
         if count != 0 && !site.is_mirror() {
             let after = read.after.clone();
             let id = site.id;
-            let later = self.read_blocking(move |view| read_own(view, &Site::get(view, id)?, &read)).await?;
+            let later = self.shared.read_blocking(move |view| read_own(view, &Site::get(view, id)?, &read)).await?;
             let changed = digests::compare(&before.page, &later.page, &after, &rules).differences;
             found.differences.retain(|key, _| {
                 !before.pending.contains(key) && !later.pending.contains(key) && !changed.contains_key(key)
@@ -156,7 +157,9 @@ impl<L: Log> Om<L> {
         let next = found.next;
         let objects = match request.lists_objects {
             true => {
-                self.read_blocking(move |view| digests::objects(view, &Site::get(view, site.id)?, found.equal)).await?
+                self.shared
+                    .read_blocking(move |view| digests::objects(view, &Site::get(view, site.id)?, found.equal))
+                    .await?
             }
             false => Vec::new(),
         };

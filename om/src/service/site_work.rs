@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 
 use super::site_probe::Probe;
 use super::site_repair::LostContainers;
-use super::{Context, Om, reply};
+use super::{Context, SiteService, reply};
 use crate::core::buckets::job::Job;
 use crate::core::cluster_pair;
 use crate::core::command::{Command, SiteCommand};
@@ -110,11 +110,11 @@ impl Sites {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> SiteService<L> {
     pub(crate) fn sites(&self) -> MutexGuard<'_, Sites> {
-        let term = self.log.state().term;
-        let now = self.env.clock.boot();
-        let mut sites = self.sites.lock();
+        let term = self.shared.log.state().term;
+        let now = self.shared.env.clock.boot();
+        let mut sites = self.state.lock();
         if sites.term != term {
             *sites = Sites { term, began: now, worker_seen: now, ..Sites::default() };
         }
@@ -123,20 +123,20 @@ impl<L: Log> Om<L> {
 
     /// Proposes a command that has no effect if it is repeated.
     pub(crate) async fn propose_site(&self, command: SiteCommand) -> Result<(), Error> {
-        self.admit_change().await?;
-        self.log.propose_internal(Command::Site(command)).await.map(drop)
+        self.shared.admit_change().await?;
+        self.shared.log.propose_internal(Command::Site(command)).await.map(drop)
     }
 
     pub(super) async fn lease_sites(&self, context: &Context<'_>) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
-        self.sites().worker_seen = self.env.clock.boot();
+        self.shared.log.require_leader().await?;
+        self.sites().worker_seen = self.shared.env.clock.boot();
         if self.sites().buckets.values().all(|tracked| tracked.probe.is_none()) {
             return Ok(reply(Op::SitesLeased(om::SitesLeased { leases: Vec::new(), retry_after_ms: IDLE_POLL_MS })));
         }
         // An OM that is behind after a restore must not send its old state.
-        self.admit_change().await?;
-        let now_ms = self.now_ms();
-        let read = self.read_blocking(move |view| {
+        self.shared.admit_change().await?;
+        let now_ms = self.shared.now_ms();
+        let read = self.shared.read_blocking(move |view| {
             let mut due = Vec::new();
             for site in Site::all(view)?.into_iter().filter(|site| site.role.sends()) {
                 let has_retries = site.state.failed != 0 && !queue::offer(view, site.id, &[], 1, now_ms)?.is_empty();
@@ -156,13 +156,13 @@ impl<L: Log> Om<L> {
         let mut due = read.await?;
         let mut leases = Vec::new();
         let damage = self.damage()?;
-        let now = self.env.clock.boot();
+        let now = self.shared.env.clock.boot();
         let mut sites = self.sites();
         due.sort_by_key(|(.., site)| sites.buckets.get(&site.id).map(|tracked| tracked.expires));
         let has_earlier_leases = now < sites.began + LEASE;
         for (mut rules, (remote, revision), job, sends_access, site) in due {
             let user = match job {
-                Some(job) if !self.is_unlimited(&job)? => job.author.user,
+                Some(job) if !self.access.is_unlimited(&job)? => job.author.user,
                 _ => site.bucket.owner.clone(),
             };
             let tracked = sites.buckets.entry(site.id).or_default();
@@ -209,10 +209,10 @@ impl<L: Log> Om<L> {
         let id = BucketId(bucket_id);
         let holder = Some(context.identity.client);
         let is_running = !running.is_empty();
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         let is_damaged = self.damage()? != 0;
         let limit = {
-            let now = self.env.clock.boot();
+            let now = self.shared.env.clock.boot();
             let mut sites = self.sites();
             let tracked = sites.buckets.entry(id).or_default();
             if tracked.expires > now && tracked.holder != holder {
@@ -232,17 +232,18 @@ impl<L: Log> Om<L> {
             if !results.is_empty() {
                 self.propose_site(SiteCommand::Settle(id, revision, results)).await?;
             }
-            let now_ms = self.now_ms();
-            let read = self.read_blocking(move |view| match Site::at_revision(view, id, revision)?.role.sends() {
-                true => queue::offer(view, id, &running, limit, now_ms),
-                false => Err(Error::new(ErrorCode::KeyChanged, "the destination was promoted").into()),
-            });
+            let now_ms = self.shared.now_ms();
+            let read =
+                self.shared.read_blocking(move |view| match Site::at_revision(view, id, revision)?.role.sends() {
+                    true => queue::offer(view, id, &running, limit, now_ms),
+                    false => Err(Error::new(ErrorCode::KeyChanged, "the destination was promoted").into()),
+                });
             read.await
         };
         let keys = pull.await;
         if keys.as_ref().map_or_else(|error| error.code == ErrorCode::KeyChanged, |keys| keys.is_empty() && !is_running)
         {
-            self.sites().buckets.entry(id).or_default().expires = self.env.clock.boot();
+            self.sites().buckets.entry(id).or_default().expires = self.shared.env.clock.boot();
         }
         Ok(reply(Op::SiteWork(om::SiteWork { keys: keys? })))
     }
@@ -250,7 +251,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn read_mirror(&self, request: om::ReadMirror) -> Result<Bytes, Error> {
         let id = BucketId(request.bucket_id);
         let round = request.round.unwrap_or_default();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let site = Site::get(view, id)?;
             if site
                 .state

@@ -7,7 +7,7 @@ use ozone_common::id::DirectoryId;
 use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{BucketService, Context, reply};
 use crate::core::command::Command;
 use crate::core::snapshots::{diff, snapshot, snapshottable};
 use crate::core::{NamespaceView, StrictLevel};
@@ -26,7 +26,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> BucketService<L> {
     pub(super) async fn create_snapshot(
         &self,
         context: &Context<'_>,
@@ -35,7 +35,7 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let name = request.name;
         check_name(name.rsplit('/').next().unwrap_or_default())?;
-        self.propose_change(context, Command::CreateSnapshot { address, caller: context.caller(), name }).await
+        self.shared.propose_change(context, Command::CreateSnapshot { address, caller: context.caller(), name }).await
     }
 
     pub(super) async fn delete_snapshot(
@@ -44,7 +44,8 @@ impl<L: Log> Om<L> {
         request: om::DeleteSnapshot,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
-        self.propose_change(context, Command::DeleteSnapshot { address, caller: context.caller(), name: request.name })
+        self.shared
+            .propose_change(context, Command::DeleteSnapshot { address, caller: context.caller(), name: request.name })
             .await
     }
 
@@ -56,22 +57,27 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let to = request.to;
         check_name(&to)?;
-        self.propose_change(
-            context,
-            Command::RenameSnapshot { address, caller: context.caller(), name: request.name, to },
-        )
-        .await
+        self.shared
+            .propose_change(
+                context,
+                Command::RenameSnapshot { address, caller: context.caller(), name: request.name, to },
+            )
+            .await
     }
 
     pub(super) async fn info_snapshot(&self, request: om::InfoSnapshot) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
-        self.log.read_barrier().await?;
-        Ok(reply(Op::Snapshot(snapshot::info(&NamespaceView::uncached(&self.log.view()), &address, &request.name)?)))
+        self.shared.log.read_barrier().await?;
+        Ok(reply(Op::Snapshot(snapshot::info(
+            &NamespaceView::uncached(&self.shared.log.view()),
+            &address,
+            &request.name,
+        )?)))
     }
 
     pub(super) async fn list_snapshots(&self, request: om::ListSnapshots) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_blocking(move |view| snapshot::list(view, &address, &request)).await?;
+        let page = self.shared.read_blocking(move |view| snapshot::list(view, &address, &request)).await?;
         Ok(reply(Op::Snapshots(page)))
     }
 
@@ -82,16 +88,17 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let start = DirectoryId(request.start);
-        self.read_blocking_checked(context, move |view, permissions| {
-            let mut page = snapshottable::list(view, &address, start)?;
-            // As in HDFS, users see only their own directories.
-            if let Some(permissions) = permissions {
-                page.directories
-                    .retain(|found| found.info.as_ref().is_some_and(|info| permissions.is_user(&info.owner)));
-            }
-            Ok(reply(Op::Snapshottable(page)))
-        })
-        .await
+        self.access
+            .read_blocking_checked(context, move |view, permissions| {
+                let mut page = snapshottable::list(view, &address, start)?;
+                // As in HDFS, users see only their own directories.
+                if let Some(permissions) = permissions {
+                    page.directories
+                        .retain(|found| found.info.as_ref().is_some_and(|info| permissions.is_user(&info.owner)));
+                }
+                Ok(reply(Op::Snapshottable(page)))
+            })
+            .await
     }
 
     pub(super) async fn diff_snapshots(
@@ -100,16 +107,17 @@ impl<L: Log> Om<L> {
         request: om::DiffSnapshots,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let mut listing = self.read_check(context);
-        self.read_blocking_checked(context, move |view, permissions| {
-            if view.is_strict(StrictLevel::Two)? {
-                // A diff shows the names that a listing of the bucket would.
-                listing.required.iter_mut().for_each(|required| required.right = Right::List);
-                listing.run(view)?;
-            }
-            Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, permissions)?)))
-        })
-        .await
+        let mut listing = self.access.read_check(context);
+        self.access
+            .read_blocking_checked(context, move |view, permissions| {
+                if view.is_strict(StrictLevel::Two)? {
+                    // A diff shows the names that a listing of the bucket would.
+                    listing.required.iter_mut().for_each(|required| required.right = Right::List);
+                    listing.run(view)?;
+                }
+                Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, permissions)?)))
+            })
+            .await
     }
 }
 

@@ -9,7 +9,7 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use ozone_proto::space::Space;
 use parking_lot::Mutex;
 
-use super::{Om, reply};
+use super::{AdminService, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::{ShardMap, StrictLevel};
 use crate::log::Log;
@@ -30,28 +30,28 @@ pub(super) struct WriteStatusCache(Mutex<Option<(u64, Option<String>)>>);
 #[derive(Default)]
 pub(super) struct CapacityCache(tokio::sync::Mutex<Option<(Duration, om::Capacity)>>);
 
-impl<L: Log> Om<L> {
+impl<L: Log> AdminService<L> {
     /// Returns the cluster's capacity to users, who cannot query the SCM themselves.
     pub(super) async fn capacity(&self) -> Result<Bytes, Error> {
         // The lock is held during the call, so that concurrent requests share one call.
         let mut cached = self.capacity.0.lock().await;
         if let Some((fetched_at, capacity)) = *cached
-            && self.env.clock.boot() < fetched_at + Duration::from_millis(CACHE_TTL_MS)
+            && self.shared.env.clock.boot() < fetched_at + Duration::from_millis(CACHE_TTL_MS)
         {
             return Ok(reply(Op::Capacity(capacity)));
         }
         let request = scm_request::Op::ListNodes(scm::ListNodes::default());
-        let scm_response::Op::Nodes(list) = self.scm.call(request).await? else {
+        let scm_response::Op::Nodes(list) = self.shared.scm.call(request).await? else {
             return Err(unexpected_response("ListNodes"));
         };
         let space = Space::of_all(list.nodes.iter().filter(|node| node.health != "DEAD"));
         let capacity = om::Capacity { total: space.capacity, used: space.used, available: space.available };
-        *cached = Some((self.env.clock.boot(), capacity));
+        *cached = Some((self.shared.env.clock.boot(), capacity));
         Ok(reply(Op::Capacity(capacity)))
     }
 
     pub(super) async fn status(&self) -> Result<Bytes, Error> {
-        let reason = match self.fence.behind_reason() {
+        let reason = match self.shared.fence.behind_reason() {
             Some(cause) => Some(cause),
             None => self.scm_unwritable_reason().await,
         };
@@ -62,17 +62,17 @@ impl<L: Log> Om<L> {
 
     /// Returns the parts of the status that need no call to the SCM.
     pub(super) fn local_status(&self) -> Result<om::StatusReply, Error> {
-        let state = self.log.state();
-        let scm_mark = marks::scm(&self.log.view()).map_err(|error| crate::error::store(&error))?;
-        let restore = restore::get(&self.log.view()).map_err(|error| crate::error::store(&error))?;
+        let state = self.shared.log.state();
+        let scm_mark = marks::scm(&self.shared.log.view()).map_err(|error| crate::error::store(&error))?;
+        let restore = restore::get(&self.shared.log.view()).map_err(|error| crate::error::store(&error))?;
         Ok(om::StatusReply {
             restore: restore.map(|row| om::RestoreInfo {
                 backup: row.backup,
                 created_ms: row.created_ms,
                 accepted: row.is_accepted,
             }),
-            cluster: Bytes::copy_from_slice(self.cluster.as_bytes()),
-            behind: self.fence.behind_reason().unwrap_or_default(),
+            cluster: Bytes::copy_from_slice(self.shared.cluster.as_bytes()),
+            behind: self.shared.fence.behind_reason().unwrap_or_default(),
             knows_scm: scm_mark != marks::ScmMark::default(),
             term: state.term,
             applied: state.applied,
@@ -85,28 +85,28 @@ impl<L: Log> Om<L> {
 
     /// Returns the shard map from this member's applied rows.
     pub(super) fn shards(&self) -> Result<ShardMap, Error> {
-        ShardMap::read(&self.log.view()).map_err(|error| crate::error::store(&error))
+        ShardMap::read(&self.shared.log.view()).map_err(|error| crate::error::store(&error))
     }
 
     pub(super) async fn shard_map(&self) -> Result<Bytes, Error> {
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         Ok(reply(self.shards()?.to_response()))
     }
 
     pub(super) async fn strict_access(&self) -> Result<Bytes, Error> {
-        self.log.read_barrier().await?;
-        Ok(reply(Op::StrictAccess(StrictLevel::read(&self.log.view())?.to_wire())))
+        self.shared.log.read_barrier().await?;
+        Ok(reply(Op::StrictAccess(StrictLevel::read(&self.shared.log.view())?.to_wire())))
     }
 
     /// Returns the reason why the SCM cannot allocate blocks for grants, or `None` if it can.
     async fn scm_unwritable_reason(&self) -> Option<String> {
-        let now_ms = self.env.clock.boot().as_millis() as u64;
+        let now_ms = self.shared.env.clock.boot().as_millis() as u64;
         if let Some((checked_ms, reason)) = &*self.write_status.0.lock()
             && now_ms.saturating_sub(*checked_ms) < CACHE_TTL_MS
         {
             return reason.clone();
         }
-        let request = self.scm.call(scm_request::Op::SafeModeStatus(scm::SafeModeStatus {}));
+        let request = self.shared.scm.call(scm_request::Op::SafeModeStatus(scm::SafeModeStatus {}));
         let response = tokio::time::timeout(SCM_TIMEOUT, request)
             .await
             .unwrap_or_else(|_| Err(Error::new(ErrorCode::Unavailable, "no leader responded in time")));

@@ -10,7 +10,7 @@ use ozone_common::id::BucketId;
 use ozone_proto::om::v1::{self as om, SettingKind};
 use parking_lot::Mutex;
 
-use super::{Om, reply};
+use super::{WorkService, reply};
 use crate::core::buckets::job::{self, Rules};
 use crate::core::{CoreError, StrictLevel, empty_response, find_bucket};
 use crate::log::Log;
@@ -37,13 +37,13 @@ struct FailedLog {
 #[derive(Default)]
 pub(crate) struct FailedLogs(Mutex<BTreeMap<BucketId, FailedLog>>);
 
-impl<L: Log> Om<L> {
+impl<L: Log> WorkService<L> {
     pub(super) async fn report_access_log(&self, request: om::ReportAccessLog) -> Result<Bytes, Error> {
         let om::ReportAccessLog { volume, bucket, destination, cause } = request;
         let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
-        self.log.require_leader().await?;
-        let id = BucketId(find_bucket(&self.log.view(), &address)?.id);
-        let now = self.env.clock.boot();
+        self.shared.log.require_leader().await?;
+        let id = BucketId(find_bucket(&self.shared.log.view(), &address)?.id);
+        let now = self.shared.env.clock.boot();
         let mut failed = self.workers.failed_logs.0.lock();
         failed.retain(|bucket, log| *bucket != id && log.expires > now);
         if !cause.is_empty() && failed.len() < STOPPED_MAX {
@@ -57,8 +57,9 @@ impl<L: Log> Om<L> {
 
     /// Returns the jobs of all buckets whose authors matter. Site replication has its own status.
     pub(super) async fn all_jobs(&self) -> Result<Vec<JobId>, Error> {
-        let read =
-            self.read_blocking(|view| if view.is_strict(StrictLevel::Two)? { job::all(view) } else { Ok(Vec::new()) });
+        let read = self
+            .shared
+            .read_blocking(|view| if view.is_strict(StrictLevel::Two)? { job::all(view) } else { Ok(Vec::new()) });
         let mut jobs = read.await?;
         jobs.retain(|(_, kind)| *kind != SettingKind::SiteRules);
         Ok(jobs)
@@ -69,7 +70,7 @@ impl<L: Log> Om<L> {
         let mut stopped = BTreeMap::new();
         for (bucket, kind) in jobs {
             // A check that fails, as for a missing log bucket, stops the work too.
-            if let Some(error) = self.job_refusal(bucket, kind).await.unwrap_or_else(Some) {
+            if let Some(error) = self.access.job_refusal(bucket, kind).await.unwrap_or_else(Some) {
                 stopped.insert((bucket, kind), error.message);
             }
             if stopped.len() == STOPPED_MAX {
@@ -81,8 +82,8 @@ impl<L: Log> Om<L> {
 
     /// Returns the causes in `stopped`, and those of the failed logs whose configuration has not changed since.
     pub(super) fn stop_causes(&self, mut stopped: BTreeMap<JobId, String>) -> Result<Vec<String>, Error> {
-        let now = self.env.clock.boot();
-        let view = self.log.view();
+        let now = self.shared.env.clock.boot();
+        let view = self.shared.log.view();
         for (bucket, log) in self.workers.failed_logs.0.lock().iter().filter(|(_, log)| log.expires > now) {
             let document = setting::get(&view, *bucket, SettingKind::Logging).map_err(CoreError::from)?;
             let rules = document.and_then(|document| Rules::parse(SettingKind::Logging, &document));

@@ -256,7 +256,7 @@ async fn revoking_a_user_ends_her_tokens_and_her_open_connections() {
     test.run("root", [change_tom("acme", TenantUserChange::RevokeUser)]).await;
     test.refuse(TOM, [put("s3v/shared", "k")]).await;
     assert!(test.call(TOM, issue()).await.is_err());
-    let (view, now_ms) = (test.0.om.log.view(), test.0.om.now_ms());
+    let (view, now_ms) = (test.0.om.shared.log.view(), test.0.om.shared.now_ms());
     let valid: Vec<_> = tokens.iter().map(|token| delegation::find(&view, token, now_ms).is_ok()).collect();
     assert_eq!(valid, [false, false, true, true]);
     test.0.check_invariants();
@@ -419,7 +419,7 @@ async fn an_upgraded_cluster_keeps_two_users_until_it_opts_in() {
     let test = Tenants::new().await;
     let mut batch = Batch::default();
     meta::put(&mut batch, meta::GlobalCounter::StrictAccess, 0);
-    test.0.om.log.store.write(&batch).unwrap();
+    test.0.om.shared.log.store.write(&batch).unwrap();
     test.run(TOM, [Op::CreateBucket(create("acme/data")), put("acme/data", "k")]).await;
     assert_eq!(test.owner(TOM, status("acme/data", "k")).await, TOM);
     test.refuse("tom", [info("acme"), put("acme/data", "k")]).await;
@@ -437,11 +437,11 @@ async fn a_request_is_refused_if_its_bucket_entered_or_left_the_tenant() {
         test.run("root", [link("acme/link", before)]).await;
         test.run(user, [put("acme/link", "k")]).await;
         // The link changes behind the service's cache, as it does for a request in flight.
-        let mut row = bucket::get(&test.0.om.log.view(), "acme", "link").unwrap().unwrap();
+        let mut row = bucket::get(&test.0.om.shared.log.view(), "acme", "link").unwrap().unwrap();
         row.link.as_mut().unwrap().volume = after.into();
         let mut batch = Batch::default();
         batch.put(bucket::TABLE, bucket::key("acme", "link"), encode(&row));
-        test.0.om.log.store.write(&batch).unwrap();
+        test.0.om.shared.log.store.write(&batch).unwrap();
         test.refuse(user, [put("acme/link", "k")]).await;
         test.run("root", [Op::DeleteBucket(om::DeleteBucket { address: at("acme/link") })]).await;
     }

@@ -22,14 +22,14 @@ async fn initiate(setup: &ServiceFixture, key: String) {
 
 /// Repairs all tables, and returns the number of repaired rows in each table.
 async fn repair(setup: &ServiceFixture) -> Vec<usize> {
-    let config = &setup.om.config;
+    let config = &setup.om.shared.config;
     let lifetimes =
         Lifetimes { read_token_ms: config.read_token_ttl.as_millis(), grant_ms: config.grant_ttl.as_millis() };
     let mut counts = Vec::new();
     for table in TABLES {
-        let (repair, _) = plan(&*setup.om.log.store(), table, b"", setup.clock.now_ms(), lifetimes).unwrap();
+        let (repair, _) = plan(&*setup.om.shared.log.store(), table, b"", setup.clock.now_ms(), lifetimes).unwrap();
         counts.push(repair.keys.len());
-        setup.om.log.propose_internal(Command::RepairTimes(repair)).await.unwrap();
+        setup.om.shared.log.propose_internal(Command::RepairTimes(repair)).await.unwrap();
     }
     counts
 }
@@ -46,28 +46,28 @@ async fn repair_moves_future_deadlines_back_and_keeps_their_delay() {
     }
     initiate(&setup, "u".to_owned()).await;
     let pin = PinChange::Pin { backup: "b".to_owned(), ttl_ms: DAY_MS };
-    setup.om.log.propose_internal(Command::ChangePins(pin)).await.unwrap();
+    setup.om.shared.log.propose_internal(Command::ChangePins(pin)).await.unwrap();
     let (user, access_key, expires_ms) = ("bob".into(), "K".into(), now_ms + 500 * DAY_MS);
     for command in [
         Command::CreateAccessKey { user, access_key, new_secret: "secret".into(), expires_ms },
-        Command::RecordKeyUses { uses: vec![("K".into(), setup.om.now_ms())] },
+        Command::RecordKeyUses { uses: vec![("K".into(), setup.om.shared.now_ms())] },
         Command::ChangeUser { user: "ann".into(), change: UserChange::Suspend },
         Command::ChangeUser { user: "oidc:eve".into(), change: UserChange::Delete { is_federated: true } },
     ] {
-        setup.om.log.propose_internal(command).await.unwrap();
+        setup.om.shared.log.propose_internal(command).await.unwrap();
     }
     assert_eq!(repair(&setup).await, [0; 10], "nothing is in the future yet");
 
     setup.clock.jump_to(now_ms);
     assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0, 1, 1, 1]);
     assert_eq!(repair(&setup).await, [0; 10]);
-    let pin = hold::get(&setup.om.log.view(), "backup/b").unwrap().unwrap();
+    let pin = hold::get(&setup.om.shared.log.view(), "backup/b").unwrap().unwrap();
     assert_eq!((pin.created_ms, pin.expires_ms), (now_ms, now_ms + DAY_MS));
-    let key = secret::get(&setup.om.log.view(), "K").unwrap().unwrap();
+    let key = secret::get(&setup.om.shared.log.view(), "K").unwrap().unwrap();
     assert_eq!((key.created_ms, key.last_used_ms, key.expires_ms), (now_ms, now_ms, expires_ms));
-    let row = |user| identity::get(&setup.om.log.view(), identity::IdentityKind::User, user).unwrap();
+    let row = |user| identity::get(&setup.om.shared.log.view(), identity::IdentityKind::User, user).unwrap();
     assert_eq!(["ann", "oidc:eve"].map(|user| row(user).suspended_until_ms), [u64::MAX, now_ms + 37 * DAY_MS / 24]);
-    let (store, config) = (setup.om.log.store(), &setup.om.config);
+    let (store, config) = (setup.om.shared.log.store(), &setup.om.shared.config);
     let freed_ms = now_ms + config.read_token_ttl.as_millis();
     assert_eq!(key_purge::plan(&*store, freed_ms - 1).unwrap().blocks, 0);
     assert_eq!(key_purge::plan(&*store, freed_ms).unwrap().blocks, 1);
@@ -85,10 +85,10 @@ async fn one_housekeeping_pass_aborts_exactly_the_expired_uploads() {
     setup.clock.advance(DAY_MS);
     initiate(&setup, "100 new".to_owned()).await;
     let (pass, mut steps) = (Mutex::new(housekeeping::Pass::START), 1);
-    while housekeeping::step(&setup.om, &pass).await.unwrap() == Step::Again {
+    while housekeeping::step(&setup.om.files, &pass).await.unwrap() == Step::Again {
         steps += 1;
     }
-    let store = setup.om.log.store();
+    let store = setup.om.shared.log.store();
     let rows = store.scan_prefix(upload::TABLE, b"", std::ops::Bound::Unbounded).unwrap();
     let remaining: Vec<Bytes> =
         rows.map(|row| Bytes::from(upload::split(&row.unwrap().0).unwrap().1.to_vec())).collect();

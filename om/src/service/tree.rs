@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
-use super::{Context, Om, reply};
+use super::{Context, FileService, reply};
 use crate::core::NamespaceView;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
@@ -13,7 +13,7 @@ use crate::log::Log;
 use crate::prepare::convert;
 use crate::prepare::operations::Action;
 
-impl<L: Log> Om<L> {
+impl<L: Log> FileService<L> {
     pub(super) async fn create_directory(
         &self,
         context: &Context<'_>,
@@ -23,7 +23,8 @@ impl<L: Log> Om<L> {
         let path = convert::key(request.path)?;
         let attributes = convert::new_attributes(request.attributes)?;
         let only_last = request.only_last;
-        self.propose_change(context, Command::CreateDirectory { address, path, attributes, require_parent: only_last })
+        self.shared
+            .propose_change(context, Command::CreateDirectory { address, path, attributes, require_parent: only_last })
             .await
     }
 
@@ -39,7 +40,7 @@ impl<L: Log> Om<L> {
             quota_names: request.quota_names,
             snapshottable: request.snapshottable,
         };
-        self.propose_change(context, Command::UpdateDirectory(update)).await
+        self.shared.propose_change(context, Command::UpdateDirectory(update)).await
     }
 
     pub(super) async fn rename_key(&self, context: &Context<'_>, request: om::RenameKey) -> Result<Bytes, Error> {
@@ -53,20 +54,23 @@ impl<L: Log> Om<L> {
             if_to: convert::conditions(request.if_to)?,
             call_id: request.call,
         };
-        self.check_whole_tree(context).await?;
-        self.propose_change(context, Command::Rename(rename)).await
+        self.access.check_whole_tree(context).await?;
+        self.shared.propose_change(context, Command::Rename(rename)).await
     }
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let path = convert::key(request.path)?;
-        let to_trash = request.to_trash && (request.has_client_trash || self.config.trash_interval.as_millis() != 0);
+        let to_trash =
+            request.to_trash && (request.has_client_trash || self.shared.config.trash_interval.as_millis() != 0);
         let recursive = request.recursive;
         let if_closed_at = request.if_closed_at;
         if recursive {
-            self.check_whole_tree(context).await?;
+            self.access.check_whole_tree(context).await?;
         }
-        self.propose_change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at }).await
+        self.shared
+            .propose_change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at })
+            .await
     }
 
     pub(super) async fn set_attributes(
@@ -74,13 +78,13 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::SetAttributes,
     ) -> Result<Bytes, Error> {
-        self.propose_change(context, Command::SetAttributes(convert::attributes(request)?)).await
+        self.shared.propose_change(context, Command::SetAttributes(convert::attributes(request)?)).await
     }
 
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let path = convert::path(request.path)?;
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
             let mut info = stat::status(view, &address, path.as_ref())?;
             if let Some(permissions) = permissions {
@@ -88,17 +92,17 @@ impl<L: Log> Om<L> {
             }
             Ok(info)
         };
-        let info = self.read_checked(context, read).await?;
+        let info = self.access.read_checked(context, read).await?;
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
 
     pub(super) async fn lookup_inode(&self, context: &Context<'_>, request: om::LookupInode) -> Result<Bytes, Error> {
         let inode = request.inode;
-        let found = self.read_blocking(move |view| inodes::lookup(view, inode)).await?;
+        let found = self.shared.read_blocking(move |view| inodes::lookup(view, inode)).await?;
         let status =
             om_request::Op::GetStatus(om::GetStatus { bucket: found.bucket.clone(), path: found.path.clone() });
-        let context = self.context(context.call, context.identity, Action::GetStatus, &status).await?;
-        self.check_read_acls(&context).await.map_err(|error| match error.code {
+        let context = self.access.context(context.call, context.identity, Action::GetStatus, &status).await?;
+        self.access.check_read_acls(&context).await.map_err(|error| match error.code {
             // Inode IDs are easy to guess, so the error must not reveal the path.
             ErrorCode::PermissionDenied => {
                 Error::new(error.code, format!("user `{}` may not read inode {inode}", context.identity.user))
@@ -114,10 +118,11 @@ impl<L: Log> Om<L> {
         let after = request.start_after;
         let limit = request.limit;
         // Encoding a page takes too long for the task that serves all calls of the session.
-        self.read_blocking_checked(context, move |view, _| {
-            Ok(reply(Op::Keys(stat::list(view, &address, path.as_ref(), &after, limit)?)))
-        })
-        .await
+        self.access
+            .read_blocking_checked(context, move |view, _| {
+                Ok(reply(Op::Keys(stat::list(view, &address, path.as_ref(), &after, limit)?)))
+            })
+            .await
     }
 
     pub(super) async fn content_summary(
@@ -127,8 +132,10 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let path = convert::path(request.path)?;
-        let summary =
-            self.read_blocking_checked(context, move |view, _| stat::summary(view, &address, path.as_ref())).await?;
+        let summary = self
+            .access
+            .read_blocking_checked(context, move |view, _| stat::summary(view, &address, path.as_ref()))
+            .await?;
         Ok(reply(Op::ContentSummary(summary)))
     }
 }

@@ -9,7 +9,7 @@ use ozone_common::name::{BucketName, VolumeName};
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::read_check::CallerRights;
-use super::{Context, Om, reply};
+use super::{BucketService, Context, reply};
 use crate::core::command::Address;
 use crate::core::statistics::query::{self, Authorizer, Budget, Query, Scope, WithPermissions};
 use crate::core::statistics::space;
@@ -73,26 +73,27 @@ fn parse(request: om::GetUsage) -> Result<Query, Error> {
     Ok(Query { scope, order, children: children as usize, small_file_directories: small_file_directories as usize })
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> BucketService<L> {
     /// Returns the split of the cluster's space. A response is reused for a millisecond per bucket, so that polling
     /// costs the same in a cluster of any size.
     pub(super) async fn get_space(&self) -> Result<Bytes, Error> {
         // The lock is held during the read, so that concurrent requests share it.
         let mut cached = self.space.0.lock().await;
-        if let Some((_, response)) = cached.as_ref().filter(|(until, _)| self.env.clock.boot() < *until) {
+        if let Some((_, response)) = cached.as_ref().filter(|(until, _)| self.shared.env.clock.boot() < *until) {
             return Ok(response.clone());
         }
-        let read = self.read_blocking(|view| Ok((space::read(view)?, meta::get(view, GlobalCounter::Buckets)?)));
+        let read = self.shared.read_blocking(|view| Ok((space::read(view)?, meta::get(view, GlobalCounter::Buckets)?)));
         let (space, buckets) = read.await?;
         let response = reply(Op::Space(space));
-        *cached = Some((self.env.clock.boot() + Duration::from_millis(buckets), response.clone()));
+        *cached = Some((self.shared.env.clock.boot() + Duration::from_millis(buckets), response.clone()));
         Ok(response)
     }
 
     pub(super) async fn get_usage(&self, context: &Context<'_>, request: om::GetUsage) -> Result<Bytes, Error> {
         let query = parse(request)?;
-        let rights = self.caller_rights(context).await?;
-        self.read_blocking(move |view| Ok(reply(Op::Usage(query::usage(view, &query, &rights, Budget::DEFAULT)?))))
+        let rights = self.access.caller_rights(context).await?;
+        self.shared
+            .read_blocking(move |view| Ok(reply(Op::Usage(query::usage(view, &query, &rights, Budget::DEFAULT)?))))
             .await
     }
 }

@@ -12,7 +12,7 @@ use ozone_iam::{Action, is_federated_name};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::identity::check_identity_name;
-use super::{Context, Om, reply};
+use super::{Context, UserService, reply};
 use crate::core::command::{Address, Caller, Command, RequiredAccess, UserChange};
 use crate::core::identity::user;
 use crate::log::Log;
@@ -35,14 +35,14 @@ fn require_self_or_admin(context: &Context<'_>, user: &str) -> Result<bool, Erro
     Err(denied(format!("user `{}` may not inspect other users: only admins are allowed", context.identity.user)))
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> UserService<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
-        let admins = self.config.with_admins(<[String]>::to_vec);
-        let now_ms = self.now_ms();
-        let mut page = self.read_blocking(move |view| Ok(user::list(view, &request, admins, now_ms)?)).await?;
+        let admins = self.shared.config.with_admins(<[String]>::to_vec);
+        let now_ms = self.shared.now_ms();
+        let mut page = self.shared.read_blocking(move |view| Ok(user::list(view, &request, admins, now_ms)?)).await?;
         for user in &mut page.users {
-            user.admin = self.config.is_admin(&user.name);
-            self.key_uses.complete(user);
+            user.admin = self.shared.config.is_admin(&user.name);
+            self.access.key_uses.complete(user);
         }
         Ok(reply(Op::Users(page)))
     }
@@ -58,20 +58,20 @@ impl<L: Log> Om<L> {
         if change == UserChange::Suspend && user == context.identity.real_user {
             return Err(denied(format!("user `{user}` cannot suspend their own account; ask another admin")));
         }
-        self.propose_change(context, Command::ChangeUser { user, change }).await
+        self.shared.propose_change(context, Command::ChangeUser { user, change }).await
     }
 
     pub(super) async fn get_user(&self, context: &Context<'_>, request: om::GetUser) -> Result<Bytes, Error> {
         let is_self = require_self_or_admin(context, &request.user)?;
         let name = check_identity_name(request.user, "user")?;
         let asserted = if is_self { &context.identity.asserted_groups[..] } else { &[] };
-        let mut external_groups = self.external_groups(&name, asserted).await?;
+        let mut external_groups = self.access.external_groups(&name, asserted).await?;
         external_groups.sort_unstable();
         external_groups.dedup();
-        let admin = self.config.is_admin(&name);
-        let now_ms = self.now_ms();
-        let mut info = self.read_blocking(move |view| Ok(user::describe(view, name, now_ms)?)).await?;
-        self.key_uses.complete(&mut info);
+        let admin = self.shared.config.is_admin(&name);
+        let now_ms = self.shared.now_ms();
+        let mut info = self.shared.read_blocking(move |view| Ok(user::describe(view, name, now_ms)?)).await?;
+        self.access.key_uses.complete(&mut info);
         Ok(reply(Op::User(om::UserInfo { admin, external_groups, ..info })))
     }
 
@@ -96,16 +96,16 @@ impl<L: Log> Om<L> {
         groups =
             groups.into_iter().map(|group| super::check_external_name(group, "group")).collect::<Result<_, _>>()?;
         groups.extend(identity.asserted_groups.iter().filter(|_| is_self).cloned());
-        let groups = if user.is_empty() { groups } else { self.external_groups(&user, &groups).await? };
-        let is_admin = !user.is_empty() && self.config.is_admin(&user);
+        let groups = if user.is_empty() { groups } else { self.access.external_groups(&user, &groups).await? };
+        let is_admin = !user.is_empty() && self.shared.config.is_admin(&user);
         let is_for_admin = identity.admin;
         let own_address = identity.origin.address;
         let is_own_encrypted = identity.is_encrypted;
-        let settings = self.config.settings();
-        let now_ms = self.env.clock.now_ms();
-        let superuser_group = self.config.superuser_group.clone();
-        let tenancies = self.authorizer.tenancies.detached();
-        let explanation = self.read_blocking(move |view| {
+        let settings = self.shared.config.settings();
+        let now_ms = self.shared.env.clock.now_ms();
+        let superuser_group = self.shared.config.superuser_group.clone();
+        let tenancies = self.access.authorizer.tenancies.detached();
+        let explanation = self.shared.read_blocking(move |view| {
             let principal = Arc::new(Principal::read(view, &user, groups)?);
             let buckets = BucketRulesCache::default();
             let volume = VolumeName::new(principal.volume())?;

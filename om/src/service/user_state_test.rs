@@ -139,13 +139,13 @@ async fn one_command_deletes_a_user_in_all_tenants() {
         let Ok(Reply::DelegationToken(token)) = issued else { panic!("{issued:?}") };
         credentials.push(credential(UserMethod::DelegationToken, token.identifier, token.password));
     }
-    let (of_bob, applied) = (credentials.pop().unwrap(), fixture.om.log.state().applied);
+    let (of_bob, applied) = (credentials.pop().unwrap(), fixture.om.shared.log.state().applied);
     fixture.as_admin(change("alice", DeleteUser)).await.unwrap();
-    assert_eq!(fixture.om.log.state().applied, applied + 1);
+    assert_eq!(fixture.om.shared.log.state().applied, applied + 1);
     for credential in &credentials {
         fixture.assert_refused(credential, "").await;
     }
-    assert!(delegation::get(&fixture.om.log.view(), &of_bob.id).unwrap().is_some());
+    assert!(delegation::get(&fixture.om.shared.log.view(), &of_bob.id).unwrap().is_some());
     assert_eq!(fixture.users("").await.iter().map(|user| &*user.name).collect::<Vec<_>>(), ["bob", "ops", "root"]);
     fixture.check_invariants();
 }
@@ -169,7 +169,7 @@ async fn a_deletion_lifts_no_suspension_and_outlasts_federated_sessions() {
 async fn admins_cannot_lock_out_each_other_or_return_after_a_deletion() {
     let fixture = start();
     let (root, ops) = (fixture.direct_peer(2, "root").await, fixture.direct_peer(3, "ops").await);
-    let later = fixture.om.now_ms() + HOUR_MS;
+    let later = fixture.om.shared.now_ms() + HOUR_MS;
     let put = om::PutAccessKey {
         user: "carol".into(),
         access_key: "boot".into(),
@@ -205,7 +205,7 @@ async fn admins_cannot_lock_out_each_other_or_return_after_a_deletion() {
 #[tokio::test]
 async fn an_expired_key_ends_with_its_sessions_and_cannot_prolong_itself() {
     let fixture = start();
-    let (now_ms, user) = (fixture.om.now_ms(), || "alice".to_owned());
+    let (now_ms, user) = (fixture.om.shared.now_ms(), || "alice".to_owned());
     let create = |expires_ms| Op::CreateExpiringKey(om::CreateExpiringKey { user: user(), expires_ms });
     for expires_ms in [0, now_ms, u64::MAX] {
         assert_eq!(fixture.as_admin(create(expires_ms)).await.err(), Some(InvalidArgument), "{expires_ms}");
@@ -260,11 +260,11 @@ async fn the_last_use_costs_one_entry_per_hour_and_survives_a_restart() {
     assert!(is_due(&fixture).await);
     assert_eq!(last_use(&fixture, "alice").await, 0);
 
-    let start_ms = fixture.om.now_ms();
+    let start_ms = fixture.om.shared.now_ms();
     for (pause_ms, entries, expected_ms) in [(0, 1, start_ms), (HOUR_MS - 1, 0, start_ms), (1, 1, start_ms + HOUR_MS)] {
         fixture.clock.advance(pause_ms);
-        assert!(fixture.om.can_run_background_work().await);
-        let applied = fixture.om.log.state().applied;
+        assert!(fixture.om.shared.can_run_background_work().await);
+        let applied = fixture.om.shared.log.state().applied;
         assert_eq!(is_due(&fixture).await, entries == 1);
         for _ in 0..3 {
             fixture.verify_from(&key, 1).await.unwrap();
@@ -272,8 +272,8 @@ async fn the_last_use_costs_one_entry_per_hour_and_survives_a_restart() {
             assert_eq!(fixture.lookup_error("bob").await, None);
         }
         assert_eq!(last_use(&fixture, "alice").await, expected_ms);
-        key_use::step(&fixture.om).await.unwrap();
-        assert_eq!(fixture.om.log.state().applied, applied + entries);
+        key_use::step(&fixture.om.access).await.unwrap();
+        assert_eq!(fixture.om.shared.log.state().applied, applied + entries);
         fixture = fixture.restart();
         assert_eq!([last_use(&fixture, "alice").await, last_use(&fixture, "bob").await], [expected_ms; 2]);
     }

@@ -17,7 +17,7 @@ use ozone_proto::scm::v1::WriteTolerance;
 
 use super::prefetch::dry_run_stamp;
 use super::stopped_jobs::{FailedLogs, JobId};
-use super::{Context, Om, reply};
+use super::{Context, WorkService, reply};
 use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
 use crate::core::work::held::Holds;
 use crate::core::work::progress::{self, Time};
@@ -96,37 +96,39 @@ pub(crate) struct Workers {
     pub needs_finalization: AtomicBool,
 }
 
-impl<L: Log> Om<L> {
+impl Workers {
+    /// Returns whether a client has leased work.
+    pub(super) async fn is_working(&self, client: ClientId) -> bool {
+        self.leases.lock().await.rows.values().any(|lease| lease.holder == client)
+    }
+}
+
+impl<L: Log> WorkService<L> {
     fn work_time(&self) -> Time {
-        let time = self.time();
+        let time = self.shared.time();
         Time { now_ms: time.now_ms, expiry_ms: time.expiry_ms }
     }
 
     fn note_worker(&self) {
-        *self.workers.last_seen.lock() = Some((self.log.state().term, self.env.clock.boot()));
+        *self.workers.last_seen.lock() = Some((self.shared.log.state().term, self.shared.env.clock.boot()));
     }
 
     fn has_workers(&self) -> bool {
-        let term = self.log.state().term;
-        let now = self.env.clock.boot();
+        let term = self.shared.log.state().term;
+        let now = self.shared.env.clock.boot();
         let mut last_seen = self.workers.last_seen.lock();
         last_seen.take_if(|(seen_in, _)| *seen_in != term);
         now.saturating_sub(last_seen.get_or_insert((term, now)).1) < WORKER_TIMEOUT
     }
 
-    /// Returns whether a client has leased work.
-    pub(super) async fn is_working(&self, client: ClientId) -> bool {
-        self.workers.leases.lock().await.rows.values().any(|lease| lease.holder == client)
-    }
-
     /// Returns whether the work must pause. It continues on a full disk, because it may move blocks off that disk, but
     /// it must not cause the reserve to be released, which deletes need.
     pub(crate) async fn lacks_space_for_work(&self) -> Result<bool, Error> {
-        let disk = self.env.disk.clone();
-        let data = self.config.data.clone();
+        let disk = self.shared.env.disk.clone();
+        let data = self.shared.config.data.clone();
         // The group logs the error if the free space is unknown.
-        let space = self.read_blocking(move |_| Ok(disk.space(&data).ok())).await?;
-        Ok(space.is_some_and(|space| space.available < self.config.disk_reserve.get()))
+        let space = self.shared.read_blocking(move |_| Ok(disk.space(&data).ok())).await?;
+        Ok(space.is_some_and(|space| space.available < self.shared.config.disk_reserve.get()))
     }
 
     pub(super) async fn start_conversion(
@@ -137,14 +139,14 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let replication = match &*request.replication {
             "" => None,
-            requested => Some(self.bucket_replication(requested).await?),
+            requested => Some(self.blocks.bucket_replication(requested).await?),
         };
         let start = WorkCommand::StartConversion {
             address: address.clone(),
             replication,
             copy_retained: request.copy_retained,
         };
-        self.propose_change(context, Command::Work(start)).await?;
+        self.shared.propose_change(context, Command::Work(start)).await?;
         self.bucket_work(context, address).await
     }
 
@@ -154,7 +156,7 @@ impl<L: Log> Om<L> {
         request: om::CancelConversion,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
-        self.propose_change(context, Command::Work(WorkCommand::CancelConversion(address.clone()))).await?;
+        self.shared.propose_change(context, Command::Work(WorkCommand::CancelConversion(address.clone()))).await?;
         self.bucket_work(context, address).await
     }
 
@@ -163,19 +165,19 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::GetBucketWork,
     ) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         self.bucket_work(context, convert::address(request.bucket)?).await
     }
 
     pub(super) async fn get_work_summary(&self) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         Ok(reply(Op::WorkSummary(self.work_summary().await?)))
     }
 
     async fn bucket_work(&self, context: &Context<'_>, address: Address) -> Result<Bytes, Error> {
         let bucket = address.clone();
         let time = self.work_time();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let work = progress::of_bucket(view, &bucket, time)?;
             let row = find_bucket(view, &bucket)?;
             Ok((om::BucketWork { is_pinned: Holds::read(view)?.keep_bucket(&row), ..work }, row))
@@ -183,7 +185,7 @@ impl<L: Log> Om<L> {
         let (mut work, bucket) = read.await?;
         let caller = context.caller();
         if caller.admin || caller.is(&bucket.owner) {
-            work.other_authors = self.other_authors(&caller, address).await?;
+            work.other_authors = self.access.other_authors(&caller, address).await?;
         } else {
             for problem in &mut work.problems {
                 (problem.key, problem.version) = Default::default();
@@ -195,18 +197,18 @@ impl<L: Log> Om<L> {
 
     /// Returns the time until which a scan of all buckets is reused.
     fn scan_expiry(&self) -> Result<Duration, CoreError> {
-        let buckets = meta::get(&self.log.view(), GlobalCounter::Buckets)?;
-        Ok(self.env.clock.boot() + Duration::from_millis(buckets))
+        let buckets = meta::get(&self.shared.log.view(), GlobalCounter::Buckets)?;
+        Ok(self.shared.env.clock.boot() + Duration::from_millis(buckets))
     }
 
     /// Returns the progress of all buckets.
     pub(crate) async fn work_progress(&self) -> Result<om::WorkSummary, Error> {
         let mut scan = self.workers.progress_scan.lock().await;
-        let mut summary = match scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires) {
+        let mut summary = match scan.as_ref().filter(|scan| self.shared.env.clock.boot() < scan.expires) {
             Some(scan) => scan.result.clone(),
             None => {
                 let time = self.work_time();
-                let result = self.read_blocking(move |view| progress::summary(view, time)).await?;
+                let result = self.shared.read_blocking(move |view| progress::summary(view, time)).await?;
                 scan.insert(BucketScan { expires: self.scan_expiry()?, result }).result.clone()
             }
         };
@@ -219,7 +221,8 @@ impl<L: Log> Om<L> {
     /// Returns the progress of all buckets, and the stopped jobs.
     pub(super) async fn work_summary(&self) -> Result<om::WorkSummary, Error> {
         let mut scan = self.workers.job_scan.lock().await;
-        let known = scan.as_ref().filter(|scan| self.env.clock.boot() < scan.expires).map(|scan| scan.result.clone());
+        let known =
+            scan.as_ref().filter(|scan| self.shared.env.clock.boot() < scan.expires).map(|scan| scan.result.clone());
         let stopped = match known {
             // An admin who has removed the cause of a stop must not be told that it persists.
             Some(jobs) => {
@@ -241,9 +244,9 @@ impl<L: Log> Om<L> {
             let text = format!("cannot lease {} items: the count must be between 1 and {BATCH_MAX}", request.limit);
             return Err(Error::invalid(text));
         }
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         // A fenced OM would refuse the commits.
-        self.admit_change().await?;
+        self.shared.admit_change().await?;
         self.note_worker();
         let lease_ms = LEASE.as_millis() as u64;
         if self.lacks_space_for_work().await? {
@@ -251,7 +254,7 @@ impl<L: Log> Om<L> {
             return Ok(reply(Op::WorkLeased(om::WorkLeased { items: Vec::new(), lease_ms, retry_after_ms })));
         }
         let mut leases = self.workers.leases.lock().await;
-        leases.expire(self.env.clock.boot());
+        leases.expire(self.shared.env.clock.boot());
         let Time { now_ms, expiry_ms } = self.work_time();
         let demand = Demand {
             limit: LEASES_MAX.saturating_sub(leases.rows.len()).min(request.limit as usize),
@@ -262,11 +265,11 @@ impl<L: Log> Om<L> {
             now_ms,
             expiry_ms,
         };
-        let mut offer = self.read_blocking(move |view| queue::offer(view, &demand)).await?;
+        let mut offer = self.shared.read_blocking(move |view| queue::offer(view, &demand)).await?;
         leases.next_bucket = offer.next_bucket;
         let in_flight = leases.rows.values().map(|lease| lease.length).sum();
         let holder = context.identity.client;
-        let expires = self.env.clock.boot() + LEASE;
+        let expires = self.shared.env.clock.boot() + LEASE;
         for (id, item) in offer.items.iter().filter_map(|item| Some((item.id.as_ref()?, item))) {
             let replication = Some(item.replication.parse()?);
             let length = item.length;
@@ -293,7 +296,7 @@ impl<L: Log> Om<L> {
             let replication: Replication = item.replication.parse()?;
             let tolerance = match tolerances.entry(replication) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(slot) => slot.insert(self.write_tolerance(replication).await),
+                Entry::Vacant(slot) => slot.insert(self.blocks.write_tolerance(replication).await),
             };
             let is_in = |rows: &BTreeSet<Bytes>| item.id.as_ref().is_some_and(|id| rows.contains(&id.row));
             let is_shrinking = is_in(&offer.shrinking);
@@ -332,8 +335,8 @@ impl<L: Log> Om<L> {
 
     async fn settle(&self, acknowledgments: Vec<Acknowledgment>) -> Result<(), Error> {
         if !acknowledgments.is_empty() {
-            self.admit_change().await?;
-            self.log.propose_internal(Command::Work(WorkCommand::Settle(acknowledgments))).await?;
+            self.shared.admit_change().await?;
+            self.shared.log.propose_internal(Command::Work(WorkCommand::Settle(acknowledgments))).await?;
         }
         Ok(())
     }
@@ -341,9 +344,9 @@ impl<L: Log> Om<L> {
     pub(super) async fn lookup_work(&self, context: &Context<'_>, request: om::LookupWork) -> Result<Bytes, Error> {
         let id = request.id.ok_or_else(|| Error::invalid("the request names no work item"))?;
         let holder = context.identity.client;
-        let settings = self.config.settings();
+        let settings = self.shared.config.settings();
         let time = self.work_time();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let (details, replication) = queue::lookup(view, &id, time.expiry_ms)?;
             // A copy that would exceed a quota fails here, before the worker has read anything.
             let generation = details.info.generation;
@@ -355,41 +358,20 @@ impl<L: Log> Om<L> {
             Ok(details)
         });
         let details = read.await?;
-        self.locate_key(context, details, false, false).await
-    }
-
-    pub(super) async fn rewrite_work(
-        &self,
-        context: &Context<'_>,
-        id: om::WorkId,
-        request: om::RewriteKey,
-    ) -> Result<Bytes, Error> {
-        let length = request.blocks.iter().fold(0u64, |sum, block| sum.saturating_add(block.length));
-        let rewrite = RewriteWork {
-            holder: context.identity.client,
-            id,
-            generation: request.generation,
-            replication: Replication::parse_requested(&request.replication)?,
-            blocks: request.blocks,
-            grants: convert::grants(request.grants),
-        };
-        let committed = self.propose_change(context, Command::Work(WorkCommand::Rewrite(rewrite))).await?;
-        self.metrics.work_copies.increment(1);
-        self.metrics.work_copied_bytes.increment(length);
-        Ok(committed)
+        self.keys.locate_key(context, details, false, false).await
     }
 
     pub(super) async fn report_work(&self, context: &Context<'_>, request: om::ReportWork) -> Result<Bytes, Error> {
         let om::ReportWork { running, results } = request;
         let holder = context.identity.client;
-        self.log.require_leader().await?;
+        self.shared.log.require_leader().await?;
         self.note_worker();
         let results: Vec<_> = results
             .into_iter()
             .filter_map(|result| Some(Acknowledgment { id: result.id?, error: result.error.map(Error::from) }))
             .collect();
         let reported = results.clone();
-        let read = self.read_blocking(move |view| {
+        let read = self.shared.read_blocking(move |view| {
             let mut renewals = Vec::new();
             for id in running {
                 renewals.push((queue::find_row(view, &id)?.is_some(), id));
@@ -402,12 +384,12 @@ impl<L: Log> Om<L> {
             Ok((renewals, failures))
         });
         let (renewals, failures) = read.await?;
-        self.metrics.work_failures.increment(failures.len() as u64);
+        self.shared.metrics.work_failures.increment(failures.len() as u64);
         // ORDER: a failed row must be delayed before its lease ends, or another worker would take it at once.
         self.settle(failures).await?;
 
         let mut leases = self.workers.leases.lock().await;
-        let now = self.env.clock.boot();
+        let now = self.shared.env.clock.boot();
         leases.expire(now);
         for Acknowledgment { id, error } in results {
             if leases.rows.get(&id.row).is_some_and(|lease| lease.holder == holder)

@@ -46,7 +46,7 @@ async fn converting(replication: &str) -> ServiceFixture {
     }
     fixture.call(start(replication)).await.unwrap();
     let mut progress = Progress::default();
-    while !matches!(step(&fixture.om, &mut progress).await.unwrap(), Step::After(1000..)) {}
+    while !matches!(step(&fixture.om.work, &mut progress).await.unwrap(), Step::After(1000..)) {}
     fixture
 }
 
@@ -85,7 +85,7 @@ async fn work_as(fixture: &ServiceFixture, user: &str) -> om::BucketWork {
 #[tokio::test]
 async fn a_follower_sends_workers_and_their_observers_to_the_leader() {
     let fixture = converting("ONE").await;
-    fixture.om.log.is_leader.store(false, Ordering::SeqCst);
+    fixture.om.shared.log.is_leader.store(false, Ordering::SeqCst);
     for (peer, op) in [
         (worker(1), Op::LeaseWork(om::LeaseWork { limit: 1, bytes_max: 0 })),
         (worker(1), Op::ReportWork(om::ReportWork::default())),
@@ -102,7 +102,7 @@ async fn workers_convert_a_bucket() {
     let fixture = converting("ONE").await;
     // The background loop has just read a summary, which is reused for a millisecond.
     fixture.clock.advance(1);
-    let summary = fixture.om.work_summary().await.unwrap();
+    let summary = fixture.om.work.work_summary().await.unwrap();
     assert_eq!(summary.total.unwrap().left, Some(om::WorkAmount { keys: 3, bytes: 3 * 4096 }));
     assert_eq!(summary.buckets[0].conversion(), ConversionState::Running);
     for item in lease(&fixture, 1, 8).await {
@@ -170,7 +170,7 @@ async fn a_copy_that_exceeds_the_quota_is_refused_before_it_starts() {
     let Ok(Reply::Grant(grant)) = fixture.call(Op::AcquireGrant(acquire)).await else { panic!() };
     fixture.put("a", &grant, 0).await.unwrap();
     fixture.call(start("THREE")).await.unwrap();
-    step(&fixture.om, &mut Progress::default()).await.unwrap();
+    step(&fixture.om.work, &mut Progress::default()).await.unwrap();
     let item = lease(&fixture, 1, 1).await.remove(0);
     let lookup = Op::LookupWork(om::LookupWork { id: item.id });
     assert_eq!(call(&fixture, worker(1), lookup).await.unwrap_err().code, ErrorCode::QuotaExceeded);
@@ -208,7 +208,7 @@ async fn a_smaller_copy_leaves_the_last_space_while_something_holds_the_old_bloc
                 fixture.call(Op::StartConversion(start)).await.unwrap();
             }
         }
-        fixture.om.log.store().write(&rows).unwrap();
+        fixture.om.shared.log.store().write(&rows).unwrap();
         *fixture.scm.usable_free.lock() = 5_000_000 + 2 * 4096;
         assert_eq!(keys(&lease(&fixture, 1, 8).await), "ab", "{holder}");
         let work = work_as(&fixture, "alice").await;
@@ -228,9 +228,8 @@ async fn a_smaller_copy_waits_for_deleted_blocks_before_it_takes_the_last_space(
 
 #[tokio::test]
 async fn work_pauses_before_it_would_use_the_reserve_of_the_om() {
-    let mut fixture = converting("ONE").await;
     let disk = MemDisk::new();
-    fixture.om.env.disk = Arc::new(disk.clone());
+    let fixture = converting("ONE").await.rebuild(|shared| shared.env.disk = Arc::new(disk.clone()));
     for (available, expected) in [(31 << 20, ""), (32 << 20, "abc")] {
         disk.faults.set_available(available);
         assert_eq!(keys(&lease(&fixture, 1, 8).await), expected);

@@ -20,7 +20,7 @@ use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{Context, Om, reply};
+use super::{Context, FileService, reply};
 use crate::core::command::{Address, Command};
 use crate::core::files::stream::{self, FileId};
 use crate::core::{CoreError, bucket_address};
@@ -123,12 +123,12 @@ impl Streams {
     }
 }
 
-impl<L: Log> Om<L> {
+impl<L: Log> FileService<L> {
     pub(super) fn streams(&self) -> MutexGuard<'_, Streams> {
-        let term = Some(self.log.state().term);
+        let term = Some(self.shared.log.state().term);
         let mut streams = self.streams.lock();
         if streams.term != term {
-            *streams = Streams { term, began: self.env.clock.boot(), ..Streams::default() };
+            *streams = Streams { term, began: self.shared.env.clock.boot(), ..Streams::default() };
         }
         streams
     }
@@ -138,8 +138,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::PollWriteStreams,
     ) -> Result<Bytes, Error> {
-        self.log.require_leader().await?;
-        let now = self.env.clock.boot();
+        self.shared.log.require_leader().await?;
+        let now = self.shared.env.clock.boot();
         let must_search = {
             let mut streams = self.streams();
             streams.note_poll(context.identity.client, now);
@@ -150,13 +150,13 @@ impl<L: Log> Om<L> {
         if must_search {
             self.queue_orphans(now).await.inspect_err(|_| self.streams().is_searched = false)?;
         }
-        let view = self.log.view();
+        let view = self.shared.log.view();
         let mut due = Vec::new();
         let mut streams = self.streams();
         let mut ready = Vec::from_iter(streams.recoveries.iter_mut().filter(|(_, it)| it.next_attempt <= now));
         ready.sort_by_key(|(_, recovery)| recovery.waiters.is_empty());
         for (&(bucket, lease), recovery) in ready.into_iter().take(request.limit as usize) {
-            let attempt = *recovery.attempt.insert(self.env.rng.next_u64());
+            let attempt = *recovery.attempt.insert(self.shared.env.rng.next_u64());
             recovery.next_attempt = now + ATTEMPT_TTL;
             let bucket = bucket_address(&view, bucket)?.map(|address| address.to_wire());
             let ends_lease = !recovery.waiters.is_empty();
@@ -167,11 +167,11 @@ impl<L: Log> Om<L> {
 
     /// Makes the streams of dead processes due.
     async fn queue_orphans(&self, now: Duration) -> Result<(), Error> {
-        let found = self.read_blocking(|view| stream::processes(view)).await?;
+        let found = self.shared.read_blocking(|view| stream::processes(view)).await?;
         let mut streams = self.streams();
         for (file, process) in found {
             if !streams.processes.contains_key(&process) {
-                let until = now + self.config.grant_ttl.duration();
+                let until = now + self.shared.config.grant_ttl.duration();
                 streams.recoveries.entry(file).or_default().orphaned = Some((process, until));
             }
         }
@@ -185,19 +185,19 @@ impl<L: Log> Om<L> {
         (address, path): (&Address, &KeyName),
         command: Command,
     ) -> Result<(), Error> {
-        self.log.read_barrier().await?;
+        self.shared.log.read_barrier().await?;
         let address = address.clone();
         let name = path.clone();
-        let read = self.read_blocking(move |view| match stream::at_path(view, &address, &name) {
+        let read = self.shared.read_blocking(move |view| match stream::at_path(view, &address, &name) {
             // The command itself reports a missing bucket or an invalid path.
             Err(CoreError::Rejected(_)) => Ok(None),
             found => found,
         });
         let Some(file) = read.await? else { return Ok(()) };
         // ORDER: only a caller who may end the lease disturbs its writer.
-        self.check_commit(context, command).await?;
+        self.shared.check_commit(context, command).await?;
         // Gateways of release 0.2 do not poll, and recover the data before they call.
-        if context.identity.is_fs_gateway() && self.streams().has_no_poller(self.env.clock.boot()) {
+        if context.identity.is_fs_gateway() && self.streams().has_no_poller(self.shared.env.clock.boot()) {
             return Ok(());
         }
         self.recover_stream(file).await.map_err(|error| error.context(format_args!("cannot end the lease of `{path}`")))
@@ -209,12 +209,12 @@ impl<L: Log> Om<L> {
     /// # Errors
     /// Fails if that data may still exist, but was not added.
     pub(crate) async fn recover_stream(&self, file: FileId) -> Result<(), Error> {
-        let Some(renewed_ms) = self.read_blocking(move |view| stream::renewed_ms(view, file)).await? else {
+        let Some(renewed_ms) = self.shared.read_blocking(move |view| stream::renewed_ms(view, file)).await? else {
             return Ok(());
         };
         let outcome = self.await_recovery(file).await;
         // By then, a live gateway has synced the data, and the grants of a dead one have been freed with it.
-        let is_gone = renewed_ms.saturating_add(self.config.grant_ttl.as_millis()) <= self.now_ms();
+        let is_gone = renewed_ms.saturating_add(self.shared.config.grant_ttl.as_millis()) <= self.shared.now_ms();
         match outcome {
             Err(error) if is_gone => {
                 tracing::warn!(%error, lease = file.1, "ending an abandoned lease at its file's last synced length");
@@ -226,7 +226,7 @@ impl<L: Log> Om<L> {
 
     async fn await_recovery(&self, file: FileId) -> Result<(), Error> {
         let (sender, result) = oneshot::channel();
-        if self.streams().has_gateways(self.env.clock.boot()) {
+        if self.streams().has_gateways(self.shared.env.clock.boot()) {
             let mut streams = self.streams();
             let recovery = streams.recoveries.entry(file).or_default();
             // An attempt that has already begun would miss the data that was acknowledged since.

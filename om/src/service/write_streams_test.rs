@@ -34,8 +34,7 @@ fn recover() -> Op {
 impl Lake {
     /// Returns an OM with an open file that has a stream, and the file's lease.
     async fn with_stream() -> (Self, u64) {
-        let mut this = Self::new(true).await;
-        this.0.om.config.lease_hard_limit = TimeSpan::mins(2);
+        let this = Self(Self::new(true).await.0.rebuild(|shared| shared.config.lease_hard_limit = TimeSpan::mins(2)));
         let opened = this.send(gateway(WRITING), "alice", None, open("writer", om::OpenMode::Create)).await;
         let Ok(Reply::FileOpened(om::FileOpened { info: Some(om::KeyInfo { lease, .. }), .. })) = opened else {
             panic!("{opened:?}")
@@ -81,7 +80,7 @@ async fn every_end_of_a_lease_waits_for_the_result_of_a_gateway() {
                 match ending {
                     "recovery" => drop(lake.run("alice", recover()).await),
                     "append" => drop(lake.run("alice", open("second", om::OpenMode::Append)).await),
-                    _ => drop(housekeeping::step(&lake.0.om, &Mutex::new(Pass::START)).await.unwrap()),
+                    _ => drop(housekeeping::step(&lake.0.om.files, &Mutex::new(Pass::START)).await.unwrap()),
                 }
             });
             let due = loop {
@@ -149,9 +148,9 @@ async fn an_append_skips_the_recovery_only_if_no_gateway_polls() {
     lake.pass_seconds(121, &[WRITING]).await;
     let append = || lake.send(gateway(OTHER), "alice", None, open("second", om::OpenMode::Append));
     // A new leader has not seen a poll yet.
-    *lake.0.om.streams.lock() = Default::default();
+    *lake.0.om.files.streams.lock() = Default::default();
     let mut waiting = Box::pin(append());
-    while lake.0.om.streams().recovery_count() == 0 {
+    while lake.0.om.files.streams().recovery_count() == 0 {
         assert!((&mut waiting).now_or_never().is_none());
         tokio::task::yield_now().await;
     }

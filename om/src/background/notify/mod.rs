@@ -44,7 +44,7 @@ use crate::core::command::Command;
 use crate::core::event::rules::{self, RULES_MAX};
 use crate::core::{CoreError, DropReason};
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::AccessService;
 use crate::tables::event::{self, EventType};
 
 /// LIMIT: maximum number of buckets whose events are dispatched concurrently.
@@ -123,18 +123,21 @@ pub(super) fn report_dropped(bucket: BucketId, target: Option<&str>, count: u64,
 }
 
 /// Runs the dispatcher until `shutdown` is cancelled, and starts each target's worker when the target first has events.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+pub(crate) async fn run_loop<L: Log>(service: Arc<AccessService<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     // A worker starts with its target's first event, but Prometheus needs the initial values.
-    for target in om.config.webhooks.keys().chain(om.config.kafka_topics.keys()) {
+    for target in service.shared.config.webhooks.keys().chain(service.shared.config.kafka_topics.keys()) {
         worker::metrics(target).0.set(0.0);
     }
     let state = Mutex::new((Dispatcher::default(), BTreeMap::<String, Arc<Notify>>::new()));
-    task(&om, "event dispatch")
+    task(&service.shared, "event dispatch")
         .run(&wakers.events, shutdown.clone(), || async {
             let (dispatcher, workers) = &mut *state.lock().await;
-            let (targets, step) = dispatcher.step(&om).await?;
+            let (targets, step) = dispatcher.step(&service).await?;
             for target in targets {
-                workers.entry(target).or_insert_with_key(|target| spawn_worker(&om, target, &shutdown)).notify_one();
+                workers
+                    .entry(target)
+                    .or_insert_with_key(|target| spawn_worker(&service, target, &shutdown))
+                    .notify_one();
             }
             Ok(step)
         })
@@ -142,16 +145,16 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 }
 
 /// Starts the worker of a target, and returns the signal that wakes it.
-fn spawn_worker<L: Log>(om: &Arc<Om<L>>, target: &str, shutdown: &CancellationToken) -> Arc<Notify> {
-    let worker = Mutex::new(Worker::new(&om.config, target));
-    let delivery = om.config.tasks.add_for("event delivery", target, &om.env.clock);
+fn spawn_worker<L: Log>(service: &Arc<AccessService<L>>, target: &str, shutdown: &CancellationToken) -> Arc<Notify> {
+    let worker = Mutex::new(Worker::new(&service.shared.config, target));
+    let delivery = service.shared.config.tasks.add_for("event delivery", target, &service.shared.env.clock);
     let waker = Arc::new(Notify::new());
-    let tasks = &om.tasks;
-    let om = om.clone();
+    let tasks = &service.shared.tasks;
+    let service = service.clone();
     let woken = waker.clone();
     let shutdown = shutdown.clone();
     tasks.spawn(async move {
-        delivery.run(&woken, shutdown, || async { worker.lock().await.step(&om).await }).await;
+        delivery.run(&woken, shutdown, || async { worker.lock().await.step(&service).await }).await;
     });
     waker
 }
@@ -165,11 +168,11 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     /// Dispatches events of the next buckets. Returns the targets that had queued events before that.
-    pub(crate) async fn step<L: Log>(&mut self, om: &Om<L>) -> Result<(Vec<String>, Step), Error> {
-        if !om.can_run_background_work().await {
+    pub(crate) async fn step<L: Log>(&mut self, service: &AccessService<L>) -> Result<(Vec<String>, Step), Error> {
+        if !service.shared.can_run_background_work().await {
             return Ok((Vec::new(), Step::After(LEADER_POLL_MS)));
         }
-        let view = om.log.view();
+        let view = service.shared.log.view();
         let first = self.next_bucket;
         let (buckets, targets) = scan(move || {
             let buckets = match buckets_with_events(&view, first)? {
@@ -181,7 +184,8 @@ impl Dispatcher {
         .await?;
         self.next_bucket = buckets.last().map_or(0, |bucket| bucket.get() + 1);
         let step = if buckets.is_empty() { Step::Idle } else { Step::Again };
-        let commands = buckets.into_iter().map(|bucket| om.log.propose_internal(Command::DispatchEvents { bucket }));
+        let commands =
+            buckets.into_iter().map(|bucket| service.shared.log.propose_internal(Command::DispatchEvents { bucket }));
         try_join_all(commands).await?;
         Ok((targets, step))
     }

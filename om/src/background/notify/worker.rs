@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::core::DropReason;
 use crate::core::command::Command;
 use crate::log::Log;
-use crate::service::Om;
+use crate::service::AccessService;
 
 /// The receiver of a target's events.
 enum Sink {
@@ -59,17 +59,17 @@ impl Worker {
     }
 
     /// Runs one round.
-    pub(crate) async fn step<L: Log>(&mut self, om: &Om<L>) -> Result<Step, Error> {
+    pub(crate) async fn step<L: Log>(&mut self, service: &AccessService<L>) -> Result<Step, Error> {
         // The backlog is put back only after a complete round. Otherwise the next round starts at the oldest events.
         let mut backlog = std::mem::take(&mut self.backlog);
-        if !om.can_run_background_work().await {
+        if !service.shared.can_run_background_work().await {
             self.queued.set(0.0);
             return Ok(Step::Idle);
         }
         let partitions = if let Sink::Kafka(producer) = &self.sink { producer.partition_count() } else { 1 };
-        let view = om.log.view();
+        let view = service.shared.log.view();
         let target = self.target.clone();
-        let now = om.env.clock.boot();
+        let now = service.shared.env.clock.boot();
         let (Round { batches, queued, retry_in }, mut backlog) =
             scan(move || Ok((backlog.next_round(&view, &target, partitions, now)?, backlog))).await?;
         self.queued.set(queued as f64);
@@ -83,21 +83,23 @@ impl Worker {
         let mut denied = Vec::new();
         let mut unchecked = Vec::new();
         for batch in batches {
-            match om.job_refusal(batch.bucket, SettingKind::Notification).await {
-                _ if accepts_volume(&om.config, &self.target, &batch.queue.volume) == Some(false) => denied.push(batch),
+            match service.job_refusal(batch.bucket, SettingKind::Notification).await {
+                _ if accepts_volume(&service.shared.config, &self.target, &batch.queue.volume) == Some(false) => {
+                    denied.push(batch)
+                }
                 Ok(Some(_)) => denied.push(batch),
                 Ok(None) => allowed.push(batch),
                 Err(error) => unchecked.push((batch, error)),
             }
         }
-        let mut outcomes = self.send(om, &allowed).await;
+        let mut outcomes = self.send(service, &allowed).await;
         // A failed lookup of one author's groups must not delay the events of other buckets.
         for (batch, error) in unchecked {
             outcomes.push(vec![Outcome::Failed(error); batch.events.len()]);
             allowed.push(batch);
         }
-        let now = om.env.clock.boot();
-        let expiry_ms = om.time().expiry_ms;
+        let now = service.shared.env.clock.boot();
+        let expiry_ms = service.shared.time().expiry_ms;
         let mut rows = Vec::new();
         let mut dropped = Vec::new();
         for (batch, outcomes) in allowed.iter().zip(outcomes) {
@@ -111,7 +113,7 @@ impl Worker {
             rows.extend(backlog.settle(batch, &vec![Outcome::Delivered; batch.events.len()], now, expiry_ms).delivered);
         }
         if !rows.is_empty() {
-            om.log.propose_internal(Command::RemoveEvents { rows }).await?;
+            service.shared.log.propose_internal(Command::RemoveEvents { rows }).await?;
         }
         for (bucket, count, reason) in dropped.into_iter().filter(|(_, count, _)| *count != 0) {
             report_dropped(bucket, Some(&self.target), count as u64, reason);
@@ -121,13 +123,13 @@ impl Worker {
     }
 
     /// Returns the outcome of each event in each batch.
-    async fn send<L: Log>(&mut self, om: &Om<L>, batches: &[Batch]) -> Vec<Vec<Outcome>> {
+    async fn send<L: Log>(&mut self, service: &AccessService<L>, batches: &[Batch]) -> Vec<Vec<Outcome>> {
         if batches.iter().all(|batch| batch.events.is_empty()) {
             return Outcome::Postponed.for_all(batches);
         }
         let sent = match &mut self.sink {
-            Sink::Webhook(sender) => sender.send(batches, &om.env).await,
-            Sink::Kafka(producer) => producer.send(batches, &om.env).await,
+            Sink::Webhook(sender) => sender.send(batches, &service.shared.env).await,
+            Sink::Kafka(producer) => producer.send(batches, &service.shared.env).await,
             Sink::Missing => {
                 Err(Error::new(ErrorCode::Unavailable, "the target is not in om.webhooks or om.kafka_topics"))
             }
